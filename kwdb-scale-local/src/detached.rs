@@ -30,7 +30,8 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
 
     let (started, on_start) = oneshot::channel();
     let (ended, on_end) = oneshot::channel();
-    let (command, output_file) = (detached.command.clone(), detached.output_file.clone());
+    let command = detached.command.clone();
+    let output_file = detached.output_file.clone();
     thread::Builder::new()
         .name("kwdb-scale-wait".into())
         .spawn(move || launch_and_reap(&command, &output_file, started, ended))

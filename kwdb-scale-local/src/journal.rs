@@ -141,7 +141,8 @@ impl FileJournal {
         T: Send + 'static,
         F: FnOnce(&mut State, &Path) -> Result<T, PortError> + Send + 'static,
     {
-        let (state, path) = (Arc::clone(&self.state), self.path.clone());
+        let state = Arc::clone(&self.state);
+        let path = self.path.clone();
         blocking(move || work(&mut state.lock().unwrap_or_else(PoisonError::into_inner), &path)).await
     }
 }

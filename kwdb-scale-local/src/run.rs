@@ -43,7 +43,8 @@ pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Resu
     let Finished { end, stdout, stderr } =
         run_prepared(command, build_command(command)?, Keep::Start, Some(running)).await?;
     let Some(end) = end else {
-        let (program, deadline) = (program(command)?, command.deadline);
+        let program = program(command)?;
+        let deadline = command.deadline;
         let message =
             format!("'{program}' had not returned after {deadline:?}; its process group was terminated");
         return Err(PortError::new(PortErrorKind::Deadline, message));
@@ -148,7 +149,8 @@ async fn run_until_stopped(
     let mut read = pin!(async { tokio::join!(out.read_from(out_pipe), err.read_from(err_pipe)) });
     let mut write = pin!(write_stdin(in_pipe, command.stdin.as_deref().unwrap_or_default()));
 
-    let (mut all_read, mut all_written) = (false, false);
+    let mut all_read = false;
+    let mut all_written = false;
     let why = loop {
         tokio::select! {
             status = group.0.wait() => break StopReason::Exited(status),

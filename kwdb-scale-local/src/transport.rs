@@ -82,7 +82,8 @@ impl HostTransport for LocalTransport {
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], mode: u32) -> Result<(), PortError> {
         self.check_host(host)?;
-        let (path, content) = (PathBuf::from(path), content.to_vec());
+        let path = PathBuf::from(path);
+        let content = content.to_vec();
         blocking(move || files::put(&path, &content, mode)).await
     }
 

@@ -165,7 +165,8 @@ impl AdminRpc {
         Q: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let (began, limit) = (Instant::now(), limit.min(MAX_DEADLINE));
+        let began = Instant::now();
+        let limit = limit.min(MAX_DEADLINE);
         let mut last_channel = None;
 
         let calling = async {

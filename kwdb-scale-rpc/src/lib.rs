@@ -22,7 +22,8 @@
 //! #[tokio::main]
 //! async fn main() -> Result<(), PortError> {
 //!     let rpc = AdminRpc::builder().security(Secure::certs_dir("/etc/kaiwudb/certs", "root")).build()?;
-//!     let (address, deadline) = (Address::new("10.0.0.1:26257"), Duration::from_secs(20));
+//!     let address = Address::new("10.0.0.1:26257");
+//!     let deadline = Duration::from_secs(20);
 //!     if rpc.ready(&address, deadline).await? != Readiness::Ready {
 //!         println!("{address} takes no clients");
 //!     }

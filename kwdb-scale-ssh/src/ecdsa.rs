@@ -51,8 +51,10 @@ fn parse_with_padded_scalar(mut section: &[u8]) -> Option<PrivateKey> {
         return None;
     }
 
-    let (curve, point) = (String::decode(section).ok()?, Vec::<u8>::decode(section).ok()?);
-    let (short, comment) = (Vec::<u8>::decode(section).ok()?, String::decode(section).ok()?);
+    let curve = String::decode(section).ok()?;
+    let point = Vec::<u8>::decode(section).ok()?;
+    let short = Vec::<u8>::decode(section).ok()?;
+    let comment = String::decode(section).ok()?;
 
     let missing_zeros = SCALAR_BYTES.checked_sub(short.len()).filter(|zeros| *zeros > 0)?;
     let mut scalar = vec![0; missing_zeros];

@@ -54,7 +54,9 @@ pub(crate) async fn put(
     }
 
     let text = format!("{ABSENT}{SHA}{PUT}");
-    let (mode, size, sum) = (format!("{:o}", mode & 0o7777), content.len().to_string(), sha256_hex(content));
+    let mode = format!("{:o}", mode & 0o7777);
+    let size = content.len().to_string();
+    let sum = sha256_hex(content);
     let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &mark()];
     let what = format!("the transfer of '{path}'");
     let finished =
@@ -116,7 +118,8 @@ pub(crate) async fn get(
     let limit = max.min(i64::MAX as usize).to_string();
 
     for _ in 0..READ_ATTEMPTS {
-        let (what, cap) = (format!("the transfer of '{path}'"), max.saturating_add(MAX_HEADER));
+        let what = format!("the transfer of '{path}'");
+        let cap = max.saturating_add(MAX_HEADER);
         let finished = run_transfer(pool, host, what, &text, &[path, &limit], None, cap, DEADLINE).await?;
 
         let (header, content) = split_first_line(&finished.outputs.out);

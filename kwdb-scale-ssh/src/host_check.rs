@@ -214,7 +214,8 @@ impl HostCheck {
     }
 
     fn rejected_key_error(&self, key: &KeyData, why: &str) -> PortError {
-        let (algorithm, fingerprint) = (key.algorithm(), key.fingerprint(HashAlg::Sha256));
+        let algorithm = key.algorithm();
+        let fingerprint = key.fingerprint(HashAlg::Sha256);
         PortError::new(
             PortErrorKind::Authentication,
             format!("'{}' presented the {algorithm} key {fingerprint}, {why}", self.shown),

@@ -34,7 +34,8 @@ fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
 
 #[test]
 fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
-    let (key, other) = (private(), private());
+    let key = private();
+    let other = private();
     let (file, policy) = strict(&format!("# mine\n[node.example.com]:2222 {}\n", text(&key)));
     check(&policy).check(&plain(&key)).unwrap();
     let error = check(&policy).check(&plain(&other)).unwrap_err();
@@ -78,7 +79,8 @@ fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
 
 #[test]
 fn revoked_keys_are_never_accepted() {
-    let (key, other) = (private(), private());
+    let key = private();
+    let other = private();
     let (_known, policy) = strict(&format!("[node.example.com]:2222 {}\n", text(&key)));
     let pinned = HostKeyPolicy::Pinned { fingerprints: vec![key.fingerprint(HashAlg::Sha256).to_string()] };
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -110,7 +112,8 @@ fn an_unreadable_known_hosts_file_is_an_error() {
 
 #[test]
 fn pinned_policy_accepts_only_the_listed_fingerprints() {
-    let (key, other) = (private(), private());
+    let key = private();
+    let other = private();
     let pin = |key: &PrivateKey| key.fingerprint(HashAlg::Sha256).to_string();
     let policy = HostKeyPolicy::Pinned { fingerprints: vec![pin(&other), pin(&key)] };
     policy.check().unwrap();
@@ -127,7 +130,8 @@ fn pinned_policy_accepts_only_the_listed_fingerprints() {
 
 #[test]
 fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
-    let (key, other) = (private(), private());
+    let key = private();
+    let other = private();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let policy =
@@ -162,7 +166,8 @@ fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
 /// Both this crate and `ssh-keygen -F` must find the hashed entry.
 #[test]
 fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
-    let (key, other) = (private(), private());
+    let key = private();
+    let other = private();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let policy = HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![], hashed: true };
@@ -245,7 +250,8 @@ impl Cert {
 
 #[test]
 fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
-    let (authority, key) = (private(), private());
+    let authority = private();
+    let key = private();
     let (_file, policy) =
         strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", text(&authority)));
     let check = check(&policy);
@@ -275,7 +281,9 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
 
 #[test]
 fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
-    let (authority, other, key) = (private(), private(), private());
+    let authority = private();
+    let other = private();
+    let key = private();
     let certificate = Cert::default().sign(&other, &key);
     let known = format!("@cert-authority * {}\n", text(&authority));
     assert!(check(&strict(&known).1).check(&certificate).is_err());
@@ -292,7 +300,8 @@ fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
 
 #[test]
 fn a_revoked_certificate_revokes_its_key() {
-    let (authority, key) = (private(), private());
+    let authority = private();
+    let key = private();
     let presented = Cert::default().sign(&authority, &key);
     let revoked = presented.certificate().unwrap().to_openssh().unwrap();
     let host = "[node.example.com]:2222";

@@ -205,7 +205,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("id");
         let first = write(&path, "secret");
-        let (keys, file) = (KeyCache::default(), KeyFile::new(&path).passphrase(Secret::new("secret")));
+        let keys = KeyCache::default();
+        let file = KeyFile::new(&path).passphrase(Secret::new("secret"));
         let (one, _) = keys.open(&file).await.unwrap();
         let (two, _) = keys.open(&file).await.unwrap();
         assert!(Arc::ptr_eq(&one, &two) && one.public_key().key_data() == first.public_key().key_data());

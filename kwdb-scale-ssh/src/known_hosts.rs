@@ -239,7 +239,8 @@ impl<'a> LineFields<'a> {
 
     fn key(&self) -> Option<HostKey> {
         let mut words = self.rest.split(BLANKS).filter(|word| !word.is_empty());
-        let (kind, base64) = (words.next()?, words.next()?);
+        let kind = words.next()?;
+        let base64 = words.next()?;
         HostKey::parse(&format!("{kind} {base64}"))
     }
 }

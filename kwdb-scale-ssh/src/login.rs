@@ -325,7 +325,8 @@ impl Attempts<'_> {
     /// ends the wait. A server that is merely slow replies to the password first.
     async fn handle_unanswered_password(&mut self) -> Result<Outcome, PortError> {
         let result = self.handle.authenticate_none(&self.host.user).await;
-        let (shown, user) = (self.host.endpoint(), &self.host.user);
+        let shown = self.host.endpoint();
+        let user = &self.host.user;
         match result {
             // The reply to the `none` request is still pending, so no other method can be tried on this
             // connection.

@@ -230,7 +230,8 @@ impl Supervisor {
                 }
 
                 let truncated = exchange.out.is_incomplete() || exchange.err.is_incomplete();
-                let (out, err) = (exchange.out.take_bytes(), exchange.err.take_bytes());
+                let out = exchange.out.take_bytes();
+                let err = exchange.err.take_bytes();
                 Ok(Finished { end, outputs: Outputs { out, err, truncated } })
             }
             (Some(WrapperStatus::Start(_)), None) => Err(self.lost_error()),

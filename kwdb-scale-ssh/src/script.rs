@@ -221,7 +221,8 @@ shift 3; exec "$@""#;
 /// Builds the line that terminates a command started by [`run`].
 pub(crate) fn end(mark: &str, privilege: &Privilege, process: Process) -> Result<String, PortError> {
     let text = format!("{FIND_GROUP}{PRINT_START}{PRINT_START_STDERR}{TERMINATE}");
-    let (pid, group) = (process.pid.to_string(), process.group.to_string());
+    let pid = process.pid.to_string();
+    let group = process.group.to_string();
     login_shell_line(WRAPPER_NAME, mark, privilege, &text, [pid, group])
 }
 

@@ -153,7 +153,8 @@ fn a_process_group_created_by_sudo_is_reported() {
     let sudo = dir.path().join("sudo");
     kwdb_scale_sim::programs::write_program(&sudo, "#!/bin/sh\nshift 2\nexec setsid -w \"$@\"\n", 0o755)
         .unwrap();
-    let (privilege, argv) = (Privilege::Sudo { user: None }, words(&["sh", "-c", "echo $$"]));
+    let privilege = Privilege::Sudo { user: None };
+    let argv = words(&["sh", "-c", "echo $$"]);
     let line = run("MARK", &privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
         .unwrap()
         .0;
@@ -318,7 +319,8 @@ fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
 
 #[test]
 fn output_markers_are_unique_and_need_no_quoting() {
-    let (a, b) = (mark(), mark());
+    let a = mark();
+    let b = mark();
     assert_ne!(a, b);
     assert_eq!(quote::quote(&a), a);
 }
@@ -332,8 +334,10 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
         assert!(ends_in_partial_start_line(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
     }
     let repeated = format!("unknown command: exec sh -c 'x' kwdb-scale {mark} \"$$\" 0 id");
-    let (asked, other) = (prompt(&mark), format!("{}1", &mark[..mark.len() - 1]));
-    let (before, tail) = (format!("{start}\nx"), format!("{start}x"));
+    let asked = prompt(&mark);
+    let other = format!("{}1", &mark[..mark.len() - 1]);
+    let before = format!("{start}\nx");
+    let tail = format!("{start}x");
     let words = ["", "kwdb-scale", "kwdb-scale-host $", &repeated, &asked, &before, &tail];
     for words in words {
         assert!(!ends_in_partial_start_line(words.as_bytes(), &mark), "{words}");

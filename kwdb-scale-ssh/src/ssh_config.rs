@@ -544,7 +544,8 @@ mod tests {
             let files = "userknownhostsfile /a /b\nglobalknownhostsfile /c";
             let text = format!("stricthostkeychecking {word}\nhashknownhosts no\n{files}\n");
             let policy = Settings::parse(&text).host_key_policy(None).unwrap();
-            let (a, rest) = ("/a".into(), ["/b", "/c"].map(PathBuf::from));
+            let a = "/a".into();
+            let rest = ["/b", "/c"].map(PathBuf::from);
             if new {
                 assert_eq!(policy, HostKeyPolicy::AcceptNew { file: a, also: rest.into(), hashed: false });
             } else {

@@ -194,9 +194,11 @@ mod tests {
         }
         let all = transport(Privilege::AsIs).unwrap();
         shared(&all);
-        let (command, wait) = (Command::new(["true"]), Duration::ZERO);
+        let command = Command::new(["true"]);
+        let wait = Duration::ZERO;
         let detached = Detached { command: command.clone(), output_file: "/log".into(), wait };
-        let (n1, terminal) = (HostName::from("n1"), command.clone());
+        let n1 = HostName::from("n1");
+        let terminal = command.clone();
         let clone = || (all.clone(), n1.clone());
         let (ssh, host) = clone();
         task(async move { ssh.connect(&host).await });

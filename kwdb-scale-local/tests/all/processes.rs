@@ -73,7 +73,8 @@ async fn programs_that_cannot_be_started_give_the_right_error_kind() {
 async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pid");
-    let (local, host) = (LocalTransport::any_host(), n1());
+    let local = LocalTransport::any_host();
+    let host = n1();
     let stubborn = sh(&format!("trap '' TERM; echo $$ >'{}'; exec sleep 300", path.display()));
     let id = tokio::select! {
         ended = local.run(&host, &stubborn) => panic!("it does not end by itself: {ended:?}"),
@@ -158,7 +159,8 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
         let mut interrupt =
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
         let transport = LocalTransport::any_host();
-        let (host, command) = (n1(), command_for(Path::new(&dir)));
+        let host = n1();
+        let command = command_for(Path::new(&dir));
         tokio::select! {
             ended = transport.spawn(&host, &command) => panic!("it ended before its caller: {ended:?}"),
             _ = interrupt.recv() => std::process::exit(INTERRUPTED),

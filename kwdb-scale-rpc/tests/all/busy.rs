@@ -47,17 +47,22 @@ impl Fake {
     async fn start(says: Vec<Say>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string());
-        let (connections, calls) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let connections = Arc::new(AtomicUsize::new(0));
+        let calls = Arc::new(AtomicUsize::new(0));
         let fake = Self { address, connections: Arc::clone(&connections), calls: Arc::clone(&calls) };
         let says = Arc::new(Mutex::new(VecDeque::from(says)));
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 connections.fetch_add(1, Ordering::SeqCst);
-                let (says, calls, cut) = (Arc::clone(&says), Arc::clone(&calls), Arc::new(Notify::new()));
+                let says = Arc::clone(&says);
+                let calls = Arc::clone(&calls);
+                let cut = Arc::new(Notify::new());
                 let also = Arc::clone(&cut);
                 let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                    let (says, calls, cut) = (Arc::clone(&says), Arc::clone(&calls), Arc::clone(&also));
+                    let says = Arc::clone(&says);
+                    let calls = Arc::clone(&calls);
+                    let cut = Arc::clone(&also);
                     async move {
                         if request.uri().path().ends_with("/Health") {
                             return Ok::<_, Infallible>(message(&[]));
@@ -172,7 +177,8 @@ async fn a_hanging_call_is_retried_on_a_new_channel() {
 #[tokio::test]
 async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
     let fake = Fake::start(vec![Say::FourIsEmpty, Say::Cut]).await;
-    let (rpc, via) = (insecure(), gateway(1, &fake.address));
+    let rpc = insecure();
+    let via = gateway(1, &fake.address);
     // The status check succeeds. The decommission call is then cut off twice: on the reused channel and on a
     // new one.
     let error = fails(rpc.mark(&via, &[NodeId(4)], DEADLINE).await);
@@ -249,7 +255,8 @@ async fn an_unknown_server_error_is_passed_on_verbatim() {
 #[tokio::test]
 async fn the_number_of_cached_channels_is_limited() {
     let rpc = AdminRpc::builder().max_channels(1).build().unwrap();
-    let (one, other) = (Fake::start(vec![Say::FourIsEmpty]).await, Fake::start(vec![Say::FourIsEmpty]).await);
+    let one = Fake::start(vec![Say::FourIsEmpty]).await;
+    let other = Fake::start(vec![Say::FourIsEmpty]).await;
     for fake in [&one, &one, &other, &one] {
         rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
     }

@@ -62,7 +62,8 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
 #[tokio::test]
 async fn no_node_is_decommissioned_if_one_id_is_unknown() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
-    let (rpc, via) = (insecure(), sim.via(1));
+    let rpc = insecure();
+    let via = sim.via(1);
     let error = fails(rpc.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::UnknownNode);
     let raw = "unable to get liveness for 99: node not in the liveness table";
@@ -219,7 +220,8 @@ async fn an_empty_node_is_drained_once_and_then_shut_down() {
 #[tokio::test]
 async fn the_client_reconnects_after_a_node_restarts() {
     let mut sim = SimCluster::plain(4, Pace::Times(20.0)).await;
-    let (rpc, via) = (insecure(), sim.via(4));
+    let rpc = insecure();
+    let via = sim.via(4);
     rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap();
     sim.cluster.lock().unwrap().kill_node(&via.address);
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -284,7 +286,8 @@ async fn everywhere(sim: &SimCluster, range: RangeId) -> (Option<Enqueued>, Vec<
 /// Enqueues the ranges of a decommissioning node until it has none. Returns the number of calls that moved a
 /// replica.
 async fn empty(sim: &SimCluster, node: NodeId) -> usize {
-    let (mut rounds, mut moved) = (0, 0);
+    let mut rounds = 0;
+    let mut moved = 0;
     loop {
         let ranges = ranges_on(sim, node).await;
         if ranges.is_empty() {
@@ -322,7 +325,8 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
 async fn enqueue_reports_why_a_range_was_not_moved() {
     // With three nodes and one leaving, no node can take its replicas.
     let sim = SimCluster::plain(3, Pace::Times(1.0)).await;
-    let (rpc, via) = (insecure(), sim.via(1));
+    let rpc = insecure();
+    let via = sim.via(1);
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
     let range = ranges_on(&sim, NodeId(3)).await[5];
     // A leaving leaseholder first transfers its lease, without an error.
@@ -390,7 +394,8 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
 #[tokio::test]
 async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
     let sim = SimCluster::plain(4, Pace::Times(0.2)).await;
-    let (rpc, via) = (insecure(), sim.via(1));
+    let rpc = insecure();
+    let via = sim.via(1);
     for range in ranges_on(&sim, NodeId(4)).await {
         rpc.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         // Recommission once the move has begun. The second run then plans no removal, and collides with the

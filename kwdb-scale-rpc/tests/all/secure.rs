@@ -37,11 +37,13 @@ fn text(dir: &Path, file: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_client_certificate_is_used_after_a_refusal() {
-    let (ours, dir) = (OURS.path(), certs(&["127.0.0.1"]));
+    let ours = OURS.path();
+    let dir = certs(&["127.0.0.1"]);
     let sim = SimCluster::secure(3, ours).await;
     let install = |file| std::fs::copy(ours.join(file), dir.path().join(file)).unwrap();
     install("ca.crt");
-    let (rpc, via) = (rpc(Secure::certs_dir(dir.path(), "root")), sim.via(1));
+    let rpc = rpc(Secure::certs_dir(dir.path(), "root"));
+    let via = sim.via(1);
     fails(rpc.status(&via, &[NodeId(1)], DEADLINE).await);
     // The certificate does not match the old key.
     install("client.root.crt");

@@ -123,7 +123,8 @@ async fn a_timed_out_command_gets_sigterm_before_sigkill() {
 
 /// Runs a shell script, cancels the call once a process id appears in `file`, and returns that id.
 async fn dropped(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 {
-    let (n1, command) = (n1(), command(text).deadline(Duration::from_secs(300)));
+    let n1 = n1();
+    let command = command(text).deadline(Duration::from_secs(300));
     tokio::select! {
         ended = ssh.run(&n1, &command) => panic!("it does not end by itself: {ended:?}"),
         pid = until("it runs", async || read(file)) => pid.trim().parse().unwrap(),
@@ -210,7 +211,8 @@ async fn a_detached_command_outlives_the_connection() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
-    let (log, stop) = (sshd.path("log"), sshd.path("stop"));
+    let log = sshd.path("log");
+    let stop = sshd.path("stop");
     // Prints its process id, its session id and the targets of its file descriptors.
     let text = format!(
         "ps -o pid=,sid= -p $$; for i in 0 1 2; do readlink /proc/$$/fd/$i; done; ls /proc/$$/fd | wc -l; echo up
@@ -445,12 +447,14 @@ async fn an_interrupted_upload_leaves_no_file() {
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
     let names = || std::fs::read_dir(&dir).unwrap().count();
-    let (path, content) = (dir.join("file"), vec![7; 64 << 20]);
+    let path = dir.join("file");
+    let content = vec![7; 64 << 20];
     let cut = async {
         until("it has begun", async || (names() > 0).then_some(())).await;
         sshd.cut();
     };
-    let (host, path) = (n1(), path.to_str().unwrap());
+    let host = n1();
+    let path = path.to_str().unwrap();
     let (result, ()) = tokio::join!(ssh.put(&host, path, &content, 0o600), cut);
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
@@ -468,7 +472,8 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
     let names = || std::fs::read_dir(&dir).unwrap().count();
-    let (host, path) = (n1(), dir.join("file").to_str().unwrap().to_owned());
+    let host = n1();
+    let path = dir.join("file").to_str().unwrap().to_owned();
     let content = vec![7; 64 << 20];
     let signal = |signal: &str, whom: &str| {
         assert!(std::process::Command::new("kill").args([signal, "--", whom]).status().unwrap().success());
@@ -652,7 +657,8 @@ async fn concurrent_probes_each_get_their_own_result() {
     let addresses = [open.as_str(), "127.0.0.1:1", "no-such-host.invalid:1"];
     let mut at_once = tokio::task::JoinSet::new();
     for n in 0..30 {
-        let (ssh, address) = (ssh.clone(), addresses[n % 3].into());
+        let ssh = ssh.clone();
+        let address = addresses[n % 3].into();
         at_once.spawn(async move {
             (n % 3, ssh.probe(&n1(), &address, PATIENCE).await.map_err(|e| e.to_string()))
         });
@@ -671,8 +677,9 @@ async fn concurrent_probes_each_get_their_own_result() {
 #[ignore = "needs sshd"]
 async fn a_jump_host_is_shared_verified_and_reconnected() {
     let Some(program) = installed() else { return };
-    let (bastion, first, second) =
-        (Sshd::start(&program, ""), Sshd::start(&program, ""), Sshd::start(&program, ""));
+    let bastion = Sshd::start(&program, "");
+    let first = Sshd::start(&program, "");
+    let second = Sshd::start(&program, "");
     let hosts =
         [("n1".into(), first.host().via(bastion.host())), ("n2".into(), second.host().via(bastion.host()))];
     let ssh = SshTransport::new(hosts).unwrap();

@@ -61,7 +61,8 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     let machine = facts.machine.unwrap();
     assert_eq!(machine.user, Fact::Known(user()));
     let dir = machine.certificates.known().unwrap().as_ref().unwrap();
-    let (ca, node) = (dir.certificate("ca.crt"), dir.certificate("node.crt"));
+    let ca = dir.certificate("ca.crt");
+    let node = dir.certificate("node.crt");
     assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
     assert!(node.known().unwrap().is_for("127.0.0.1"));
     assert_eq!(dir.file("node.key").map(|f| (f.mode, f.certificate.is_some())), Some((0o600, false)));
@@ -91,7 +92,8 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
         Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(Behind(SignedDuration::ZERO)));
     sshd.hang(true);
     let to = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
-    let (begun, name) = (Instant::now(), n1());
+    let begun = Instant::now();
+    let name = n1();
     let (facts, ways) = tokio::join!(hosts.inspect(&name), hosts.reach(&name, &to, Duration::from_secs(1)));
     let took = begun.elapsed();
     sshd.hang(false);

@@ -356,7 +356,8 @@ impl server::Handler for Host {
                 return Ok(());
             }
             Play::OpenChannels => {
-                let (handle, mut said) = (session.handle(), begin("99999 0"));
+                let handle = session.handle();
+                let mut said = begin("99999 0");
                 tokio::spawn(async move {
                     for opened in [
                         handle.channel_open_session().await,
@@ -461,7 +462,8 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
     fails(&login.transport(), PortErrorKind::Unreachable).await;
     let forward = Server::start(Host::new(Play::StallForward)).await;
     let ssh = forward.transport();
-    let (host, nobody) = (n1(), "silent:1".into());
+    let host = n1();
+    let nobody = "silent:1".into();
     let mut silent = std::pin::pin!(ssh.probe(&host, &nobody, Duration::from_secs(600)));
     let others = async {
         for _ in 0..3 {
@@ -509,7 +511,8 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     let lines = Arc::clone(&host.lines);
     let server = Server::start(host).await;
     let ssh = server.transport();
-    let (host, content) = (n1(), vec![7; 4 << 20]);
+    let host = n1();
+    let content = vec![7; 4 << 20];
     let start = Instant::now();
     let other = async {
         while lines.lock().unwrap().is_empty() {
@@ -573,7 +576,8 @@ async fn channels_that_the_server_opens_are_refused() {
 
 #[tokio::test]
 async fn a_changed_host_key_is_rejected_on_reconnect() {
-    let (old, new) = (private(), private());
+    let old = private();
+    let new = private();
     let server = Server::with_keys(Host::new(Play::CutAfterOutput), vec![old, new.clone()]).await;
     let ssh = server.transport();
     fails(&ssh, PortErrorKind::ConnectionLost).await;
@@ -591,7 +595,8 @@ async fn a_server_without_the_private_host_key_is_rejected() {
         let KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private }) = key.key_data() else { panic!() };
         (*public, private.clone())
     };
-    let ((public, _), (_, private)) = (pair(), pair());
+    let (public, _) = pair();
+    let (_, private) = pair();
     let shown = KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private });
     let host = Host::new(Play::Answer);
     let busy = Arc::clone(&host.busy);
@@ -658,7 +663,8 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
 #[tokio::test]
 async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     let server = Server::start(Host::new(Play::Both)).await;
-    let (key, password) = (KeyFile::new(server.path("id")), Login::Password(Secret::new("hunter2")));
+    let key = KeyFile::new(server.path("id"));
+    let password = Login::Password(Secret::new("hunter2"));
     for first in [key.clone().into(), password.clone()] {
         // A password that is configured before the key is tried again once the server offers that method.
         let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
@@ -697,7 +703,8 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
 async fn concurrent_handshakes_are_limited_across_hosts() {
     let mut host = Host::new(Play::Answer);
     host.gate = Arc::new(Semaphore::new(0));
-    let (gate, busy) = (Arc::clone(&host.gate), Arc::clone(&host.busy));
+    let gate = Arc::clone(&host.gate);
+    let busy = Arc::clone(&host.busy);
     let server = Server::start(host).await;
     let known = std::fs::read_to_string(server.path("known_hosts")).unwrap();
     let key = known.split_once(' ').unwrap().1;

@@ -120,7 +120,8 @@ async fn password_login_fails_if_the_server_disables_it() {
 
 /// Signs a user's key, and writes the certificate next to it.
 fn certify(authority: &Path, id: &Path) {
-    let (authority, id) = (authority.to_str().unwrap(), id.with_extension("pub"));
+    let authority = authority.to_str().unwrap();
+    let id = id.with_extension("pub");
     keygen(&["-s", authority, "-I", "me", "-n", &user(), id.to_str().unwrap()]);
 }
 
@@ -444,7 +445,8 @@ fn stalling_agent(socket: &Path, real: PathBuf, questions: usize) {
     let listener = UnixListener::bind(socket).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut ours, mut theirs) = (stream.unwrap(), UnixStream::connect(&real).unwrap());
+            let mut ours = stream.unwrap();
+            let mut theirs = UnixStream::connect(&real).unwrap();
             for _ in 0..questions {
                 theirs.write_all(&message(&mut ours)).unwrap();
                 ours.write_all(&message(&mut theirs)).unwrap();

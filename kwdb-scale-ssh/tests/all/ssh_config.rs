@@ -10,9 +10,11 @@ use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, sh, transport, us
 #[ignore = "needs sshd"]
 async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     let Some(program) = installed() else { return };
-    let (bastion, node) = (Sshd::start(&program, ""), Sshd::start(&program, ""));
+    let bastion = Sshd::start(&program, "");
+    let node = Sshd::start(&program, "");
     let file = node.path("config");
-    let (user, id) = (user(), |sshd: &Sshd| sshd.path("id").display().to_string());
+    let user = user();
+    let id = |sshd: &Sshd| sshd.path("id").display().to_string();
     let known = |sshd: &Sshd| sshd.known_hosts().display().to_string();
     let new = node.path("new");
     let text = format!(

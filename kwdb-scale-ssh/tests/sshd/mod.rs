@@ -110,7 +110,8 @@ impl Sshd {
                 .unwrap();
             let (ready, is_ready) = mpsc::channel();
             let log = Arc::new(Mutex::new(String::new()));
-            let (stderr, kept) = (child.stderr.take().unwrap(), Arc::clone(&log));
+            let stderr = child.stderr.take().unwrap();
+            let kept = Arc::clone(&log);
             std::thread::spawn(move || {
                 for line in BufReader::new(stderr).lines().map_while(Result::ok) {
                     kept.lock().unwrap().push_str(&format!("{line}\n"));
@@ -178,7 +179,8 @@ impl Sshd {
     /// Kills every connection, but neither the server nor the commands that it started.
     pub(crate) fn cut(&self) {
         // Each connection is one sshd process, or two with privilege separation.
-        let (mut parents, mut found) = (vec![self.child.id().to_string()], Vec::new());
+        let mut parents = vec![self.child.id().to_string()];
+        let mut found = Vec::new();
         while let Some(parent) = parents.pop() {
             let output = Command::new("ps").args(["-o", "pid=,comm=", "--ppid", &parent]).output().unwrap();
             for line in String::from_utf8(output.stdout).unwrap().lines() {
