@@ -170,7 +170,8 @@ impl State {
         let path = path.display();
         if let Some(reason) = self.broken {
             let message = format!(
-                "the journal '{path}' accepts no more records ({reason}): fix that error, then resume the operation"
+                "the journal '{path}' accepts no more records ({reason}): fix that error, then resume the \
+                 operation"
             );
             return Err(PortError::new(PortErrorKind::Other, message));
         }

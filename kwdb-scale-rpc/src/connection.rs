@@ -55,8 +55,9 @@ impl Connector {
             Security::Insecure => None,
             Security::Secure(secure) => {
                 if !secure.has_client_certificate() {
-                    let message = "a secure cluster needs the client certificate of root or node with its key, and none is \
-                                   given (put client.root.crt and client.root.key beside ca.crt)";
+                    let message = "a secure cluster needs the client certificate of root or node with its \
+                                   key, and none is given (put client.root.crt and client.root.key beside \
+                                   ca.crt)";
                     return Err(PortError::new(PortErrorKind::Config, message));
                 }
 
@@ -91,8 +92,8 @@ impl Connector {
         // The TCP connect has its own timeout. If this one expires, the node did accept the connection.
         timeout(self.startup_timeout, start).await.unwrap_or_else(|_| {
             let text = format!(
-                "the node accepted the connection and then sent nothing for {} s (it hangs, or this is not its \
-                 RPC address)",
+                "the node accepted the connection and then sent nothing for {} s (it hangs, or this is not \
+                 its RPC address)",
                 self.startup_timeout.as_secs_f32()
             );
             Err(peer.error(PortErrorKind::Deadline, text))
@@ -201,7 +202,8 @@ fn tls_handshake_error(peer: &Peer<'_>, error: io::Error) -> PortError {
         return peer.transport_error(Stage::Connecting, error);
     }
     let text = format!(
-        "the connection ended during the TLS handshake: {error} (is this an insecure cluster, or another port?)"
+        "the connection ended during the TLS handshake: {error} (is this an insecure cluster, or another \
+         port?)"
     );
     peer.error(PortErrorKind::Tls, text).with_source(error)
 }

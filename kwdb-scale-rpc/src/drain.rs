@@ -68,8 +68,8 @@ impl AdminRpc {
 
             if left() <= DRAIN_PAUSE {
                 let text = format!(
-                    "the node was not drained within {} s; {} remain ({}): look for clients with open transactions, and \
-                     for ranges without a quorum",
+                    "the node was not drained within {} s; {} remain ({}): look for clients with open \
+                     transactions, and for ranges without a quorum",
                     deadline.as_secs_f32(),
                     current.remaining,
                     current.description

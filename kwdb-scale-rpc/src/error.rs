@@ -95,7 +95,8 @@ const RULES: &[Rule] = &[
     rule(
         &["context deadline exceeded", "operation timed out"],
         PortErrorKind::Deadline,
-        "the node was too busy to answer in time, or ranges have lost their quorum: try again, and check the cluster's health",
+        "the node was too busy to answer in time, or ranges have lost their quorum: try again, and check \
+         the cluster's health",
     ),
     rule(
         &["requires admin privilege", "remote_debugging.mode"],
@@ -203,12 +204,15 @@ impl Peer<'_> {
         match stage {
             _ if is_not_grpc(&causes) => (
                 PortErrorKind::Malformed,
-                format!("the answer is not that of an RPC port ({causes}): is this a node's RPC address (--host)?"),
+                format!(
+                    "the answer is not that of an RPC port ({causes}): is this a node's RPC address \
+                         (--host)?"
+                ),
             ),
             Stage::Connecting if !self.secure => (
                 PortErrorKind::Tls,
-                "the node closed the connection at once, as a secure one does to plaintext: give the cluster's CA and the \
-                 client certificate of root or node"
+                "the node closed the connection at once, as a secure one does to plaintext: give the \
+                 cluster's CA and the client certificate of root or node"
                     .to_owned(),
             ),
             Stage::Connecting => (
@@ -217,7 +221,10 @@ impl Peer<'_> {
             ),
             Stage::Calling => (
                 PortErrorKind::ConnectionLost,
-                format!("the connection was lost in the middle of a call ({causes}): check whether the node still runs"),
+                format!(
+                    "the connection was lost in the middle of a call ({causes}): check whether the node \
+                         still runs"
+                ),
             ),
         }
     }

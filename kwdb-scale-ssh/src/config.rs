@@ -187,8 +187,8 @@ impl SshHost {
             && let Some(character) = password.expose().chars().find(|c| matches!(c, '\n' | '\r' | '\0'))
         {
             return Err(config_error(format!(
-                "the password for sudo on '{}' contains {}, so the rest would be passed to the command: remove \
-                 it (password files often end with a line break)",
+                "the password for sudo on '{}' contains {}, so the rest would be passed to the command: \
+                 remove it (password files often end with a line break)",
                 self.endpoint(),
                 control_character_name(character)
             )));

@@ -194,8 +194,8 @@ impl Connection {
             Err((russh::Error::ChannelOpenFailure(failure), _)) => Err(OpenError::Refused(PortError::new(
                 PortErrorKind::Unsupported,
                 format!(
-                    "'{}' does not forward connections ({}): allow it in its sshd_config (AllowTcpForwarding, \
-                     PermitOpen), or, for probes, install bash",
+                    "'{}' does not forward connections ({}): allow it in its sshd_config \
+                     (AllowTcpForwarding, PermitOpen), or, for probes, install bash",
                     self.shown,
                     failure.description()
                 ),

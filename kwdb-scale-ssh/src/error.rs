@@ -171,8 +171,9 @@ impl HandshakeError {
         if self.is_plain_disconnect() {
             let quoted = if is_temporary { format!(" and sends '{first_line}'") } else { String::new() };
             return NotConnected::TurnedAway(unreachable_error(format!(
-                "'{host}' closes the connection before the SSH handshake is done{quoted}: there may be too many \
-                 concurrent logins (MaxStartups in its sshd_config), or it does not accept this client's address"
+                "'{host}' closes the connection before the SSH handshake is done{quoted}: there may be too \
+                 many concurrent logins (MaxStartups in its sshd_config), or it does not accept this \
+                 client's address"
             )));
         }
 

@@ -59,8 +59,8 @@ impl HostCheck {
 
         if let Some(place) = &known.unreadable {
             return Err(config_error(format!(
-                "{place} revokes a key of '{}' that cannot be parsed, so its valid keys are unknown: correct or \
-                 remove that line",
+                "{place} revokes a key of '{}' that cannot be parsed, so its valid keys are unknown: \
+                 correct or remove that line",
                 host.endpoint()
             )));
         }

@@ -328,8 +328,9 @@ impl Settings {
             return Err(PortError::new(
                 PortErrorKind::Unsupported,
                 format!(
-                    "the host keys of '{name}' come from a KnownHostsCommand ('{program} …'), which is not run \
-                     here: put them in a file (UserKnownHostsFile) and write 'KnownHostsCommand none' for this host"
+                    "the host keys of '{name}' come from a KnownHostsCommand ('{program} …'), which is not \
+                     run here: put them in a file (UserKnownHostsFile) and write 'KnownHostsCommand none' \
+                     for this host"
                 ),
             ));
         }
