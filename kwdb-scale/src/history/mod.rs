@@ -14,7 +14,7 @@ use kwdb_scale_core::execute::{Cancel, Changed, End, JournalRecord, Ledger, Reco
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{FromStore, Journals, PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
-
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Serialize, Serializer};
 
 pub use outlook::{Obstacle, Outlook};
@@ -24,6 +24,8 @@ use crate::text;
 
 /// Maximum length of an initiator's name in a journal. Longer names are truncated.
 const LONGEST_NAME: usize = 64;
+/// Keeps a journal id within the length of a file name.
+const LONGEST_ENCODED_NAME: usize = 180;
 
 /// The reason why an operation has not ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
@@ -69,6 +71,7 @@ impl Why {
 #[derive(Clone)]
 pub struct Past {
     id: String,
+    by: Option<String>,
     ledger: Ledger,
     began: Timestamp,
     last: Timestamp,
@@ -179,6 +182,7 @@ impl Past {
         let (id, began, last) = (id.to_owned(), first.at, last.at);
         let progressed = steps.iter().filter_map(|step| step.ended).max().unwrap_or(began);
         Ok(Some(Self {
+            by: name_in_id(&id, &ledger.plan),
             id,
             ledger,
             began,
@@ -240,8 +244,7 @@ impl Past {
 
     /// Returns its initiator, such as `ops@bastion`. Returns `None` for older journals.
     pub fn by(&self) -> Option<&str> {
-        let (_, by) = self.id.rsplit_once(&format!("{}-", self.ledger.plan.id))?;
-        Some(by).filter(|by| !by.is_empty())
+        self.by.as_deref()
     }
 
     /// Returns its resumptions, oldest first.
@@ -300,13 +303,30 @@ pub(crate) fn id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> S
         TimeZone::UTC.to_timestamp(time).ok()?.checked_add(SignedDuration::from_millis(1)).ok()
     };
     let time = older.iter().filter_map(after).fold(began, Timestamp::max);
-    format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, name(by))
+    format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, encode_name(by))
 }
 
-/// Truncates an initiator's name, and replaces the characters that a journal id cannot contain.
-pub(crate) fn name(by: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
-    by.chars().take(LONGEST_NAME).map(plain).collect()
+/// Truncates an initiator's name, and replaces everything but letters, digits and `._-@`.
+pub(crate) fn sanitize_name(by: &str) -> String {
+    let characters = by.chars().take(LONGEST_NAME);
+    characters.map(|c| if c.is_alphanumeric() || "._-@".contains(c) { c } else { '-' }).collect()
+}
+
+/// Returns a name as a journal id has it. Ids stay in ASCII, which every file system and database can hold.
+fn encode_name(by: &str) -> String {
+    let mut name = sanitize_name(by);
+    loop {
+        let encoded = utf8_percent_encode(&name, CONTROLS).to_string();
+        if encoded.len() <= LONGEST_ENCODED_NAME {
+            return encoded;
+        }
+        name.pop();
+    }
+}
+
+fn name_in_id(id: &str, plan: &Plan) -> Option<String> {
+    let (_, encoded) = id.rsplit_once(&format!("{}-", plan.id))?;
+    (!encoded.is_empty()).then(|| sanitize_name(&percent_decode_str(encoded).decode_utf8_lossy()))
 }
 
 /// Returns an operation's running time and the times of its steps. The time between a stop and a resume is

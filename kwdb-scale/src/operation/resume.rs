@@ -203,7 +203,7 @@ impl Cluster {
         let members =
             members.filter(|members| !members.is_empty()).unwrap_or_else(|| ledger.gateways.clone());
         let ports = self.acting(&members, journal).await?;
-        let (held, by) = (Ports { lock, ..ports.clone() }, history::name(by));
+        let (held, by) = (Ports { lock, ..ports.clone() }, history::sanitize_name(by));
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
         let operation = match purpose {
             Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,

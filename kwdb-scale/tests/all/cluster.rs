@@ -64,13 +64,14 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     assert!(matches!(last.end, Some(End::Done(_))) && late.next().await.is_none());
     assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
 
-    let by = plan(&cluster, Change::remove([NodeId(6)])).await.by("Alice / night shift");
+    let by = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
     let operation = cluster.start(by).await.unwrap();
     operation.wait().await.unwrap();
     assert!(cluster.unfinished().await.unwrap().is_empty());
     let history = cluster.history().await.unwrap();
     let [newest, oldest] = history.operations().collect::<Vec<_>>().try_into().unwrap();
-    assert_eq!(newest.by(), Some("Alice---night-shift"));
+    assert_eq!(newest.by(), Some("张伟---night-shift"));
+    assert!(newest.id().is_ascii());
     assert!(oldest.by().is_some_and(|by| by.contains('@')), "{:?}", oldest.by());
     assert_eq!(oldest.ended(), last.ended);
     assert_eq!(Some(oldest.duration()), last.duration());

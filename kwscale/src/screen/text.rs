@@ -123,13 +123,7 @@ fn pieces(text: &str) -> Vec<String> {
 
 /// Returns the display width of a text. Chinese characters take two columns.
 pub(crate) fn width(text: &str) -> usize {
-    let columns = |c: char| match u32::from(c) {
-        0x300..=0x36f | 0x200b..=0x200d | 0xfe00..=0xfe0f => 0,
-        0x1100..=0x115f | 0x2e80..=0xa4cf | 0xac00..=0xd7a3 | 0xf900..=0xfaff | 0xfe30..=0xfe6f => 2,
-        0xff00..=0xff60 | 0xffe0..=0xffe6 | 0x1f300..=0x1faff | 0x20000..=0x3fffd => 2,
-        _ => 1,
-    };
-    text.chars().map(columns).sum()
+    unicode_width::UnicodeWidthStr::width(text)
 }
 
 /// Truncates a text to `columns`, ending it with an ellipsis if it was cut.
