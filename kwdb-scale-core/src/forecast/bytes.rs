@@ -1,14 +1,103 @@
 //! Estimates the bytes that nodes hold.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::measured::Measured;
 use crate::assess::{Disks, is_never_measured};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
-use crate::rows::RangeKind;
+use crate::rows::{RangeKind, RangeRow};
+use crate::topology::{NodeId, StoreId};
 use crate::volume::{Logical, Volume};
 
+/// The data that each observed node holds. It is computed once, because that takes a scan of all ranges.
+pub(super) struct Holdings(BTreeMap<NodeId, Holding>);
+
+struct Holding {
+    amount: Amount,
+    separate_series_bytes: u64,
+}
+
+impl Holdings {
+    pub(super) fn new(obs: &Observation, plan: &Plan, measured: &Measured) -> Self {
+        let census = obs.ranges.as_ref().map(|ranges| RangeCensus::new(ranges));
+        let weights = census.known().and_then(|census| census.sample_weights(measured));
+        let hosts = HostMap::new(obs, &plan.request.inventory);
+        let disks = Disks::new(&hosts);
+
+        let mut holdings = BTreeMap::new();
+        for node in obs.nodes.values() {
+            let by_disk = series_by_disk(&census, disks, plan, node);
+            let separate_series_bytes = by_disk.known().copied().unwrap_or(0);
+            let amount = match weights.and_then(|weights| measured_volume(node, measured, weights)) {
+                Some(volume) => Amount::from_volume(volume, &by_disk),
+                None => Amount::from_stores(plan, node, measured, by_disk),
+            };
+            holdings.insert(node.id, Holding { amount, separate_series_bytes });
+        }
+        Self(holdings)
+    }
+
+    /// Returns the bytes that copies of all replicas of a node would send.
+    pub(super) fn amount(&self, node: &Node) -> Amount {
+        match self.0.get(&node.id) {
+            Some(holding) => holding.amount.clone(),
+            None => Amount::unknown("the node was not observed"),
+        }
+    }
+
+    /// Returns the bytes of time-series data that a node keeps outside its stores' disks, or 0 if that is
+    /// unknown.
+    pub(super) fn separate_series_bytes(&self, node: &Node) -> u64 {
+        self.0.get(&node.id).map_or(0, |holding| holding.separate_series_bytes)
+    }
+}
+
+/// The number of ranges of each kind, and the stores that hold time-series ranges.
+#[derive(Default)]
+struct RangeCensus {
+    series: usize,
+    relational: usize,
+    series_stores: BTreeSet<StoreId>,
+}
+
+impl RangeCensus {
+    fn new(ranges: &[RangeRow]) -> Self {
+        let mut census = Self::default();
+        for range in ranges {
+            if range.kind == RangeKind::TimeSeries {
+                census.series += 1;
+                census.series_stores.extend(&range.replicas);
+            } else if range.kind == RangeKind::Relational {
+                census.relational += 1;
+            }
+        }
+        census
+    }
+
+    /// Returns `None` unless ranges of both kinds were measured.
+    fn sample_weights(&self, measured: &Measured) -> Option<SampleWeights> {
+        let weight = |kind: RangeKind, all: usize| {
+            let sampled = measured.ranges.iter().filter(|row| row.range.kind == kind).count();
+            (sampled > 0).then(|| all as f64 / sampled as f64)
+        };
+        Some(SampleWeights {
+            series: weight(RangeKind::TimeSeries, self.series)?,
+            relational: weight(RangeKind::Relational, self.relational)?,
+        })
+    }
+}
+
+/// The number of ranges for which each measured one stands.
+#[derive(Clone, Copy)]
+struct SampleWeights {
+    series: f64,
+    relational: f64,
+}
+
 /// Estimated bytes to copy.
+#[derive(Clone)]
 pub(super) struct Amount {
     pub bytes: Fact<u64>,
     pub relational: Fact<u64>,
@@ -18,21 +107,30 @@ pub(super) struct Amount {
 }
 
 impl Amount {
-    /// Returns the bytes that copies of all replicas of a node would send.
-    pub(super) fn on_node(obs: &Observation, plan: &Plan, node: &Node, measured: &Measured) -> Self {
-        let by_disk = series_by_disk(obs, plan, node);
-        if let Some(mut volume) = measured_volume(obs, node, measured) {
-            if let Fact::Known(on_disk @ 1..) = by_disk {
-                volume.series = volume.series.min(on_disk);
-            }
-            return Self {
-                bytes: Fact::Known(volume.total()),
-                relational: Fact::Known(volume.relational),
-                series: Fact::Known(volume.series),
-                is_upper_bound: volume.is_upper_bound,
-            };
+    pub(super) fn unknown(why: &str) -> Self {
+        Self {
+            bytes: Fact::unknown(why),
+            relational: Fact::unknown(why),
+            series: Fact::unknown(why),
+            is_upper_bound: false,
         }
+    }
 
+    /// Takes the amount from measured ranges. `by_disk`, the result of [`series_by_disk`], limits it.
+    fn from_volume(mut volume: Volume, by_disk: &Fact<u64>) -> Self {
+        if let Fact::Known(on_disk @ 1..) = by_disk {
+            volume.series = volume.series.min(*on_disk);
+        }
+        Self {
+            bytes: Fact::Known(volume.total()),
+            relational: Fact::Known(volume.relational),
+            series: Fact::Known(volume.series),
+            is_upper_bound: volume.is_upper_bound,
+        }
+    }
+
+    /// Estimates the amount from the sizes of a node's stores, and the result of [`series_by_disk`].
+    fn from_stores(plan: &Plan, node: &Node, measured: &Measured, by_disk: Fact<u64>) -> Self {
         let apart = by_disk.known().copied().unwrap_or(0);
         let logical = logical_bytes(node, measured);
         let on_disk = stores(plan, node);
@@ -53,18 +151,15 @@ impl Amount {
     }
 }
 
-/// Returns the volume of a node's replicas, if ranges of both kinds were measured.
-fn measured_volume(obs: &Observation, node: &Node, measured: &Measured) -> Option<Volume> {
-    let series_weight = sample_weight(obs, measured, RangeKind::TimeSeries)?;
-    let relational_weight = sample_weight(obs, measured, RangeKind::Relational)?;
-
+/// Returns the volume of a node's replicas, from the ranges that were measured.
+fn measured_volume(node: &Node, measured: &Measured, weights: SampleWeights) -> Option<Volume> {
     let mut logical = Logical::sum(&measured.ranges, |range| match range.kind {
         _ if !node.holds(range) => 0.0,
-        RangeKind::TimeSeries => series_weight,
-        _ => relational_weight,
+        RangeKind::TimeSeries => weights.series,
+        _ => weights.relational,
     })?;
     // A sample can miss the few large ranges. The stores' own total has them, although it lags.
-    if series_weight > 1.0 || relational_weight > 1.0 {
+    if weights.series > 1.0 || weights.relational > 1.0 {
         logical.scale_to(logical_bytes(node, measured)? as f64);
     }
 
@@ -72,16 +167,6 @@ fn measured_volume(obs: &Observation, node: &Node, measured: &Measured) -> Optio
         logical
             .volume(|database| logical.sent_fraction(database, measured.blocks.get(database)?, &[node.id])),
     )
-}
-
-/// Returns the number of ranges of a kind for which each measured one stands, or `None` if none was measured.
-fn sample_weight(obs: &Observation, measured: &Measured, kind: RangeKind) -> Option<f64> {
-    let sampled = measured.ranges.iter().filter(|row| row.range.kind == kind).count();
-    if sampled == 0 {
-        return None;
-    }
-    let all = obs.ranges.known()?.iter().filter(|range| range.kind == kind).count();
-    Some(all as f64 / sampled as f64)
 }
 
 /// Returns the logical bytes that the stores of a node report. KWDB reports zero until its first measurement.
@@ -127,27 +212,18 @@ pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
 }
 
 /// Returns the bytes of time-series data on a node, if it has none or keeps them on a separate disk.
-fn series_by_disk(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
-    let has_some = match &obs.ranges {
-        Fact::Known(ranges) => {
-            ranges.iter().any(|range| range.kind == RangeKind::TimeSeries && node.holds(range))
-        }
+fn series_by_disk(census: &Fact<RangeCensus>, disks: Disks<'_>, plan: &Plan, node: &Node) -> Fact<u64> {
+    let has_some = match census {
+        Fact::Known(census) => node.stores.keys().any(|store| census.series_stores.contains(store)),
         Fact::Unknown(why) => return Fact::unknown(format!("ranges: {why}")),
     };
     if !has_some {
         return Fact::Known(0);
     }
-    let hosts = HostMap::new(obs, &plan.request.inventory);
-    let disks = Disks::new(&hosts);
+
     match disks.of_series(node) {
         Ok(Some(series)) if series.is_own => Fact::Known(disks.series_bytes(node, &series)),
         Ok(_) => Fact::unknown(format!("{} reports one size for both", name(plan, node))),
         Err(why) => Fact::Unknown(why),
     }
-}
-
-/// Returns the bytes of time-series data that a node keeps outside its stores' disks, or 0 if that is
-/// unknown.
-pub(super) fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
-    series_by_disk(obs, plan, node).known().copied().unwrap_or_default()
 }

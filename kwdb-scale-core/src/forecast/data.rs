@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bytes::{Amount, apart, stores, total};
-use super::measured::Measured;
+use super::bytes::{Amount, Holdings, stores, total};
 use crate::assess::{
     Data, Flow, Layout, Load, Member, Members, balances_series, count_factors, table_factors,
 };
@@ -98,7 +97,7 @@ struct DataReplicas {
 }
 
 impl Moves {
-    pub(super) fn of(obs: &Observation, plan: &Plan) -> Fact<Self> {
+    pub(super) fn of(obs: &Observation, plan: &Plan, holdings: &Holdings) -> Fact<Self> {
         if obs.start_mode().known() == Some(&StartMode::SingleReplica) {
             return Fact::Known(Self::default());
         }
@@ -151,7 +150,7 @@ impl Moves {
         };
         let count = |kind| ranges.iter().filter(|range| Data::of(range) == kind).count() as f64;
         let series = part(count(Data::Series), count(Data::Series) + count(Data::Relational));
-        let parts = parts(obs, plan, ranges, &zones);
+        let parts = parts(obs, plan, holdings, ranges, &zones);
         let mut moves = Self { kept, series, leaving: leaving.all, parts, ..Self::default() };
         moves.walk(obs, plan, &leaving, &wanted);
         if !requests_series || !balances_series(obs, &plan.request) {
@@ -244,14 +243,21 @@ pub(super) fn staying<'a>(obs: &'a Observation, plan: &Plan) -> Vec<&'a Node> {
     obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect()
 }
 
-fn parts(obs: &Observation, plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> BTreeMap<Member, Parts> {
+fn parts(
+    obs: &Observation,
+    plan: &Plan,
+    holdings: &Holdings,
+    ranges: &[RangeRow],
+    zones: &ZoneSet,
+) -> BTreeMap<Member, Parts> {
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
     let (staying, counted) = (staying(obs, plan), plan.members_after);
     let layout = Layout::new(obs, staying.iter().copied(), &plan.change.add);
     let flow = Flow::new(ranges, zones, Members { leaving: &leaving, staying: &staying, layout, counted });
     // Only the proportions matter. A node of unknown size counts as small.
-    let bytes =
-        |node: &Node| stores(plan, node).known().copied().unwrap_or(0).saturating_add(apart(obs, plan, node));
+    let bytes = |node: &Node| {
+        stores(plan, node).known().copied().unwrap_or(0).saturating_add(holdings.separate_series_bytes(node))
+    };
     let load = |node: &&Node| Load {
         node: node.id,
         bytes: bytes(node).max(1 << 20),
@@ -285,19 +291,11 @@ pub(super) fn amount_sent(
     obs: &Observation,
     plan: &Plan,
     moves: &Fact<Moves>,
-    measured: &Measured,
+    holdings: &Holdings,
 ) -> Amount {
     let moves = match moves {
         Fact::Known(moves) => moves,
-        Fact::Unknown(why) => {
-            let unknown = || Fact::Unknown(why.clone());
-            return Amount {
-                bytes: unknown(),
-                relational: unknown(),
-                series: unknown(),
-                is_upper_bound: false,
-            };
-        }
+        Fact::Unknown(why) => return Amount::unknown(why),
     };
 
     let leaving = plan.leaving.iter().filter_map(|leaving| obs.nodes.get(&leaving.node));
@@ -306,7 +304,7 @@ pub(super) fn amount_sent(
     let senders: Vec<(Amount, f64)> = emptied
         .chain(balanced)
         .filter(|(_, share)| *share > 0.0)
-        .map(|(node, share)| (Amount::on_node(obs, plan, node, measured), share))
+        .map(|(node, share)| (holdings.amount(node), share))
         .collect();
 
     let sum = |part: fn(&Amount) -> &Fact<u64>| {

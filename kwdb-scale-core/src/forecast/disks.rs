@@ -4,9 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::bytes::{Amount, apart, name, stores, total};
+use super::bytes::{Holdings, name, stores, total};
 use super::data::{Moves, staying, whole};
-use super::measured::Measured;
 use crate::assess::{Disk, Disks, Member};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, Space};
@@ -88,15 +87,15 @@ pub(super) fn of(
     obs: &Observation,
     plan: &Plan,
     moves: &Fact<Moves>,
-    measured: &Measured,
+    holdings: &Holdings,
 ) -> Fact<Vec<DiskUse>> {
     match moves {
-        Fact::Known(moves) => uses(obs, plan, moves, measured).map_or_else(Fact::Unknown, Fact::Known),
+        Fact::Known(moves) => uses(obs, plan, moves, holdings).map_or_else(Fact::Unknown, Fact::Known),
         Fact::Unknown(why) => Fact::Unknown(why.clone()),
     }
 }
 
-fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> Result<Vec<DiskUse>, String> {
+fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> Result<Vec<DiskUse>, String> {
     let staying = &staying(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
     let disks = Disks::new(&hosts);
@@ -104,12 +103,13 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> R
         return Err(format!("a time-series disk was not read: {why}"));
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let data = |node: &Node| data_in_stores(obs, plan, node, measured);
+    let data = |node: &Node| data_in_stores(plan, node, holdings);
     let sum = |nodes: &[&Node]| match total(nodes.iter().map(|node| data(node))) {
         Fact::Known(bytes) => Ok(bytes as f64),
         Fact::Unknown(why) => Err(why),
     };
-    let series = |nodes: &[&Node]| nodes.iter().map(|node| apart(obs, plan, node) as f64).sum::<f64>();
+    let series =
+        |nodes: &[&Node]| nodes.iter().map(|node| holdings.separate_series_bytes(node) as f64).sum::<f64>();
     let new = plan.change.add.len();
     // Each pair holds the bytes in the stores, and the bytes on separate time-series disks.
     let coming = [sum(&leaving)? * moves.kept, series(&leaving) * moves.kept];
@@ -121,7 +121,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> R
         staying.iter().map(|node| (node, Role::Stays)).chain(leaving.iter().map(|node| (node, Role::Leaves)))
     {
         let parts = moves.parts_of(&Member::Node(node.id));
-        let freed = freed_fraction(obs, plan, node, measured);
+        let freed = freed_fraction(plan, node, holdings);
         let gain = |own: f64, coming: f64, in_all: f64, freed: f64| match role {
             Role::Leaves => -own,
             _ if new > 0 && !moves.parts.is_empty() => {
@@ -183,22 +183,22 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> R
 }
 
 /// Returns the bytes in the stores of a node that can move. Others, such as write-ahead logs, do not.
-fn data_in_stores(obs: &Observation, plan: &Plan, node: &Node, measured: &Measured) -> Fact<u64> {
-    let held = Amount::on_node(obs, plan, node, measured);
-    let data = if apart(obs, plan, node) > 0 { held.relational } else { held.bytes };
+fn data_in_stores(plan: &Plan, node: &Node, holdings: &Holdings) -> Fact<u64> {
+    let held = holdings.amount(node);
+    let data = if holdings.separate_series_bytes(node) > 0 { held.relational } else { held.bytes };
     stores(plan, node).map(|used| data.known().map_or(used, |data| used.min(*data)))
 }
 
 /// Returns the fraction of the data that leaves a node's stores whose space is freed. Time-series files stay
 /// until a vacuum, so nothing is promised if their share is unknown.
-fn freed_fraction(obs: &Observation, plan: &Plan, node: &Node, measured: &Measured) -> f64 {
-    if apart(obs, plan, node) > 0 {
+fn freed_fraction(plan: &Plan, node: &Node, holdings: &Holdings) -> f64 {
+    if holdings.separate_series_bytes(node) > 0 {
         return 1.0;
     }
 
     // The size of relational data on disk is not reported, so take it as what the time-series files leave.
-    let series = Amount::on_node(obs, plan, node, measured).series;
-    match (series, data_in_stores(obs, plan, node, measured)) {
+    let series = holdings.amount(node).series;
+    match (series, data_in_stores(plan, node, holdings)) {
         (Fact::Known(series), Fact::Known(data @ 1..)) => data.saturating_sub(series) as f64 / data as f64,
         _ => 0.0,
     }

@@ -82,8 +82,9 @@ pub struct Faster {
 /// ```
 pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measured>) -> Forecast {
     let measured = measured.cloned().unwrap_or_default();
-    let moves = data::Moves::of(observation, plan);
-    let amount = data::amount_sent(observation, plan, &moves, &measured);
+    let holdings = bytes::Holdings::new(observation, plan, &measured);
+    let moves = data::Moves::of(observation, plan, &holdings);
+    let amount = data::amount_sent(observation, plan, &moves, &holdings);
     let at = |rate: Option<Rate>| {
         duration::of(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
     };
@@ -92,7 +93,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let (duration, basis) = at(asked);
     let higher = Rate::new(rate.saturating_mul(4))
         .filter(|_| duration.known().is_some_and(|duration| *duration > LONG));
-    let disks = disks::of(observation, plan, &moves, &measured);
+    let disks = disks::of(observation, plan, &moves, &holdings);
     Forecast {
         faster: higher.and_then(|rate| Some(Faster { rate, duration: *at(Some(rate)).0.known()? })),
         fullest: disks::fullest(&disks),
