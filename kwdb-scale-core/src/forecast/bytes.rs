@@ -133,7 +133,7 @@ impl Amount {
     fn from_stores(plan: &Plan, node: &Node, measured: &Measured, by_disk: Fact<u64>) -> Self {
         let apart = by_disk.known().copied().unwrap_or(0);
         let logical = logical_bytes(node, measured);
-        let on_disk = stores(plan, node);
+        let on_disk = used_bytes(plan, node);
         let in_stores = match logical {
             // The files of a store include logs and preallocated space, which are not copied.
             Some(logical) if apart == 0 => Fact::Known(logical),
@@ -178,7 +178,7 @@ fn logical_bytes(node: &Node, measured: &Measured) -> Option<u64> {
     sizes.sum::<Option<u64>>().filter(|bytes| *bytes > 0)
 }
 
-pub(super) fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
+pub(super) fn sum_if_known(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
     let mut sum = 0_u64;
     for fact in facts {
         match fact {
@@ -190,17 +190,17 @@ pub(super) fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
 }
 
 /// Returns a node's display name.
-pub(super) fn name(plan: &Plan, node: &Node) -> String {
+pub(super) fn display_name(plan: &Plan, node: &Node) -> String {
     plan.host_of(node.id).map_or_else(|| node.id.to_string(), ToString::to_string)
 }
 
 /// Returns the bytes in the stores of a node. Unknown in the first minute after a start, when KWDB reports 0.
-pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
-    let name = || name(plan, node);
+pub(super) fn used_bytes(plan: &Plan, node: &Node) -> Fact<u64> {
+    let name = || display_name(plan, node);
     if node.stores.is_empty() {
         return Fact::unknown(format!("{} has not reported its stores", name()));
     }
-    total(node.stores.values().map(|store| match (store.status.used, &store.replicas) {
+    sum_if_known(node.stores.values().map(|store| match (store.status.used, &store.replicas) {
         (Some(0), Fact::Known(0)) => Fact::Known(0),
         _ if is_never_measured(&store.status) => {
             Fact::unknown(format!("{} reports 0 bytes, as it does if its store is a symbolic link", name()))
@@ -223,7 +223,7 @@ fn series_by_disk(census: &Fact<RangeCensus>, disks: Disks<'_>, plan: &Plan, nod
 
     match disks.of_series(node) {
         Ok(Some(series)) if series.is_own => Fact::Known(disks.series_bytes(node, &series)),
-        Ok(_) => Fact::unknown(format!("{} reports one size for both", name(plan, node))),
+        Ok(_) => Fact::unknown(format!("{} reports one size for both", display_name(plan, node))),
         Err(why) => Fact::Unknown(why),
     }
 }

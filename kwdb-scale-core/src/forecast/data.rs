@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bytes::{Amount, Holdings, stores, total};
+use super::bytes::{Amount, Holdings, sum_if_known, used_bytes};
 use crate::assess::{
     Data, Flow, Layout, Load, Member, Members, balances_series, count_factors, table_factors,
 };
@@ -22,9 +22,9 @@ pub(super) struct Move {
     /// Number of time-series replicas among them that cannot be requested.
     pub series: f64,
     /// Effective number of receiving stores: `replicas` divided by the most that one store receives.
-    pub takers: f64,
+    pub receivers: f64,
     /// Average number of replicas on a node afterwards, which determines the length of a scanner round.
-    pub on_each: f64,
+    pub replicas_per_node: f64,
 }
 
 /// The replicas that a plan moves.
@@ -54,12 +54,12 @@ pub(super) struct Moves {
     /// Fraction of all members' data that gets an extra copy, because ranges need more replicas.
     pub added: f64,
     /// The shares of each remaining and each new node.
-    pub parts: BTreeMap<Member, Parts>,
+    pub shares: BTreeMap<Member, Shares>,
 }
 
 /// The shares that one node gets, as fractions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Parts {
+pub(super) struct Shares {
     /// Share of the leaving nodes' data.
     pub of_leaving: f64,
     /// Share of all data, once the cluster is balanced.
@@ -69,20 +69,20 @@ pub(super) struct Parts {
 }
 
 /// Rounds an estimate to a non-negative integer.
-pub(super) fn whole(count: f64) -> u64 {
+pub(super) fn round_to_u64(count: f64) -> u64 {
     count.round().max(0.0) as u64
 }
 
 /// Replicas of the nodes that leave.
 #[derive(Default)]
-struct Leaving {
+struct LeavingReplicas {
     /// Number of replicas that move instead of being dropped.
     placed: f64,
     all: f64,
     series: f64,
     /// Like `placed` and `all`, but without system ranges, which are small.
-    own_placed: f64,
-    own_all: f64,
+    user_placed: f64,
+    user_all: f64,
 }
 
 /// Replicas of the ranges that hold nearly all bytes: those of tables, if there are any.
@@ -97,7 +97,7 @@ struct DataReplicas {
 }
 
 impl Moves {
-    pub(super) fn of(obs: &Observation, plan: &Plan, holdings: &Holdings) -> Fact<Self> {
+    pub(super) fn estimate(obs: &Observation, plan: &Plan, holdings: &Holdings) -> Fact<Self> {
         if obs.start_mode().known() == Some(&StartMode::SingleReplica) {
             return Fact::Known(Self::default());
         }
@@ -108,7 +108,7 @@ impl Moves {
         };
         let gone: BTreeSet<StoreId> =
             plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
-        let mut leaving = Leaving::default();
+        let mut leaving = LeavingReplicas::default();
         let mut wanted = vec![0.0; plan.change.add.len()];
         let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
         let mut sized = DataReplicas::default();
@@ -128,8 +128,8 @@ impl Moves {
                 leaving.series += placed;
             }
             if is_own {
-                leaving.own_all += here as f64;
-                leaving.own_placed += placed;
+                leaving.user_all += here as f64;
+                leaving.user_placed += placed;
             }
             for (index, wanted) in wanted.iter_mut().enumerate() {
                 let more =
@@ -144,45 +144,45 @@ impl Moves {
                     need(plan.members_before + wanted.len()).saturating_sub(need(plan.members_before)) as f64;
             }
         }
-        let kept = match leaving.own_all > 0.0 {
-            true => leaving.own_placed / leaving.own_all,
-            false => part(leaving.placed, leaving.all),
+        let kept = match leaving.user_all > 0.0 {
+            true => leaving.user_placed / leaving.user_all,
+            false => ratio(leaving.placed, leaving.all),
         };
         let count = |kind| ranges.iter().filter(|range| Data::of(range) == kind).count() as f64;
-        let series = part(count(Data::Series), count(Data::Series) + count(Data::Relational));
-        let parts = parts(obs, plan, holdings, ranges, &zones);
-        let mut moves = Self { kept, series, leaving: leaving.all, parts, ..Self::default() };
-        moves.walk(obs, plan, &leaving, &wanted);
+        let series = ratio(count(Data::Series), count(Data::Series) + count(Data::Relational));
+        let shares = shares_by_member(obs, plan, holdings, ranges, &zones);
+        let mut moves = Self { kept, series, leaving: leaving.all, shares, ..Self::default() };
+        moves.simulate_steps(obs, plan, &leaving, &wanted);
         if !requests_series || !balances_series(obs, &plan.request) {
             // The scanners fill the share that is left for time-series ranges with any range that a new node
             // still lacks.
             let (all, series) = (ranges.len() as f64, count(Data::Series));
-            let lacking = (all - series) * (1.0 - part(moves.spread.on_each, all)).max(0.0);
-            moves.unrequested = part(series, series + lacking);
+            let lacking = (all - series) * (1.0 - ratio(moves.spread.replicas_per_node, all)).max(0.0);
+            moves.unrequested = ratio(series, series + lacking);
         }
-        moves.times = part(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
-        moves.added = part(sized.added, sized.before);
-        moves.evened = part(moves.balanced(plan, &sized), sized.before);
+        moves.times = ratio(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
+        moves.added = ratio(sized.added, sized.before);
+        moves.evened = ratio(moves.replicas_from_balancing(plan, &sized), sized.before);
         Fact::Known(moves)
     }
 
     /// Returns the shares of a node. One that leaves in a later batch gets an average share until then.
-    pub(super) fn parts_of(&self, member: &Member) -> Parts {
-        let average = Parts { of_leaving: part(1.0, self.parts.len() as f64), ..Parts::default() };
-        self.parts.get(member).copied().unwrap_or(average)
+    pub(super) fn shares_of(&self, member: &Member) -> Shares {
+        let average = Shares { of_leaving: ratio(1.0, self.shares.len() as f64), ..Shares::default() };
+        self.shares.get(member).copied().unwrap_or(average)
     }
 
     /// Counts the replicas that new nodes get by balancing, in addition to those that ranges gain and those that leave other nodes.
-    fn balanced(&self, plan: &Plan, sized: &DataReplicas) -> f64 {
-        let new: Vec<Parts> =
-            plan.change.add.iter().map(|host| self.parts_of(&Member::Host(host.clone()))).collect();
-        let taken = new.iter().map(|parts| parts.of_leaving).sum::<f64>().min(1.0);
-        let settled = sized.after * new.iter().map(|parts| parts.of_data).sum::<f64>();
+    fn replicas_from_balancing(&self, plan: &Plan, sized: &DataReplicas) -> f64 {
+        let new: Vec<Shares> =
+            plan.change.add.iter().map(|host| self.shares_of(&Member::Host(host.clone()))).collect();
+        let taken = new.iter().map(|shares| shares.of_leaving).sum::<f64>().min(1.0);
+        let settled = sized.after * new.iter().map(|shares| shares.of_data).sum::<f64>();
         (settled - sized.added - sized.placed * taken).max(0.0)
     }
 
     /// Simulates the steps while tracking each node's replica count, and records the moves of each step.
-    fn walk(&mut self, obs: &Observation, plan: &Plan, leaving: &Leaving, wanted: &[f64]) {
+    fn simulate_steps(&mut self, obs: &Observation, plan: &Plan, leaving: &LeavingReplicas, wanted: &[f64]) {
         let count = |node: &Node| node.replicas.known().map_or(0.0, |n| *n as f64);
         let mut nodes: Vec<(Member, f64)> = obs
             .nodes
@@ -190,21 +190,21 @@ impl Moves {
             .filter(|node| node.class == NodeClass::Member || plan.leaving(node.id).is_some())
             .map(|node| (Member::Node(node.id), count(node)))
             .collect();
-        let (placed, series) = (part(leaving.placed, leaving.all), part(leaving.series, leaving.placed));
+        let (placed, series) = (ratio(leaving.placed, leaving.all), ratio(leaving.series, leaving.placed));
         let per_store = |node: &Node| {
-            Some(self.parts.get(&Member::Node(node.id))?.of_leaving / node.stores.len().max(1) as f64)
+            Some(self.shares.get(&Member::Node(node.id))?.of_leaving / node.stores.len().max(1) as f64)
         };
-        let takers = part(1.0, obs.nodes.values().filter_map(per_store).fold(0.0, f64::max)).max(1.0);
+        let receivers = ratio(1.0, obs.nodes.values().filter_map(per_store).fold(0.0, f64::max)).max(1.0);
         let (mut joined, mut empty) = (wanted.iter(), 0.0);
         for step in &plan.steps {
             match step {
                 Step::Join { host, .. } => {
                     let (member, replicas) =
                         (Member::Host(host.clone()), joined.next().copied().unwrap_or_default());
-                    empty += self.parts_of(&member).of_leaving.ceil().min(1.0);
+                    empty += self.shares_of(&member).of_leaving.ceil().min(1.0);
                     nodes.push((member, replicas));
-                    let on_each = mean(&nodes);
-                    self.grown.push(Move { replicas, series: 0.0, takers: 1.0, on_each });
+                    let replicas_per_node = mean_replicas(&nodes);
+                    self.grown.push(Move { replicas, series: 0.0, receivers: 1.0, replicas_per_node });
                 }
                 Step::AwaitEmpty { nodes: out } | Step::AwaitRepair { nodes: out } => {
                     let leaves =
@@ -212,24 +212,31 @@ impl Moves {
                     let replicas =
                         placed * nodes.iter().filter(|node| leaves(node)).map(|(_, n)| n).sum::<f64>();
                     nodes.retain(|node| !leaves(node));
-                    let present: f64 = nodes.iter().map(|(member, _)| self.parts_of(member).of_leaving).sum();
+                    let present: f64 =
+                        nodes.iter().map(|(member, _)| self.shares_of(member).of_leaving).sum();
                     for (member, n) in &mut nodes {
-                        *n += replicas * part(self.parts_of(member).of_leaving, present);
+                        *n += replicas * ratio(self.shares_of(member).of_leaving, present);
                     }
                     // The allocator prefers the emptiest stores.
-                    let takers = Some(std::mem::take(&mut empty)).filter(|new| *new > 0.0).unwrap_or(takers);
+                    let receivers =
+                        Some(std::mem::take(&mut empty)).filter(|new| *new > 0.0).unwrap_or(receivers);
                     let series = replicas * series;
-                    self.emptied.push(Move { replicas, series, takers, on_each: mean(&nodes) });
+                    self.emptied.push(Move {
+                        replicas,
+                        series,
+                        receivers,
+                        replicas_per_node: mean_replicas(&nodes),
+                    });
                 }
                 _ => {}
             }
         }
         let all: f64 = nodes.iter().map(|(_, n)| n).sum();
         let new = nodes.iter().filter(|(member, _)| matches!(member, Member::Host(_)));
-        let lacking = new.map(|(member, n)| (all * self.parts_of(member).of_replicas - n).max(0.0));
+        let lacking = new.map(|(member, n)| (all * self.shares_of(member).of_replicas - n).max(0.0));
         let replicas = lacking.clone().sum();
-        let takers = part(replicas, lacking.fold(0.0, f64::max)).max(1.0);
-        self.spread = Move { replicas, series: 0.0, takers, on_each: mean(&nodes) };
+        let receivers = ratio(replicas, lacking.fold(0.0, f64::max)).max(1.0);
+        self.spread = Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(&nodes) };
     }
 
     pub(super) fn replicas(&self) -> f64 {
@@ -239,24 +246,28 @@ impl Moves {
 }
 
 /// Returns the members that stay.
-pub(super) fn staying<'a>(obs: &'a Observation, plan: &Plan) -> Vec<&'a Node> {
+pub(super) fn remaining_members<'a>(obs: &'a Observation, plan: &Plan) -> Vec<&'a Node> {
     obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect()
 }
 
-fn parts(
+fn shares_by_member(
     obs: &Observation,
     plan: &Plan,
     holdings: &Holdings,
     ranges: &[RangeRow],
     zones: &ZoneSet,
-) -> BTreeMap<Member, Parts> {
+) -> BTreeMap<Member, Shares> {
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let (staying, counted) = (staying(obs, plan), plan.members_after);
+    let (staying, counted) = (remaining_members(obs, plan), plan.members_after);
     let layout = Layout::new(obs, staying.iter().copied(), &plan.change.add);
     let flow = Flow::new(ranges, zones, Members { leaving: &leaving, staying: &staying, layout, counted });
     // Only the proportions matter. A node of unknown size counts as small.
     let bytes = |node: &Node| {
-        stores(plan, node).known().copied().unwrap_or(0).saturating_add(holdings.separate_series_bytes(node))
+        used_bytes(plan, node)
+            .known()
+            .copied()
+            .unwrap_or(0)
+            .saturating_add(holdings.separate_series_bytes(node))
     };
     let load = |node: &&Node| Load {
         node: node.id,
@@ -269,20 +280,20 @@ fn parts(
     let (all_data, all_replicas) = (data.values().sum(), replicas.values().sum());
     let of = |((member, data), replicas): ((Member, f64), f64)| {
         let arriving = inflow.onto(&member).and_then(|share| share.expected).unwrap_or(0);
-        let of_leaving = part(arriving as f64, inflow.total() as f64);
+        let of_leaving = ratio(arriving as f64, inflow.total() as f64);
         (
             member,
-            Parts { of_leaving, of_data: part(data, all_data), of_replicas: part(replicas, all_replicas) },
+            Shares { of_leaving, of_data: ratio(data, all_data), of_replicas: ratio(replicas, all_replicas) },
         )
     };
     data.into_iter().zip(replicas.into_values()).map(of).collect()
 }
 
-fn part(of: f64, all: f64) -> f64 {
+fn ratio(of: f64, all: f64) -> f64 {
     if all > 0.0 { of / all } else { 0.0 }
 }
 
-fn mean(nodes: &[(Member, f64)]) -> f64 {
+fn mean_replicas(nodes: &[(Member, f64)]) -> f64 {
     nodes.iter().map(|(_, n)| n).sum::<f64>() / nodes.len().max(1) as f64
 }
 
@@ -308,7 +319,11 @@ pub(super) fn amount_sent(
         .collect();
 
     let sum = |part: fn(&Amount) -> &Fact<u64>| {
-        total(senders.iter().map(|(held, share)| part(held).clone().map(|bytes| whole(bytes as f64 * share))))
+        sum_if_known(
+            senders
+                .iter()
+                .map(|(held, share)| part(held).clone().map(|bytes| round_to_u64(bytes as f64 * share))),
+        )
     };
     Amount {
         bytes: sum(|held| &held.bytes),

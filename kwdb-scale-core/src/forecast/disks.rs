@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::bytes::{Holdings, name, stores, total};
-use super::data::{Moves, staying, whole};
+use super::bytes::{Holdings, display_name, sum_if_known, used_bytes};
+use super::data::{Moves, remaining_members, round_to_u64};
 use crate::assess::{Disk, Disks, Member};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, Space};
@@ -83,20 +83,25 @@ pub(super) fn fullest(disks: &Fact<Vec<DiskUse>>) -> Fact<Fullest> {
     Fact::from_option(fullest, "no remaining member has reported its disks")
 }
 
-pub(super) fn of(
+pub(super) fn estimate(
     obs: &Observation,
     plan: &Plan,
     moves: &Fact<Moves>,
     holdings: &Holdings,
 ) -> Fact<Vec<DiskUse>> {
     match moves {
-        Fact::Known(moves) => uses(obs, plan, moves, holdings).map_or_else(Fact::Unknown, Fact::Known),
+        Fact::Known(moves) => disk_uses(obs, plan, moves, holdings).map_or_else(Fact::Unknown, Fact::Known),
         Fact::Unknown(why) => Fact::Unknown(why.clone()),
     }
 }
 
-fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> Result<Vec<DiskUse>, String> {
-    let staying = &staying(obs, plan);
+fn disk_uses(
+    obs: &Observation,
+    plan: &Plan,
+    moves: &Moves,
+    holdings: &Holdings,
+) -> Result<Vec<DiskUse>, String> {
+    let staying = &remaining_members(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
     let disks = Disks::new(&hosts);
     if let Some(why) = disks.unknown_series(staying).into_iter().next() {
@@ -104,7 +109,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> R
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
     let data = |node: &Node| data_in_stores(plan, node, holdings);
-    let sum = |nodes: &[&Node]| match total(nodes.iter().map(|node| data(node))) {
+    let sum = |nodes: &[&Node]| match sum_if_known(nodes.iter().map(|node| data(node))) {
         Fact::Known(bytes) => Ok(bytes as f64),
         Fact::Unknown(why) => Err(why),
     };
@@ -120,17 +125,17 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> R
     for (node, role) in
         staying.iter().map(|node| (node, Role::Stays)).chain(leaving.iter().map(|node| (node, Role::Leaves)))
     {
-        let parts = moves.parts_of(&Member::Node(node.id));
+        let shares = moves.shares_of(&Member::Node(node.id));
         let freed = freed_fraction(plan, node, holdings);
         let gain = |own: f64, coming: f64, in_all: f64, freed: f64| match role {
             Role::Leaves => -own,
-            _ if new > 0 && !moves.parts.is_empty() => {
-                let change = in_all * parts.of_data - own;
+            _ if new > 0 && !moves.shares.is_empty() => {
+                let change = in_all * shares.of_data - own;
                 if change < 0.0 { change * freed } else { change }
             }
-            _ => coming * parts.of_leaving,
+            _ => coming * shares.of_leaving,
         };
-        let data_part = match (data(node), stores(plan, node)) {
+        let data_part = match (data(node), used_bytes(plan, node)) {
             (Fact::Known(data), Fact::Known(used @ 1..)) if role == Role::Stays => data as f64 / used as f64,
             _ => 1.0,
         };
@@ -140,11 +145,12 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> R
         for ((_, disk), store) in disks.of_stores(node).into_iter().zip(node.stores.values()) {
             let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64 * data_part);
             match by_df.next().flatten().or(disk) {
-                Some(disk) => {
-                    all.push((None, percents(disk, gain(own, coming[0] / count, in_all[0] / count, freed))))
-                }
+                Some(disk) => all.push((
+                    None,
+                    percent_before_and_after(disk, gain(own, coming[0] / count, in_all[0] / count, freed)),
+                )),
                 None if role == Role::Leaves => {}
-                None => return Err(format!("{} does not report its disk usage", name(plan, node))),
+                None => return Err(format!("{} does not report its disk usage", display_name(plan, node))),
             }
         }
         if let Ok(Some(own)) = disks.of_series(node)
@@ -154,7 +160,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> R
             let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], in_all[1], 0.0);
             all.push((
                 Some(own.directory.to_owned()),
-                percents(as_df(obs, own.host, own.space), sharing * gain),
+                percent_before_and_after(without_reserved_blocks(obs, own.host, own.space), sharing * gain),
             ));
         }
         if let Some((directory, (now, after))) =
@@ -173,9 +179,12 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> R
     let joining = |host: &HostName| {
         let spaces: Vec<Disk> = store_disks(obs, host).into_iter().flatten().collect();
         let has_own = disks.of_new_host(host).is_ok_and(|disk| disk.is_own);
-        let part = moves.parts_of(&Member::Host(host.clone())).of_data;
+        let part = moves.shares_of(&Member::Host(host.clone())).of_data;
         let each = (in_all[0] + if has_own { 0.0 } else { in_all[1] }) * part / spaces.len() as f64;
-        let (now, after) = spaces.iter().map(|disk| percents(*disk, each)).max_by_key(|(_, after)| *after)?;
+        let (now, after) = spaces
+            .iter()
+            .map(|disk| percent_before_and_after(*disk, each))
+            .max_by_key(|(_, after)| *after)?;
         Some(DiskUse { node: None, host: Some(host.clone()), role: Role::Joins, directory: None, now, after })
     };
     found.extend(plan.change.add.iter().filter_map(joining));
@@ -186,7 +195,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, holdings: &Holdings) -> R
 fn data_in_stores(plan: &Plan, node: &Node, holdings: &Holdings) -> Fact<u64> {
     let held = holdings.amount(node);
     let data = if holdings.separate_series_bytes(node) > 0 { held.relational } else { held.bytes };
-    stores(plan, node).map(|used| data.known().map_or(used, |data| used.min(*data)))
+    used_bytes(plan, node).map(|used| data.known().map_or(used, |data| used.min(*data)))
 }
 
 /// Returns the fraction of the data that leaves a node's stores whose space is freed. Time-series files stay
@@ -211,20 +220,20 @@ fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
         .into_iter()
         .flat_map(|machine| &machine.file_systems)
         .filter(|f| f.purpose == DirectoryUse::Store);
-    stores.map(|store| Some(as_df(obs, host, store.space.known()?))).collect()
+    stores.map(|store| Some(without_reserved_blocks(obs, host, store.space.known()?))).collect()
 }
 
 /// Returns a disk's size without reserved blocks, so that its percentage matches that of `df`.
-fn as_df(obs: &Observation, host: &HostName, space: &Space) -> Disk {
+fn without_reserved_blocks(obs: &Observation, host: &HostName, space: &Space) -> Disk {
     let reserved = obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved.get(&space.mount));
     Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }
 }
 
 /// Returns how full a disk is before and after it gains some bytes, rounded up as `df` does.
-fn percents(disk: Disk, gain: f64) -> (u32, u32) {
+fn percent_before_and_after(disk: Disk, gain: f64) -> (u32, u32) {
     let taken = disk.size.saturating_sub(disk.room.saturating_sub(disk.used)) as f64;
     let percent = |bytes: f64| {
-        u32::try_from(whole((100.0 * bytes / disk.size.max(1) as f64).ceil())).unwrap_or(u32::MAX)
+        u32::try_from(round_to_u64((100.0 * bytes / disk.size.max(1) as f64).ceil())).unwrap_or(u32::MAX)
     };
     (percent(taken), percent(taken + gain))
 }

@@ -29,7 +29,7 @@ use jiff::SignedDuration;
 
 use super::bytes::Amount;
 use super::data::{Move, Moves};
-use super::measured::{Former, Measured, drops, samples};
+use super::measured::{Former, Measured, drops_replicas, sampling_time};
 use crate::assess::balances_series;
 use crate::fact::Fact;
 use crate::gone::known_to_all;
@@ -50,26 +50,26 @@ const SCAN_ROUND: f64 = 600.0;
 const SCAN_ROUNDS: f64 = 1.8;
 /// Replicas a second that leave a node when we request the moves. Measured at 6 to 13 on a real V3.2.1 whose
 /// nodes shared two processors.
-const CHANGES: f64 = 8.0;
+const MOVES_PER_SECOND: f64 = 8.0;
 /// Seconds on the caller's clock until [`Pace::Tail`] detects that the scanners have slowed down.
 const HURRY_AFTER: f64 = 30.0;
 /// Fraction of the scanners' time that [`Pace::Tail`] takes to fill a new node. It depends on when progress
 /// slows down, and was measured between 0.1 and 0.4.
-const STEADY: f64 = 0.22;
+const TAIL_FILL_FRACTION: f64 = 0.22;
 /// Number of remaining replicas from which [`Pace::Tail`] requests the moves immediately.
-const LAST: f64 = 32.0;
+const TAIL_REPLICAS: f64 = 32.0;
 /// Factor by which copies take longer than the rate implies, because receivers are sometimes idle: without
 /// and with our requests.
 const IDLE: (f64, f64) = (1.75, 1.3);
 /// Seconds for a node to start and to join.
-const JOIN: f64 = 10.0;
+const JOIN_SECONDS: f64 = 10.0;
 /// Seconds for a node to end its process.
-const QUIT: f64 = 2.0;
+const QUIT_SECONDS: f64 = 2.0;
 /// Seconds for all the queries and commands of an operation.
-const TALK: f64 = 1.5;
+const COMMAND_SECONDS: f64 = 1.5;
 /// Seconds between a node's reports of its counts, and so the minimum spacing of the samples in a wait for
 /// balance.
-const STATUS: f64 = 10.0;
+const STATUS_INTERVAL: f64 = 10.0;
 
 /// The parameters that determine how fast replicas move, by the servers' clocks.
 struct Speed {
@@ -83,7 +83,7 @@ struct Speed {
 
 impl Speed {
     fn seconds(&self, step: &Move) -> f64 {
-        let round = (step.on_each * SCAN_IDLE).min(SCAN_ROUND);
+        let round = (step.replicas_per_node * SCAN_IDLE).min(SCAN_ROUND);
         let scanned = |replicas: f64| {
             // With only a few ranges, the scanner reaches the last one sooner.
             SCAN_ROUNDS * round * replicas / (replicas + 2.0)
@@ -92,13 +92,15 @@ impl Speed {
             Pace::Server => scanned(step.replicas),
             Pace::Tail => {
                 // The last ranges are requested even if the scanners have not slowed down.
-                let before_the_last = round * (step.replicas - LAST).max(0.0) / step.replicas.max(1.0);
-                scanned(step.replicas).min(self.hurry_after.min(before_the_last) + step.replicas / CHANGES)
+                let before_the_last =
+                    round * (step.replicas - TAIL_REPLICAS).max(0.0) / step.replicas.max(1.0);
+                scanned(step.replicas)
+                    .min(self.hurry_after.min(before_the_last) + step.replicas / MOVES_PER_SECOND)
             }
-            Pace::Full => step.replicas / CHANGES,
+            Pace::Full => step.replicas / MOVES_PER_SECOND,
         };
         let idle = if self.pace == Pace::Server { IDLE.0 } else { IDLE.1 };
-        let copied = step.replicas * self.bytes_per_replica / (self.rate * step.takers.max(1.0)) * idle;
+        let copied = step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle;
         moved.max(scanned(step.series)).max(copied)
     }
 }
@@ -110,7 +112,7 @@ fn hurry_after(drops: bool, measured: &Measured) -> f64 {
 }
 
 /// Returns the duration of the plan and its basis. `rate` replaces both of the cluster's rates.
-pub(super) fn of(
+pub(super) fn estimate(
     obs: &Observation,
     plan: &Plan,
     moves: &Fact<Moves>,
@@ -141,17 +143,18 @@ pub(super) fn of(
         },
         rate: rate(RECOVERY_RATE),
         bytes_per_replica: copied / moves.replicas().max(1.0),
-        hurry_after: hurry_after(drops(plan), measured),
+        hurry_after: hurry_after(drops_replicas(plan), measured),
     };
-    let (factor, basis) = correction(&speed, moves, drops(plan), measured).unwrap_or_else(|| {
-        let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };
-        (1.0, format!("the servers' settings{why}"))
-    });
+    let (factor, basis) = correction_from_history(&speed, moves, drops_replicas(plan), measured)
+        .unwrap_or_else(|| {
+            let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };
+            (1.0, format!("the servers' settings{why}"))
+        });
     let policy = &plan.policy;
-    let (samples, expiry) = (samples(policy).as_secs_f64(), f64::from(release.liveness_expiry_secs));
+    let (samples, expiry) = (sampling_time(policy).as_secs_f64(), f64::from(release.liveness_expiry_secs));
     // `theirs` is in seconds on the servers' clocks, and `ours` on the caller's.
-    let (mut theirs, mut ours) = match repair_begins(obs, plan) {
-        Fact::Known(wait) => (wait, TALK),
+    let (mut theirs, mut ours) = match seconds_until_repair(obs, plan) {
+        Fact::Known(wait) => (wait, COMMAND_SECONDS),
         Fact::Unknown(why) => return (Fact::Unknown(why), String::new()),
     };
     let (mut emptied, mut grown) = (moves.emptied.iter(), moves.grown.iter());
@@ -159,17 +162,19 @@ pub(super) fn of(
     for step in &plan.steps {
         let is_stop = matches!(step, Step::Stop { .. });
         match step {
-            Step::Join { .. } => theirs += JOIN + grown.next().map_or(0.0, |step| speed.seconds(step)),
+            Step::Join { .. } => {
+                theirs += JOIN_SECONDS + grown.next().map_or(0.0, |step| speed.seconds(step))
+            }
             Step::AwaitEmpty { .. } | Step::AwaitRepair { .. } => {
                 theirs += samples + emptied.next().map_or(0.0, |step| factor * speed.seconds(step));
             }
             Step::AwaitBalance => {
                 let speed = Speed { rate: rate(REBALANCE_RATE), ..speed };
-                theirs += spread(&speed, moves, balances_series(obs, &plan.request))
-                    + samples.max(STATUS * f64::from(policy.samples.saturating_sub(1)));
+                theirs += seconds_to_balance(&speed, moves, balances_series(obs, &plan.request))
+                    + samples.max(STATUS_INTERVAL * f64::from(policy.samples.saturating_sub(1)));
             }
             Step::Stop { .. } => {
-                theirs += QUIT;
+                theirs += QUIT_SECONDS;
                 // The liveness of consecutively stopped nodes expires concurrently, so count it once. On
                 // average the last heartbeat was a quarter of the expiry ago.
                 if !stops {
@@ -187,17 +192,17 @@ pub(super) fn of(
 }
 
 /// Returns the seconds until new nodes have their share.
-fn spread(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
+fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
     let alone = Speed { pace: Pace::Server, ..*speed }.seconds(&moves.spread);
     match speed.pace {
         Pace::Tail if balances_series && moves.unrequested > 0.0 => alone,
-        Pace::Tail => speed.seconds(&moves.spread).max(alone * STEADY),
+        Pace::Tail => speed.seconds(&moves.spread).max(alone * TAIL_FILL_FRACTION),
         _ => speed.seconds(&moves.spread).max(alone * moves.unrequested),
     }
 }
 
 /// Returns the seconds until every remaining member starts to replace the replicas of the dead nodes.
-fn repair_begins(obs: &Observation, plan: &Plan) -> Fact<f64> {
+fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
     match (known_to_all(obs, &plan.gone()), &obs.server_time) {
         (Fact::Known(None), _) => Fact::Known(0.0),
         (Fact::Known(Some(known)), Fact::Known(now)) => {
@@ -213,7 +218,12 @@ fn repair_begins(obs: &Observation, plan: &Plan) -> Fact<f64> {
 ///
 /// Ignores removals of far fewer replicas, which mostly measure fixed waits. Also ignores removals that
 /// dropped replicas, unless this one does too.
-fn correction(speed: &Speed, moves: &Moves, drops: bool, measured: &Measured) -> Option<(f64, String)> {
+fn correction_from_history(
+    speed: &Speed,
+    moves: &Moves,
+    drops: bool,
+    measured: &Measured,
+) -> Option<(f64, String)> {
     let is_like = |former: &&Former| {
         let is_as_large = former.replicas as f64 * 2.0 >= moves.leaving;
         former.pace == speed.pace && (drops || !former.drops) && is_as_large
@@ -229,7 +239,12 @@ fn correction(speed: &Speed, moves: &Moves, drops: bool, measured: &Measured) ->
         .iter()
         .map(|step| {
             let (replicas, series) = (step.replicas * times, step.series * times);
-            speed.seconds(&Move { replicas, series, on_each: step.on_each * size, ..*step })
+            speed.seconds(&Move {
+                replicas,
+                series,
+                replicas_per_node: step.replicas_per_node * size,
+                ..*step
+            })
         })
         .sum();
     let took = former.took.as_secs_f64() * measured.clock - former.samples.as_secs_f64();

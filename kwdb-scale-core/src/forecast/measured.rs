@@ -149,18 +149,18 @@ impl Former {
             replicas,
             took,
             pace: plan.request.options.pace,
-            drops: drops(plan),
-            samples: samples(&plan.policy) * i32::try_from(batches).ok()?,
+            drops: drops_replicas(plan),
+            samples: sampling_time(&plan.policy) * i32::try_from(batches).ok()?,
         })
     }
 }
 
 /// Returns `true` if ranges drop replicas that the smaller cluster does not need.
-pub(super) fn drops(plan: &Plan) -> bool {
+pub(super) fn drops_replicas(plan: &Plan) -> bool {
     plan.findings.iter().any(|finding| finding.check == "factor-shrinks")
 }
 
 /// Returns the time for which samples must agree, by the servers' clocks.
-pub(super) fn samples(policy: &Policy) -> SignedDuration {
+pub(super) fn sampling_time(policy: &Policy) -> SignedDuration {
     policy.sample_spacing * i32::try_from(policy.samples.saturating_sub(1)).unwrap_or(i32::MAX)
 }

@@ -27,7 +27,7 @@ use crate::request::Rate;
 use crate::words::{about, size};
 
 /// Duration above which the forecast also estimates the plan at a higher rate.
-const LONG: SignedDuration = SignedDuration::from_mins(10);
+const SUGGEST_RATE_ABOVE: SignedDuration = SignedDuration::from_mins(10);
 
 /// The data that a plan moves, and its duration. Prints as two lines, or three for a long plan.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -83,22 +83,22 @@ pub struct Faster {
 pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measured>) -> Forecast {
     let measured = measured.cloned().unwrap_or_default();
     let holdings = bytes::Holdings::new(observation, plan, &measured);
-    let moves = data::Moves::of(observation, plan, &holdings);
+    let moves = data::Moves::estimate(observation, plan, &holdings);
     let amount = data::amount_sent(observation, plan, &moves, &holdings);
     let at = |rate: Option<Rate>| {
-        duration::of(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
+        duration::estimate(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
     };
     let asked = plan.request.operation.extra_options().rate;
     let rate = asked.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
     let (duration, basis) = at(asked);
     let higher = Rate::new(rate.saturating_mul(4))
-        .filter(|_| duration.known().is_some_and(|duration| *duration > LONG));
-    let disks = disks::of(observation, plan, &moves, &holdings);
+        .filter(|_| duration.known().is_some_and(|duration| *duration > SUGGEST_RATE_ABOVE));
+    let disks = disks::estimate(observation, plan, &moves, &holdings);
     Forecast {
         faster: higher.and_then(|rate| Some(Faster { rate, duration: *at(Some(rate)).0.known()? })),
         fullest: disks::fullest(&disks),
         disks: disks.known().cloned().unwrap_or_default(),
-        replicas: moves.map(|moves| data::whole(moves.replicas())),
+        replicas: moves.map(|moves| data::round_to_u64(moves.replicas())),
         bytes: amount.bytes,
         relational_bytes: amount.relational,
         time_series_bytes: amount.series,
