@@ -11,7 +11,7 @@ use crate::health::needed;
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
 use crate::rows::{RangeKind, RangeRow};
-use crate::topology::{NodeClass, StartMode, StoreId};
+use crate::topology::{NodeClass, NodeId, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
 /// The replicas that move in one step.
@@ -85,6 +85,13 @@ struct LeavingReplicas {
     user_all: f64,
 }
 
+impl LeavingReplicas {
+    /// Returns the fraction of the data that moves instead of being dropped.
+    fn kept_fraction(&self) -> f64 {
+        if self.user_all > 0.0 { self.user_placed / self.user_all } else { ratio(self.placed, self.all) }
+    }
+}
+
 /// Replicas of the ranges that hold nearly all bytes: those of tables, if there are any.
 #[derive(Default)]
 struct DataReplicas {
@@ -94,6 +101,68 @@ struct DataReplicas {
     placed: f64,
     /// Those that ranges gain while the new nodes join.
     added: f64,
+}
+
+/// The replicas that a plan affects, summed over all ranges.
+struct ReplicaCounts {
+    leaving: LeavingReplicas,
+    data: DataReplicas,
+    /// For each new node in turn, the replicas that ranges gain because the cluster is larger.
+    gained_by_join: Vec<f64>,
+}
+
+impl ReplicaCounts {
+    fn new(plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> Self {
+        let leaving_stores: BTreeSet<StoreId> =
+            plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
+        let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
+        let requests_series = plan.may_request_series();
+        let joins = plan.change.add.len();
+
+        let mut leaving = LeavingReplicas::default();
+        let mut data = DataReplicas::default();
+        let mut gained_by_join = vec![0.0; joins];
+        for range in ranges {
+            let voters = range.replicas.len();
+            let factor = zones.candidates(range).known().map(|zone| zone.max);
+            let needed_with = |members: usize| {
+                factor.map_or(voters, |factor| usize::try_from(needed(factor, members)).unwrap_or(voters))
+            };
+
+            // A replica moves only if the range still needs it. Otherwise it is dropped.
+            let on_leaving = range.replicas.iter().filter(|store| leaving_stores.contains(store)).count();
+            let missing = needed_with(plan.members_after).saturating_sub(voters - on_leaving);
+            let placed = on_leaving.min(missing) as f64;
+
+            leaving.all += on_leaving as f64;
+            leaving.placed += placed;
+            if range.kind == RangeKind::TimeSeries && !requests_series {
+                leaving.series += placed;
+            }
+            if is_in_user_database(range) {
+                leaving.user_all += on_leaving as f64;
+                leaving.user_placed += placed;
+            }
+
+            for (joined, gained) in gained_by_join.iter_mut().enumerate() {
+                let members = plan.members_before + joined;
+                *gained += needed_with(members + 1).saturating_sub(needed_with(members)) as f64;
+            }
+
+            if !has_tables || Data::of(range) != Data::System {
+                let needed_after_joins = needed_with(plan.members_before + joins);
+                data.before += voters as f64;
+                data.after += needed_with(plan.members_after) as f64;
+                data.placed += placed;
+                data.added += needed_after_joins.saturating_sub(needed_with(plan.members_before)) as f64;
+            }
+        }
+        Self { leaving, data, gained_by_join }
+    }
+}
+
+fn is_in_user_database(range: &RangeRow) -> bool {
+    range.database.as_deref().is_some_and(|name| !["", "system"].contains(&name))
 }
 
 impl Moves {
@@ -106,63 +175,30 @@ impl Moves {
             (Fact::Unknown(why), _) => return Fact::unknown(format!("ranges: {why}")),
             (_, Fact::Unknown(why)) => return Fact::unknown(format!("zones: {why}")),
         };
-        let gone: BTreeSet<StoreId> =
-            plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
-        let mut leaving = LeavingReplicas::default();
-        let mut wanted = vec![0.0; plan.change.add.len()];
-        let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
-        let mut sized = DataReplicas::default();
-        let requests_series = plan.may_request_series();
-        for range in ranges {
-            let here = range.replicas.iter().filter(|store| gone.contains(store)).count();
-            let (voters, stay) = (range.replicas.len(), range.replicas.len() - here);
-            let factor = zones.candidates(range).known().map(|zone| zone.max);
-            let need = |members: usize| {
-                factor.map_or(voters, |factor| usize::try_from(needed(factor, members)).unwrap_or(voters))
-            };
-            let placed = here.min(need(plan.members_after).saturating_sub(stay)) as f64;
-            let is_own = range.database.as_deref().is_some_and(|name| !["", "system"].contains(&name));
-            leaving.all += here as f64;
-            leaving.placed += placed;
-            if range.kind == RangeKind::TimeSeries && !requests_series {
-                leaving.series += placed;
-            }
-            if is_own {
-                leaving.user_all += here as f64;
-                leaving.user_placed += placed;
-            }
-            for (index, wanted) in wanted.iter_mut().enumerate() {
-                let more =
-                    need(plan.members_before + index + 1).saturating_sub(need(plan.members_before + index));
-                *wanted += more as f64;
-            }
-            if !has_tables || Data::of(range) != Data::System {
-                sized.before += voters as f64;
-                sized.after += need(plan.members_after) as f64;
-                sized.placed += placed;
-                sized.added +=
-                    need(plan.members_before + wanted.len()).saturating_sub(need(plan.members_before)) as f64;
-            }
-        }
-        let kept = match leaving.user_all > 0.0 {
-            true => leaving.user_placed / leaving.user_all,
-            false => ratio(leaving.placed, leaving.all),
-        };
+
+        let ReplicaCounts { leaving, data, gained_by_join } = ReplicaCounts::new(plan, ranges, &zones);
         let count = |kind| ranges.iter().filter(|range| Data::of(range) == kind).count() as f64;
-        let series = ratio(count(Data::Series), count(Data::Series) + count(Data::Relational));
-        let shares = shares_by_member(obs, plan, holdings, ranges, &zones);
-        let mut moves = Self { kept, series, leaving: leaving.all, shares, ..Self::default() };
-        moves.simulate_steps(obs, plan, &leaving, &wanted);
-        if !requests_series || !balances_series(obs, &plan.request) {
+        let series = count(Data::Series);
+        let mut moves = Self {
+            kept: leaving.kept_fraction(),
+            series: ratio(series, series + count(Data::Relational)),
+            leaving: leaving.all,
+            shares: shares_by_member(obs, plan, holdings, ranges, &zones),
+            ..Self::default()
+        };
+        moves.simulate_steps(obs, plan, &leaving, &gained_by_join);
+
+        if !plan.may_request_series() || !balances_series(obs, &plan.request) {
             // The scanners fill the share that is left for time-series ranges with any range that a new node
             // still lacks.
-            let (all, series) = (ranges.len() as f64, count(Data::Series));
+            let all = ranges.len() as f64;
             let lacking = (all - series) * (1.0 - ratio(moves.spread.replicas_per_node, all)).max(0.0);
             moves.unrequested = ratio(series, series + lacking);
         }
+
         moves.times = ratio(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
-        moves.added = ratio(sized.added, sized.before);
-        moves.evened = ratio(moves.replicas_from_balancing(plan, &sized), sized.before);
+        moves.added = ratio(data.added, data.before);
+        moves.evened = ratio(moves.replicas_from_balancing(plan, &data), data.before);
         Fact::Known(moves)
     }
 
@@ -173,57 +209,56 @@ impl Moves {
     }
 
     /// Counts the replicas that new nodes get by balancing, in addition to those that ranges gain and those that leave other nodes.
-    fn replicas_from_balancing(&self, plan: &Plan, sized: &DataReplicas) -> f64 {
+    fn replicas_from_balancing(&self, plan: &Plan, data: &DataReplicas) -> f64 {
         let new: Vec<Shares> =
             plan.change.add.iter().map(|host| self.shares_of(&Member::Host(host.clone()))).collect();
         let taken = new.iter().map(|shares| shares.of_leaving).sum::<f64>().min(1.0);
-        let settled = sized.after * new.iter().map(|shares| shares.of_data).sum::<f64>();
-        (settled - sized.added - sized.placed * taken).max(0.0)
+        let settled = data.after * new.iter().map(|shares| shares.of_data).sum::<f64>();
+        (settled - data.added - data.placed * taken).max(0.0)
     }
 
     /// Simulates the steps while tracking each node's replica count, and records the moves of each step.
-    fn simulate_steps(&mut self, obs: &Observation, plan: &Plan, leaving: &LeavingReplicas, wanted: &[f64]) {
-        let count = |node: &Node| node.replicas.known().map_or(0.0, |n| *n as f64);
+    fn simulate_steps(
+        &mut self,
+        obs: &Observation,
+        plan: &Plan,
+        leaving: &LeavingReplicas,
+        gained_by_join: &[f64],
+    ) {
         let mut nodes: Vec<(Member, f64)> = obs
             .nodes
             .values()
             .filter(|node| node.class == NodeClass::Member || plan.leaving(node.id).is_some())
-            .map(|node| (Member::Node(node.id), count(node)))
+            .map(|node| (Member::Node(node.id), node.replicas.known().map_or(0.0, |count| *count as f64)))
             .collect();
-        let (placed, series) = (ratio(leaving.placed, leaving.all), ratio(leaving.series, leaving.placed));
-        let per_store = |node: &Node| {
-            Some(self.shares.get(&Member::Node(node.id))?.of_leaving / node.stores.len().max(1) as f64)
-        };
-        let receivers = ratio(1.0, obs.nodes.values().filter_map(per_store).fold(0.0, f64::max)).max(1.0);
-        let (mut joined, mut empty) = (wanted.iter(), 0.0);
+        let moved_fraction = ratio(leaving.placed, leaving.all);
+        let series_fraction = ratio(leaving.series, leaving.placed);
+        let old_receivers = self.receivers_among_members(obs);
+
+        let mut gained_by_join = gained_by_join.iter();
+        let mut new_receivers = 0.0;
         for step in &plan.steps {
             match step {
                 Step::Join { host, .. } => {
-                    let (member, replicas) =
-                        (Member::Host(host.clone()), joined.next().copied().unwrap_or_default());
-                    empty += self.shares_of(&member).of_leaving.ceil().min(1.0);
+                    let member = Member::Host(host.clone());
+                    // A new node counts as one receiver if it gets any data of the leaving nodes.
+                    new_receivers += self.shares_of(&member).of_leaving.ceil().min(1.0);
+
+                    let replicas = gained_by_join.next().copied().unwrap_or_default();
                     nodes.push((member, replicas));
                     let replicas_per_node = mean_replicas(&nodes);
                     self.grown.push(Move { replicas, series: 0.0, receivers: 1.0, replicas_per_node });
                 }
-                Step::AwaitEmpty { nodes: out } | Step::AwaitRepair { nodes: out } => {
-                    let leaves =
-                        |(member, _): &(Member, f64)| matches!(member, Member::Node(id) if out.contains(id));
-                    let replicas =
-                        placed * nodes.iter().filter(|node| leaves(node)).map(|(_, n)| n).sum::<f64>();
-                    nodes.retain(|node| !leaves(node));
-                    let present: f64 =
-                        nodes.iter().map(|(member, _)| self.shares_of(member).of_leaving).sum();
-                    for (member, n) in &mut nodes {
-                        *n += replicas * ratio(self.shares_of(member).of_leaving, present);
-                    }
+                Step::AwaitEmpty { nodes: batch } | Step::AwaitRepair { nodes: batch } => {
+                    let replicas = moved_fraction * remove_nodes(&mut nodes, batch);
+                    self.distribute(replicas, &mut nodes);
+
                     // The allocator prefers the emptiest stores.
-                    let receivers =
-                        Some(std::mem::take(&mut empty)).filter(|new| *new > 0.0).unwrap_or(receivers);
-                    let series = replicas * series;
+                    let receivers = if new_receivers > 0.0 { new_receivers } else { old_receivers };
+                    new_receivers = 0.0;
                     self.emptied.push(Move {
                         replicas,
-                        series,
+                        series: replicas * series_fraction,
                         receivers,
                         replicas_per_node: mean_replicas(&nodes),
                     });
@@ -231,18 +266,53 @@ impl Moves {
                 _ => {}
             }
         }
-        let all: f64 = nodes.iter().map(|(_, n)| n).sum();
-        let new = nodes.iter().filter(|(member, _)| matches!(member, Member::Host(_)));
-        let lacking = new.map(|(member, n)| (all * self.shares_of(member).of_replicas - n).max(0.0));
+
+        self.spread = self.balancing_move(&nodes);
+    }
+
+    /// Returns [`Move::receivers`] for data that moves from the leaving nodes to the current members.
+    fn receivers_among_members(&self, obs: &Observation) -> f64 {
+        let shares_per_store = obs.nodes.values().filter_map(|node| {
+            let shares = self.shares.get(&Member::Node(node.id))?;
+            Some(shares.of_leaving / node.stores.len().max(1) as f64)
+        });
+        let largest_share = shares_per_store.fold(0.0, f64::max);
+        ratio(1.0, largest_share).max(1.0)
+    }
+
+    /// Adds `replicas` of leaving nodes to the replica counts of `nodes`, in proportion to their shares.
+    fn distribute(&self, replicas: f64, nodes: &mut [(Member, f64)]) {
+        let all_shares: f64 = nodes.iter().map(|(member, _)| self.shares_of(member).of_leaving).sum();
+        for (member, count) in nodes {
+            *count += replicas * ratio(self.shares_of(member).of_leaving, all_shares);
+        }
+    }
+
+    /// Returns the move that brings the new nodes from their replica counts in `nodes` to their shares.
+    fn balancing_move(&self, nodes: &[(Member, f64)]) -> Move {
+        let all: f64 = nodes.iter().map(|(_, count)| count).sum();
+        let lacking = nodes
+            .iter()
+            .filter(|(member, _)| matches!(member, Member::Host(_)))
+            .map(|(member, count)| (all * self.shares_of(member).of_replicas - count).max(0.0));
+
         let replicas = lacking.clone().sum();
         let receivers = ratio(replicas, lacking.fold(0.0, f64::max)).max(1.0);
-        self.spread = Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(&nodes) };
+        Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(nodes) }
     }
 
     pub(super) fn replicas(&self) -> f64 {
         let steps = self.emptied.iter().chain(&self.grown);
         self.spread.replicas + steps.map(|step| step.replicas).sum::<f64>()
     }
+}
+
+/// Removes `batch` from the replica counts in `nodes`, and returns the number of replicas that it held.
+fn remove_nodes(nodes: &mut Vec<(Member, f64)>, batch: &[NodeId]) -> f64 {
+    nodes
+        .extract_if(.., |(member, _)| matches!(member, Member::Node(id) if batch.contains(id)))
+        .map(|(_, count)| count)
+        .sum()
 }
 
 /// Returns the members that stay.
@@ -258,39 +328,40 @@ fn shares_by_member(
     zones: &ZoneSet,
 ) -> BTreeMap<Member, Shares> {
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let (staying, counted) = (remaining_members(obs, plan), plan.members_after);
+    let staying = remaining_members(obs, plan);
+    let counted = plan.members_after;
     let layout = Layout::new(obs, staying.iter().copied(), &plan.change.add);
     let flow = Flow::new(ranges, zones, Members { leaving: &leaving, staying: &staying, layout, counted });
+
     // Only the proportions matter. A node of unknown size counts as small.
-    let bytes = |node: &Node| {
-        used_bytes(plan, node)
-            .known()
-            .copied()
-            .unwrap_or(0)
-            .saturating_add(holdings.separate_series_bytes(node))
-    };
-    let load = |node: &&Node| Load {
-        node: node.id,
-        bytes: bytes(node).max(1 << 20),
-        data: &[Data::Relational, Data::Series],
-    };
-    let inflow = flow.inflow(leaving.iter().map(load));
+    let loads = leaving.iter().map(|node| {
+        let in_stores = used_bytes(plan, node).known().copied().unwrap_or(0);
+        let bytes = in_stores.saturating_add(holdings.separate_series_bytes(node));
+        Load { node: node.id, bytes: bytes.max(1 << 20), data: &[Data::Relational, Data::Series] }
+    });
+    let inflow = flow.inflow(loads);
+
     let data = flow.layout().settled(&table_factors(ranges, zones), counted);
     let replicas = flow.layout().settled(&count_factors(ranges, zones), counted);
-    let (all_data, all_replicas) = (data.values().sum(), replicas.values().sum());
-    let of = |((member, data), replicas): ((Member, f64), f64)| {
+    let all_data = data.values().sum();
+    let all_replicas = replicas.values().sum();
+
+    let mut by_member = BTreeMap::new();
+    for ((member, data), replicas) in data.into_iter().zip(replicas.into_values()) {
         let arriving = inflow.onto(&member).and_then(|share| share.expected).unwrap_or(0);
-        let of_leaving = ratio(arriving as f64, inflow.total() as f64);
-        (
-            member,
-            Shares { of_leaving, of_data: ratio(data, all_data), of_replicas: ratio(replicas, all_replicas) },
-        )
-    };
-    data.into_iter().zip(replicas.into_values()).map(of).collect()
+        let shares = Shares {
+            of_leaving: ratio(arriving as f64, inflow.total() as f64),
+            of_data: ratio(data, all_data),
+            of_replicas: ratio(replicas, all_replicas),
+        };
+        by_member.insert(member, shares);
+    }
+    by_member
 }
 
-fn ratio(of: f64, all: f64) -> f64 {
-    if all > 0.0 { of / all } else { 0.0 }
+/// Divides `part` by `all`. Returns 0 unless `all` is positive.
+fn ratio(part: f64, all: f64) -> f64 {
+    if all > 0.0 { part / all } else { 0.0 }
 }
 
 fn mean_replicas(nodes: &[(Member, f64)]) -> f64 {

@@ -108,87 +108,175 @@ fn disk_uses(
         return Err(format!("a time-series disk was not read: {why}"));
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let data = |node: &Node| data_in_stores(plan, node, holdings);
-    let sum = |nodes: &[&Node]| match sum_if_known(nodes.iter().map(|node| data(node))) {
-        Fact::Known(bytes) => Ok(bytes as f64),
-        Fact::Unknown(why) => Err(why),
-    };
-    let series =
-        |nodes: &[&Node]| nodes.iter().map(|node| holdings.separate_series_bytes(node) as f64).sum::<f64>();
-    let new = plan.change.add.len();
-    // Each pair holds the bytes in the stores, and the bytes on separate time-series disks.
-    let coming = [sum(&leaving)? * moves.kept, series(&leaving) * moves.kept];
-    let held = if new > 0 { [sum(staying)?, series(staying)] } else { [0.0; 2] };
+
+    let arriving = DataBytes::on_nodes(&leaving, plan, holdings)?.times(moves.kept);
     // With new nodes, KWDB balances all the data.
-    let in_all = [(held[0] + coming[0]) * (1.0 + moves.added), (held[1] + coming[1]) * (1.0 + moves.added)];
-    let mut found = Vec::new();
-    for (node, role) in
-        staying.iter().map(|node| (node, Role::Stays)).chain(leaving.iter().map(|node| (node, Role::Leaves)))
-    {
-        let shares = moves.shares_of(&Member::Node(node.id));
-        let freed = freed_fraction(plan, node, holdings);
-        let gain = |own: f64, coming: f64, in_all: f64, freed: f64| match role {
-            Role::Leaves => -own,
-            _ if new > 0 && !moves.shares.is_empty() => {
-                let change = in_all * shares.of_data - own;
-                if change < 0.0 { change * freed } else { change }
-            }
-            _ => coming * shares.of_leaving,
+    let held = if plan.change.add.is_empty() {
+        DataBytes::default()
+    } else {
+        DataBytes::on_nodes(staying, plan, holdings)?
+    };
+    let balanced = held.plus(arriving).times(1.0 + moves.added);
+    let estimator = Estimator { hosts: &hosts, plan, moves, holdings, staying, arriving, balanced };
+
+    let mut uses = Vec::new();
+    for node in staying {
+        uses.extend(estimator.node_use(node, Role::Stays)?);
+    }
+    for node in leaving {
+        uses.extend(estimator.node_use(node, Role::Leaves)?);
+    }
+    for host in &plan.change.add {
+        uses.extend(estimator.new_host_use(host));
+    }
+    Ok(uses)
+}
+
+/// Bytes of data, by the kind of disk that holds them.
+#[derive(Clone, Copy, Default)]
+struct DataBytes {
+    in_stores: f64,
+    on_series_disks: f64,
+}
+
+impl DataBytes {
+    fn on_nodes(nodes: &[&Node], plan: &Plan, holdings: &Holdings) -> Result<Self, String> {
+        let in_stores = match sum_if_known(nodes.iter().map(|node| data_in_stores(plan, node, holdings))) {
+            Fact::Known(bytes) => bytes as f64,
+            Fact::Unknown(why) => return Err(why),
         };
-        let data_part = match (data(node), used_bytes(plan, node)) {
+        let on_series_disks = nodes.iter().map(|node| holdings.separate_series_bytes(node) as f64).sum();
+        Ok(Self { in_stores, on_series_disks })
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            in_stores: self.in_stores + other.in_stores,
+            on_series_disks: self.on_series_disks + other.on_series_disks,
+        }
+    }
+
+    fn times(self, factor: f64) -> Self {
+        Self { in_stores: self.in_stores * factor, on_series_disks: self.on_series_disks * factor }
+    }
+}
+
+/// Estimates the usage of single disks from the totals of a plan.
+struct Estimator<'a> {
+    hosts: &'a HostMap<'a>,
+    plan: &'a Plan,
+    moves: &'a Moves,
+    holdings: &'a Holdings,
+    staying: &'a [&'a Node],
+    /// The data that moves off the leaving nodes.
+    arriving: DataBytes,
+    /// The data that is spread over all members if nodes join.
+    balanced: DataBytes,
+}
+
+impl Estimator<'_> {
+    /// Returns the usage of the disk of a node that will be the fullest.
+    fn node_use(&self, node: &Node, role: Role) -> Result<Option<DiskUse>, String> {
+        let mut uses = self.store_uses(node, role)?;
+        uses.extend(self.series_disk_use(node, role));
+
+        let fullest = uses.into_iter().max_by_key(|disk| (disk.after, disk.now));
+        Ok(fullest.map(|disk| DiskUse { host: self.plan.host_of(node.id).cloned(), ..disk }))
+    }
+
+    /// Returns the usage of each store's disk. Fails if one is unknown, unless the node leaves.
+    fn store_uses(&self, node: &Node, role: Role) -> Result<Vec<DiskUse>, String> {
+        let Self { hosts, plan, holdings, .. } = *self;
+        let freed = freed_fraction(plan, node, holdings);
+        let movable_fraction = match (data_in_stores(plan, node, holdings), used_bytes(plan, node)) {
             (Fact::Known(data), Fact::Known(used @ 1..)) if role == Role::Stays => data as f64 / used as f64,
             _ => 1.0,
         };
-        let mut all = Vec::new();
-        let mut by_df =
-            hosts.host_of(node).map(|host| store_disks(obs, host)).unwrap_or_default().into_iter();
-        for ((_, disk), store) in disks.of_stores(node).into_iter().zip(node.stores.values()) {
-            let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64 * data_part);
-            match by_df.next().flatten().or(disk) {
-                Some(disk) => all.push((
-                    None,
-                    percent_before_and_after(disk, gain(own, coming[0] / count, in_all[0] / count, freed)),
-                )),
-                None if role == Role::Leaves => {}
+
+        // The stores of a node get equal parts of its share.
+        let stores = node.stores.len() as f64;
+        let arriving = self.arriving.in_stores / stores;
+        let balanced = self.balanced.in_stores / stores;
+
+        let reported = Disks::new(hosts).of_stores(node);
+        let inspected = hosts.host_of(node).map(|host| store_disks(hosts.observation, host));
+        let mut inspected = inspected.unwrap_or_default().into_iter();
+
+        let mut uses = Vec::new();
+        for ((_, reported), store) in reported.into_iter().zip(node.stores.values()) {
+            let disk = match inspected.next().flatten().or(reported) {
+                Some(disk) => disk,
+                None if role == Role::Leaves => continue,
                 None => return Err(format!("{} does not report its disk usage", display_name(plan, node))),
-            }
+            };
+
+            let held = store.status.used.unwrap_or(0) as f64 * movable_fraction;
+            let gain = self.bytes_gained(node, role, held, arriving, balanced, freed);
+            let (now, after) = percent_before_and_after(disk, gain);
+            uses.push(DiskUse { node: Some(node.id), host: None, role, directory: None, now, after });
         }
-        if let Ok(Some(own)) = disks.of_series(node)
-            && own.is_own
-        {
-            let sharing = disks.sharing(node, staying.iter().copied()) as f64;
-            let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], in_all[1], 0.0);
-            all.push((
-                Some(own.directory.to_owned()),
-                percent_before_and_after(without_reserved_blocks(obs, own.host, own.space), sharing * gain),
-            ));
-        }
-        if let Some((directory, (now, after))) =
-            all.into_iter().max_by_key(|(_, (now, after))| (*after, *now))
-        {
-            found.push(DiskUse {
-                node: Some(node.id),
-                host: plan.host_of(node.id).cloned(),
-                role,
-                directory,
-                now,
-                after,
-            });
-        }
+        Ok(uses)
     }
-    let joining = |host: &HostName| {
-        let spaces: Vec<Disk> = store_disks(obs, host).into_iter().flatten().collect();
-        let has_own = disks.of_new_host(host).is_ok_and(|disk| disk.is_own);
-        let part = moves.shares_of(&Member::Host(host.clone())).of_data;
-        let each = (in_all[0] + if has_own { 0.0 } else { in_all[1] }) * part / spaces.len() as f64;
-        let (now, after) = spaces
+
+    /// Returns the usage of a node's time-series disk, if it has a separate one.
+    fn series_disk_use(&self, node: &Node, role: Role) -> Option<DiskUse> {
+        let disks = Disks::new(self.hosts);
+        let series = disks.of_series(node).ok().flatten().filter(|series| series.is_own)?;
+
+        let held = disks.series_bytes(node, &series) as f64;
+        let arriving = self.arriving.on_series_disks;
+        let balanced = self.balanced.on_series_disks;
+        // Time-series files stay until a vacuum, so balancing frees nothing.
+        let gain = self.bytes_gained(node, role, held, arriving, balanced, 0.0);
+
+        let nodes_on_disk = disks.sharing(node, self.staying.iter().copied()) as f64;
+        let disk = without_reserved_blocks(self.hosts.observation, series.host, series.space);
+        let (now, after) = percent_before_and_after(disk, nodes_on_disk * gain);
+        let directory = Some(series.directory.to_owned());
+        Some(DiskUse { node: Some(node.id), host: None, role, directory, now, after })
+    }
+
+    /// Returns the bytes that a disk with `held` bytes of data gains, or a negative number if it loses some.
+    ///
+    /// If nodes join, it ends with the node's share of `balanced`, but only the fraction `freed` of a loss
+    /// becomes free space. Otherwise it gains the node's share of `arriving`.
+    fn bytes_gained(
+        &self,
+        node: &Node,
+        role: Role,
+        held: f64,
+        arriving: f64,
+        balanced: f64,
+        freed: f64,
+    ) -> f64 {
+        if role == Role::Leaves {
+            return -held;
+        }
+
+        let shares = self.moves.shares_of(&Member::Node(node.id));
+        if self.plan.change.add.is_empty() || self.moves.shares.is_empty() {
+            return arriving * shares.of_leaving;
+        }
+
+        let change = balanced * shares.of_data - held;
+        if change < 0.0 { change * freed } else { change }
+    }
+
+    /// Returns the usage of the store's disk on a joining host that will be the fullest.
+    fn new_host_use(&self, host: &HostName) -> Option<DiskUse> {
+        let disks: Vec<Disk> = store_disks(self.hosts.observation, host).into_iter().flatten().collect();
+        let has_series_disk = Disks::new(self.hosts).of_new_host(host).is_ok_and(|disk| disk.is_own);
+
+        let series_in_stores = if has_series_disk { 0.0 } else { self.balanced.on_series_disks };
+        let share = self.moves.shares_of(&Member::Host(host.clone())).of_data;
+        let gain_per_disk = (self.balanced.in_stores + series_in_stores) * share / disks.len() as f64;
+
+        let (now, after) = disks
             .iter()
-            .map(|disk| percent_before_and_after(*disk, each))
+            .map(|disk| percent_before_and_after(*disk, gain_per_disk))
             .max_by_key(|(_, after)| *after)?;
         Some(DiskUse { node: None, host: Some(host.clone()), role: Role::Joins, directory: None, now, after })
-    };
-    found.extend(plan.change.add.iter().filter_map(joining));
-    Ok(found)
+    }
 }
 
 /// Returns the bytes in the stores of a node that can move. Others, such as write-ahead logs, do not.

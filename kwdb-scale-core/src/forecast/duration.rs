@@ -29,7 +29,7 @@ use jiff::SignedDuration;
 
 use super::bytes::Amount;
 use super::data::{Move, Moves};
-use super::measured::{Former, Measured, drops_replicas, sampling_time};
+use super::measured::{Measured, drops_replicas, sampling_time};
 use crate::assess::balances_series;
 use crate::fact::Fact;
 use crate::gone::known_to_all;
@@ -58,9 +58,10 @@ const HURRY_AFTER: f64 = 30.0;
 const TAIL_FILL_FRACTION: f64 = 0.22;
 /// Number of remaining replicas from which [`Pace::Tail`] requests the moves immediately.
 const TAIL_REPLICAS: f64 = 32.0;
-/// Factor by which copies take longer than the rate implies, because receivers are sometimes idle: without
-/// and with our requests.
-const IDLE: (f64, f64) = (1.75, 1.3);
+/// Factor by which copies take longer than the rate implies, because receivers are sometimes idle.
+const IDLE_FACTOR: f64 = 1.75;
+/// The same factor if we request the moves.
+const IDLE_FACTOR_WITH_REQUESTS: f64 = 1.3;
 /// Seconds for a node to start and to join.
 const JOIN_SECONDS: f64 = 10.0;
 /// Seconds for a node to end its process.
@@ -82,12 +83,14 @@ struct Speed {
 }
 
 impl Speed {
+    /// Returns the seconds that a move takes under the slowest of the three limits.
     fn seconds(&self, step: &Move) -> f64 {
         let round = (step.replicas_per_node * SCAN_IDLE).min(SCAN_ROUND);
         let scanned = |replicas: f64| {
             // With only a few ranges, the scanner reaches the last one sooner.
             SCAN_ROUNDS * round * replicas / (replicas + 2.0)
         };
+
         let moved = match self.pace {
             Pace::Server => scanned(step.replicas),
             Pace::Tail => {
@@ -99,7 +102,8 @@ impl Speed {
             }
             Pace::Full => step.replicas / MOVES_PER_SECOND,
         };
-        let idle = if self.pace == Pace::Server { IDLE.0 } else { IDLE.1 };
+
+        let idle = if self.pace == Pace::Server { IDLE_FACTOR } else { IDLE_FACTOR_WITH_REQUESTS };
         let copied = step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle;
         moved.max(scanned(step.series)).max(copied)
     }
@@ -129,66 +133,94 @@ pub(super) fn estimate(
     if plan.is_empty() {
         return (Fact::Known(SignedDuration::ZERO), "the plan, which has no steps".to_owned());
     }
-    let release = Capabilities::of(obs.version().known().copied());
-    let series = match &amount.series {
+    let until_repair = match seconds_until_repair(obs, plan) {
+        Fact::Known(seconds) => seconds,
+        Fact::Unknown(why) => return (Fact::Unknown(why), String::new()),
+    };
+
+    let series_fraction = match &amount.series {
         Fact::Known(series) => *series as f64 / copied.max(1.0),
         Fact::Unknown(_) => moves.series,
     };
-    let rate = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series);
+    let speed_under = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series_fraction);
     let speed = Speed {
         // Moves cannot be requested without the admin RPC.
         pace: match obs.means {
             Some(Means::CommandLine { .. }) => Pace::Server,
             _ => plan.request.options.pace,
         },
-        rate: rate(RECOVERY_RATE),
+        rate: speed_under(RECOVERY_RATE),
         bytes_per_replica: copied / moves.replicas().max(1.0),
         hurry_after: hurry_after(drops_replicas(plan), measured),
     };
+    let balance_speed = Speed { rate: speed_under(REBALANCE_RATE), ..speed };
     let (factor, basis) = correction_from_history(&speed, moves, drops_replicas(plan), measured)
         .unwrap_or_else(|| {
             let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };
             (1.0, format!("the servers' settings{why}"))
         });
+
+    let model = Model { speed, balance_speed, removal_factor: factor, until_repair, clock: measured.clock };
+    let seconds = total_seconds(obs, plan, moves, &model);
+    let duration = SignedDuration::try_from_secs_f64(seconds.round()).unwrap_or(SignedDuration::MAX);
+    (Fact::Known(duration), basis)
+}
+
+/// The parameters from which the duration of each step follows.
+struct Model {
+    speed: Speed,
+    balance_speed: Speed,
+    /// Factor by which emptying a node takes longer than `speed` predicts.
+    removal_factor: f64,
+    /// See [`seconds_until_repair`].
+    until_repair: f64,
+    /// See [`Measured::clock`].
+    clock: f64,
+}
+
+/// Adds up the durations of the steps, in seconds on the caller's clock.
+fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -> f64 {
+    let Model { speed, balance_speed, removal_factor, until_repair, clock } = model;
     let policy = &plan.policy;
-    let (samples, expiry) = (sampling_time(policy).as_secs_f64(), f64::from(release.liveness_expiry_secs));
-    // `theirs` is in seconds on the servers' clocks, and `ours` on the caller's.
-    let (mut theirs, mut ours) = match seconds_until_repair(obs, plan) {
-        Fact::Known(wait) => (wait, COMMAND_SECONDS),
-        Fact::Unknown(why) => return (Fact::Unknown(why), String::new()),
-    };
-    let (mut emptied, mut grown) = (moves.emptied.iter(), moves.grown.iter());
-    let mut stops = false;
+    let sampling = sampling_time(policy).as_secs_f64();
+    let release = Capabilities::of(obs.version().known().copied());
+    let expiry = f64::from(release.liveness_expiry_secs);
+
+    let mut server_seconds = *until_repair;
+    let mut caller_seconds = COMMAND_SECONDS;
+    let mut emptied = moves.emptied.iter();
+    let mut grown = moves.grown.iter();
+    let mut follows_stop = false;
     for step in &plan.steps {
-        let is_stop = matches!(step, Step::Stop { .. });
         match step {
             Step::Join { .. } => {
-                theirs += JOIN_SECONDS + grown.next().map_or(0.0, |step| speed.seconds(step))
+                let copying = grown.next().map_or(0.0, |step| speed.seconds(step));
+                server_seconds += JOIN_SECONDS + copying;
             }
             Step::AwaitEmpty { .. } | Step::AwaitRepair { .. } => {
-                theirs += samples + emptied.next().map_or(0.0, |step| factor * speed.seconds(step));
+                let copying = emptied.next().map_or(0.0, |step| removal_factor * speed.seconds(step));
+                server_seconds += sampling + copying;
             }
             Step::AwaitBalance => {
-                let speed = Speed { rate: rate(REBALANCE_RATE), ..speed };
-                theirs += seconds_to_balance(&speed, moves, balances_series(obs, &plan.request))
-                    + samples.max(STATUS_INTERVAL * f64::from(policy.samples.saturating_sub(1)));
+                let copying = seconds_to_balance(balance_speed, moves, balances_series(obs, &plan.request));
+                let reporting = STATUS_INTERVAL * f64::from(policy.samples.saturating_sub(1));
+                server_seconds += copying + sampling.max(reporting);
             }
             Step::Stop { .. } => {
-                theirs += QUIT_SECONDS;
+                server_seconds += QUIT_SECONDS;
                 // The liveness of consecutively stopped nodes expires concurrently, so count it once. On
                 // average the last heartbeat was a quarter of the expiry ago.
-                if !stops {
-                    theirs += expiry * 0.75;
-                    ours += (policy.stays_down.as_secs_f64() - expiry * 0.25 / measured.clock).max(0.0);
+                if !follows_stop {
+                    server_seconds += expiry * 0.75;
+                    caller_seconds += (policy.stays_down.as_secs_f64() - expiry * 0.25 / clock).max(0.0);
                 }
             }
             _ => {}
         }
-        stops = is_stop;
+        follows_stop = matches!(step, Step::Stop { .. });
     }
-    let seconds = ours + theirs / measured.clock;
-    let duration = SignedDuration::try_from_secs_f64(seconds.round()).unwrap_or(SignedDuration::MAX);
-    (Fact::Known(duration), basis)
+
+    caller_seconds + server_seconds / clock
 }
 
 /// Returns the seconds until new nodes have their share.
@@ -224,12 +256,16 @@ fn correction_from_history(
     drops: bool,
     measured: &Measured,
 ) -> Option<(f64, String)> {
-    let is_like = |former: &&Former| {
+    let copied: f64 = moves.emptied.iter().map(|step| step.replicas).sum();
+    if copied <= 0.0 {
+        return None;
+    }
+    let former = measured.former.iter().find(|former| {
         let is_as_large = former.replicas as f64 * 2.0 >= moves.leaving;
         former.pace == speed.pace && (drops || !former.drops) && is_as_large
-    };
-    let copied: f64 = moves.emptied.iter().map(|step| step.replicas).sum();
-    let former = measured.former.iter().find(is_like).filter(|_| copied > 0.0)?;
+    })?;
+
+    // Predict the earlier removal by scaling the moves of this one to its size.
     let size = former.replicas as f64 / moves.leaving;
     // If the earlier removal dropped no replicas, it copied all of them, even if this one drops some.
     let times = if former.drops { size } else { former.replicas as f64 / copied };
@@ -238,7 +274,8 @@ fn correction_from_history(
         .emptied
         .iter()
         .map(|step| {
-            let (replicas, series) = (step.replicas * times, step.series * times);
+            let replicas = step.replicas * times;
+            let series = step.series * times;
             speed.seconds(&Move {
                 replicas,
                 series,
@@ -247,6 +284,7 @@ fn correction_from_history(
             })
         })
         .sum();
+
     let took = former.took.as_secs_f64() * measured.clock - former.samples.as_secs_f64();
     let factor = (took.max(1.0) / expected.max(1.0)).clamp(0.1, 10.0);
     let basis = format!(

@@ -119,33 +119,43 @@ impl Former {
     pub fn of(records: &[JournalRecord]) -> Option<Self> {
         let Record::Begun { plan } = &records.first()?.record else { return None };
         let batches = plan.steps.iter().filter(|step| matches!(step, Step::AwaitEmpty { .. })).count();
-        let (mut since, mut last, mut took, mut done) = (None, None, SignedDuration::ZERO, 0);
-        let (mut marks, mut counted) = (false, BTreeMap::new());
+
+        let mut step_began = None;
+        let mut emptied_at = None;
+        let mut took = SignedDuration::ZERO;
+        let mut emptied_batches = 0;
+        let mut is_marking = false;
+        let mut counted = BTreeMap::new();
         for JournalRecord { at, record, .. } in records {
             match record {
-                Record::Intent { act, .. } => marks = matches!(act, Act::Mark { .. }),
+                Record::Intent { act, .. } => is_marking = matches!(act, Act::Mark { .. }),
                 // The outcome of a mark has the server's count of replicas on each node.
-                Record::Outcome { result: ActResult::Counted(counts), .. } if marks => counted.extend(counts),
+                Record::Outcome { result: ActResult::Counted(counts), .. } if is_marking => {
+                    counted.extend(counts)
+                }
                 Record::StepDone { step, .. } => {
                     if let Some(Step::AwaitEmpty { .. }) = plan.steps.get(*step) {
-                        took = took.saturating_add(at.duration_since(since?));
-                        last = Some(*at);
-                        done += 1;
+                        took = took.saturating_add(at.duration_since(step_began?));
+                        emptied_at = Some(*at);
+                        emptied_batches += 1;
                     }
-                    since = Some(*at);
+                    step_began = Some(*at);
                 }
                 // The servers kept moving replicas during the interruption, so the duration is unknown.
-                record if record.resumes() => since = None,
+                record if record.resumes() => step_began = None,
                 _ => {}
             }
         }
+
         let replicas = counted.values().fold(0_u64, |sum, count: &&u64| sum.saturating_add(**count));
-        if done < batches || replicas == 0 || plan.request.operation.extra_options().rate.is_some() {
+        if emptied_batches < batches || replicas == 0 || plan.request.operation.extra_options().rate.is_some()
+        {
             return None;
         }
+
         Some(Self {
             cluster_id: plan.cluster_id.clone(),
-            at: last?,
+            at: emptied_at?,
             replicas,
             took,
             pace: plan.request.options.pace,

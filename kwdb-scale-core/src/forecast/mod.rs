@@ -85,17 +85,27 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let holdings = bytes::Holdings::new(observation, plan, &measured);
     let moves = data::Moves::estimate(observation, plan, &holdings);
     let amount = data::amount_sent(observation, plan, &moves, &holdings);
-    let at = |rate: Option<Rate>| {
+    let disks = disks::estimate(observation, plan, &moves, &holdings);
+
+    let duration_at = |rate: Option<Rate>| {
         duration::estimate(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
     };
-    let asked = plan.request.operation.extra_options().rate;
-    let rate = asked.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
-    let (duration, basis) = at(asked);
-    let higher = Rate::new(rate.saturating_mul(4))
-        .filter(|_| duration.known().is_some_and(|duration| *duration > SUGGEST_RATE_ABOVE));
-    let disks = disks::estimate(observation, plan, &moves, &holdings);
+    let requested_rate = plan.request.operation.extra_options().rate;
+    let (duration, basis) = duration_at(requested_rate);
+
+    let rate = requested_rate.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
+    let is_long = duration.known().is_some_and(|duration| *duration > SUGGEST_RATE_ABOVE);
+    let faster = if is_long
+        && let Some(rate) = Rate::new(rate.saturating_mul(4))
+        && let (Fact::Known(duration), _) = duration_at(Some(rate))
+    {
+        Some(Faster { rate, duration })
+    } else {
+        None
+    };
+
     Forecast {
-        faster: higher.and_then(|rate| Some(Faster { rate, duration: *at(Some(rate)).0.known()? })),
+        faster,
         fullest: disks::fullest(&disks),
         disks: disks.known().cloned().unwrap_or_default(),
         replicas: moves.map(|moves| data::round_to_u64(moves.replicas())),
@@ -113,11 +123,20 @@ impl fmt::Display for Forecast {
         if self.duration == Fact::Known(SignedDuration::ZERO) {
             return writeln!(f, "moves nothing, and takes no time");
         }
-        f.write_str(if self.is_upper_bound && self.bytes.known().is_some() {
-            "moves at most "
-        } else {
-            "moves "
-        })?;
+
+        self.write_amount(f)?;
+        self.write_fullest_disk(f)?;
+        self.write_duration(f)
+    }
+}
+
+impl Forecast {
+    fn write_amount(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("moves ")?;
+        if self.is_upper_bound && self.bytes.known().is_some() {
+            f.write_str("at most ")?;
+        }
+
         match (&self.bytes, &self.relational_bytes, &self.time_series_bytes) {
             (_, Fact::Known(relational), Fact::Known(0)) => {
                 write!(f, "{} of relational data", size(*relational))?
@@ -134,23 +153,30 @@ impl fmt::Display for Forecast {
             (Fact::Known(bytes), ..) => write!(f, "{} of data", size(*bytes))?,
             (Fact::Unknown(why), ..) => write!(f, "data of unknown size, because {why}")?,
         }
+        Ok(())
+    }
+
+    fn write_fullest_disk(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.fullest {
-            Fact::Known(fullest) => writeln!(f, "; the fullest disk is then {fullest}")?,
-            Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => writeln!(f)?,
-            Fact::Unknown(why) => writeln!(f, "; the disk usage afterwards is unknown, because {why}")?,
+            Fact::Known(fullest) => writeln!(f, "; the fullest disk is then {fullest}"),
+            Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => writeln!(f),
+            Fact::Unknown(why) => writeln!(f, "; the disk usage afterwards is unknown, because {why}"),
         }
+    }
+
+    fn write_duration(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.duration {
             Fact::Known(duration) => {
                 let or_less = if self.is_upper_bound { " or less" } else { "" };
                 writeln!(f, "takes {}{or_less}, based on {}", about(*duration), self.basis)?;
+
                 let Some(faster) = &self.faster else { return Ok(()) };
-                match about(faster.duration) {
-                    takes if takes == about(*duration) => f.write_str("a higher rate would save nothing")?,
-                    takes => write!(
-                        f,
-                        "with --rate {} it takes {takes}",
-                        faster.rate.to_string().replace(' ', "")
-                    )?,
+                let takes = about(faster.duration);
+                if takes == about(*duration) {
+                    f.write_str("a higher rate would save nothing")?;
+                } else {
+                    let rate = faster.rate.to_string().replace(' ', "");
+                    write!(f, "with --rate {rate} it takes {takes}")?;
                 }
                 writeln!(f, "; time-series data is not affected by the rate")
             }
