@@ -182,87 +182,42 @@ impl Ledger {
         if self.ended.is_some() && !record.resumes() {
             return Err(OutOfOrder("a record follows the end".into()));
         }
+
         match record {
             Record::Begun { .. } => return Err(OutOfOrder("it begins twice".into())),
-            Record::Admitted => {
-                self.admitted = true;
-                self.adopted =
-                    self.plan.change.remove.iter().copied().filter(|node| self.plan.adopts(*node)).collect();
-                self.marked.extend(&self.adopted);
-            }
-            Record::Resumed | Record::ResumedBy { .. } | Record::ResumedTo { .. } => {
-                self.ended = None;
-                // A resume clears only a request to stop. An undo must be completed, because the steps cannot
-                // continue from a half-undone state.
-                if self.cancel == Some(Cancel::Leave) {
-                    self.cancel = None;
-                }
-                // The next poll shows what earlier actions did. A failure in an earlier run must not fail
-                // this one.
-                self.last = None;
-                self.pending = None;
-                if let Record::ResumedTo { purpose, .. } = record {
-                    self.apply(&match purpose {
-                        Purpose::Undo => Record::CancelAsked { how: Cancel::Undo },
-                        Purpose::Suspend => Record::SuspensionDue,
-                        Purpose::GiveWay => Record::GaveWay,
-                    })?;
-                }
+            Record::Admitted => self.admit(),
+            Record::Resumed | Record::ResumedBy { .. } => self.resume(),
+            Record::ResumedTo { purpose, .. } => {
+                self.resume();
+                let request = match purpose {
+                    Purpose::Undo => Record::CancelAsked { how: Cancel::Undo },
+                    Purpose::Suspend => Record::SuspensionDue,
+                    Purpose::GiveWay => Record::GaveWay,
+                };
+                self.apply(&request)?;
             }
             Record::SettingFound { name, stored } => self.found = Some((name.clone(), stored.clone())),
             Record::SuspensionDue => self.suspension_due = true,
             Record::Intent { step, act } => {
-                self.at(*step)?;
+                self.ensure_current_step(*step)?;
                 if !self.admitted {
                     return Err(OutOfOrder("an action before the preflight".into()));
                 }
-                self.intend(act);
+                self.apply_intent(act);
             }
             Record::Outcome { step, result } => {
-                self.at(*step)?;
+                self.ensure_current_step(*step)?;
                 let act = self.pending.take().ok_or_else(|| {
                     OutOfOrder(format!("an outcome without an intent at step {}", step + 1))
                 })?;
-                if let (Act::RestoreSetting { name, .. }, ActResult::Done(_)) = (&act, result) {
-                    self.restored.insert(name.clone());
-                }
-                if let (Act::Install { host, action: InstallAction::Remove }, ActResult::Done(report)) =
-                    (&act, result)
-                {
-                    self.installed.insert(host.clone(), Some(report.clone()));
-                }
-                if let (Act::Stop { node }, ActResult::Done(_)) = (&act, result) {
-                    self.ended_there.insert(*node);
-                }
-                if !matches!(result, ActResult::Failed { kind, .. } if kind.may_have_been_done()) {
-                    self.begun.retain(|a| *a != act);
-                }
-                if let (Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_)) = (&act, result) {
-                    self.withdrawn.clear();
-                }
-                if let (Act::Mark { .. } | Act::MarkGone { .. }, ActResult::Counted(counts)) = (&act, result)
-                {
-                    self.held.extend(counts);
-                }
-                if let (Act::Recommission { nodes }, ActResult::Done(_)) = (&act, result) {
-                    self.begun.retain(|a| !a.marks());
-                    self.adopted.retain(|node| !nodes.contains(node));
-                }
-                self.last = Some((act, result.clone()));
+                self.apply_outcome(act, result);
             }
             Record::Joined { host, node } => {
                 self.joined.insert(host.clone(), *node);
             }
             Record::StepDone { step, note } => {
-                self.at(*step)?;
-                self.cursor += 1;
-                self.gateways = self.plan.gateways_at(self.cursor, &self.joined);
-                self.pending = None;
-                self.begun.clear();
-                self.withdrawn.clear();
-                self.last = None;
-                self.attempted = false;
-                self.notes.push(note.clone());
+                self.ensure_current_step(*step)?;
+                self.finish_step(note);
             }
             Record::CancelAsked { how } => {
                 if self.cancel != Some(Cancel::Undo) {
@@ -286,9 +241,13 @@ impl Ledger {
                     self.saved.remove(&name);
                     self.restored.remove(&name);
                 }
-                (self.suspended, self.last) = (None, None);
+                self.suspended = None;
+                self.last = None;
             }
-            Record::GaveWay => (self.cancel, self.gives_way) = (Some(Cancel::Undo), true),
+            Record::GaveWay => {
+                self.cancel = Some(Cancel::Undo);
+                self.gives_way = true;
+            }
             Record::HookStarted { hook, node } => {
                 self.hooks.retain(|run| (run.hook, run.node) != (*hook, *node));
                 self.hooks.push(HookRun { hook: *hook, node: *node, result: None });
@@ -374,20 +333,16 @@ impl Ledger {
     /// Returns the installations whose archive, which holds the CA's private key, may still be on a host
     /// whose node was started but did not join.
     pub fn left_archives(&self) -> impl Iterator<Item = &Certification> {
-        let left = |c: &&Certification| {
-            c.method == Certificates::Archive
-                && self.started.contains(&c.host)
-                && !self.joined.contains_key(&c.host)
-        };
-        self.certified.values().filter(left)
+        self.restorable_certificates()
+            .filter(|job| job.method == Certificates::Archive && self.started.contains(&job.host))
     }
 
     /// Returns the installations by archive on hosts whose node joined. The join may have failed to remove
     /// its temporary files.
     pub(crate) fn joined_by_archive(&self) -> impl Iterator<Item = &Certification> {
-        let joined =
-            |c: &&Certification| c.method == Certificates::Archive && self.joined.contains_key(&c.host);
-        self.certified.values().filter(joined)
+        self.certified
+            .values()
+            .filter(|job| job.method == Certificates::Archive && self.joined.contains_key(&job.host))
     }
 
     /// Returns `true` if a node's mark is older than the plan.
@@ -408,42 +363,125 @@ impl Ledger {
 
     /// Like [`restorable`](Self::restorable), but includes the settings that are already restored.
     pub(crate) fn wanted_back(&self) -> BTreeMap<String, SavedSetting> {
-        let wanted_back = |name: &str| {
-            self.switched_off.contains(name)
-                || self.plan.steps.iter().any(|s| matches!(s, Step::RestoreSetting { name: n } if n == name))
-        };
-        let saved = self.saved.iter().filter(|(name, _)| wanted_back(name));
-        saved.map(|(name, setting)| (name.clone(), setting.clone())).collect()
+        self.saved
+            .iter()
+            .filter(|(name, _)| self.is_changed_temporarily(name))
+            .map(|(name, setting)| (name.clone(), setting.clone()))
+            .collect()
     }
 
-    fn at(&self, step: usize) -> Result<(), OutOfOrder> {
+    fn is_changed_temporarily(&self, setting: &str) -> bool {
+        self.switched_off.contains(setting)
+            || self
+                .plan
+                .steps
+                .iter()
+                .any(|step| matches!(step, Step::RestoreSetting { name } if name == setting))
+    }
+
+    fn ensure_current_step(&self, step: usize) -> Result<(), OutOfOrder> {
         if step == self.cursor {
             return Ok(());
         }
         Err(OutOfOrder(format!("step {} where step {} is expected", step + 1, self.cursor + 1)))
     }
 
-    fn intend(&mut self, act: &Act) {
-        match act {
-            Act::SetSetting { name, value, old } => {
-                if self.restored.remove(name) {
-                    self.saved.remove(name);
-                }
-                let found = self.found.take().filter(|(found, _)| found == name);
-                if !self.saved.contains_key(name) {
-                    self.stored.remove(name);
-                    self.stored.extend(found);
-                }
-                let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name.as_str());
-                if self.suspended.is_some() && !is_planned {
-                    self.switched_off.insert(name.clone());
-                }
-                // Keep the original value if the action is repeated.
-                self.saved
-                    .entry(name.clone())
-                    .and_modify(|s| s.ours.clone_from(value))
-                    .or_insert_with(|| SavedSetting { old: old.clone(), ours: value.clone() });
+    /// Notes that the preflight has passed, and adopts the marks that the plan takes over.
+    fn admit(&mut self) {
+        self.admitted = true;
+        self.adopted =
+            self.plan.change.remove.iter().copied().filter(|node| self.plan.adopts(*node)).collect();
+        self.marked.extend(&self.adopted);
+    }
+
+    fn resume(&mut self) {
+        self.ended = None;
+
+        // A resume clears only a request to stop. An undo must be completed, because the steps cannot
+        // continue from a half-undone state.
+        if self.cancel == Some(Cancel::Leave) {
+            self.cancel = None;
+        }
+
+        // The next poll shows what earlier actions did. A failure in an earlier run must not fail
+        // this one.
+        self.last = None;
+        self.pending = None;
+    }
+
+    fn finish_step(&mut self, note: &str) {
+        self.cursor += 1;
+        self.gateways = self.plan.gateways_at(self.cursor, &self.joined);
+        self.pending = None;
+        self.begun.clear();
+        self.withdrawn.clear();
+        self.last = None;
+        self.attempted = false;
+        self.notes.push(note.to_owned());
+    }
+
+    /// Notes what an action is now known to have done.
+    fn apply_outcome(&mut self, act: Act, result: &ActResult) {
+        let may_still_run = matches!(result, ActResult::Failed { kind, .. } if kind.may_have_been_done());
+        if !may_still_run {
+            self.begun.retain(|begun| *begun != act);
+        }
+
+        match (&act, result) {
+            (Act::RestoreSetting { name, .. }, ActResult::Done(_)) => {
+                self.restored.insert(name.clone());
             }
+            (Act::Install { host, action: InstallAction::Remove }, ActResult::Done(report)) => {
+                self.installed.insert(host.clone(), Some(report.clone()));
+            }
+            (Act::Stop { node }, ActResult::Done(_)) => {
+                self.ended_there.insert(*node);
+            }
+            (Act::Mark { .. }, ActResult::Done(_)) => self.withdrawn.clear(),
+            (Act::Mark { .. }, ActResult::Counted(counts)) => {
+                self.withdrawn.clear();
+                self.held.extend(counts);
+            }
+            (Act::MarkGone { .. }, ActResult::Counted(counts)) => self.held.extend(counts),
+            (Act::Recommission { nodes }, ActResult::Done(_)) => {
+                self.begun.retain(|begun| !begun.marks());
+                self.adopted.retain(|node| !nodes.contains(node));
+            }
+            _ => {}
+        }
+
+        self.last = Some((act, result.clone()));
+    }
+
+    /// Remembers how to restore a setting that is about to be set to `value`.
+    fn save_setting(&mut self, name: &str, value: &str, old: Option<&String>) {
+        // A setting that was restored starts afresh, with its current value as the original.
+        if self.restored.remove(name) {
+            self.saved.remove(name);
+        }
+
+        let found = self.found.take().filter(|(found, _)| found == name);
+        if !self.saved.contains_key(name) {
+            self.stored.remove(name);
+            self.stored.extend(found);
+        }
+
+        let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name);
+        if self.suspended.is_some() && !is_planned {
+            self.switched_off.insert(name.to_owned());
+        }
+
+        // Keep the original value if the action is repeated.
+        self.saved
+            .entry(name.to_owned())
+            .and_modify(|saved| saved.ours = value.to_owned())
+            .or_insert_with(|| SavedSetting { old: old.cloned(), ours: value.to_owned() });
+    }
+
+    /// Notes what an action may change. A crash may follow, so this does not wait for the outcome.
+    fn apply_intent(&mut self, act: &Act) {
+        match act {
+            Act::SetSetting { name, value, old } => self.save_setting(name, value, old.as_ref()),
             Act::Mark { nodes } | Act::MarkGone { nodes } => {
                 self.marked.extend(nodes);
                 self.adopted.retain(|node| !nodes.contains(node));
@@ -475,6 +513,7 @@ impl Ledger {
             | Act::Recommission { .. }
             | Act::Drain { .. } => {}
         }
+
         self.attempted |= self.suspended.is_none();
         if !self.begun.contains(act) {
             self.begun.push(act.clone());

@@ -69,11 +69,13 @@ fn checksum(canonical_record: &str) -> String {
 pub fn encode(record: &JournalRecord) -> Result<String, CodecError> {
     let text = canonical::to_string(record).map_err(CodecError::Encode)?;
     let sum = checksum(&text);
+
     let mut value = serde_json::to_value(record).map_err(CodecError::Encode)?;
     if let Some(object) = value.as_object_mut() {
         object.insert("schema".into(), SCHEMA.into());
         object.insert("sum".into(), sum.into());
     }
+
     let mut line = canonical::to_string(&value).map_err(CodecError::Encode)?;
     line.push('\n');
     Ok(line)
@@ -83,6 +85,7 @@ fn decode_line(line: usize, text: &str) -> Result<JournalRecord, CodecError> {
     let damaged = |reason: String| CodecError::Damaged { line, reason };
     let mut value: serde_json::Value = serde_json::from_str(text).map_err(|e| damaged(e.to_string()))?;
     let object = value.as_object_mut().ok_or_else(|| damaged("not an object".into()))?;
+
     let mut take = |key: &str| {
         object
             .remove(key)
@@ -94,6 +97,7 @@ fn decode_line(line: usize, text: &str) -> Result<JournalRecord, CodecError> {
     if schema != SCHEMA {
         return Err(CodecError::Schema { line, schema });
     }
+
     let text = canonical::to_string(&value).map_err(|e| damaged(e.to_string()))?;
     if checksum(&text) != sum {
         return Err(damaged("checksum differs".into()));
@@ -108,22 +112,17 @@ pub fn decode(text: &str) -> Result<Vec<JournalRecord>, CodecError> {
     let mut records: Vec<JournalRecord> = Vec::with_capacity(lines.len());
     for (i, line) in lines.iter().enumerate() {
         let number = i + 1;
-        let last = number == lines.len();
-        match decode_line(number, line.trim_end()) {
-            Ok(_) if last && !line.ends_with('\n') => break,
-            Ok(record) => {
-                let expected = number as u64;
-                if record.seq != expected {
-                    return Err(CodecError::Damaged {
-                        line: number,
-                        reason: format!("record {} where {expected} is due", record.seq),
-                    });
-                }
-                records.push(record);
-            }
-            Err(CodecError::Damaged { .. }) if last && !line.ends_with('\n') => break,
-            Err(e) => return Err(e),
+        let is_incomplete = number == lines.len() && !line.ends_with('\n');
+        let record = match decode_line(number, line.trim_end()) {
+            Ok(_) | Err(CodecError::Damaged { .. }) if is_incomplete => break,
+            result => result?,
+        };
+
+        if record.seq != number as u64 {
+            let reason = format!("record {} where {number} is due", record.seq);
+            return Err(CodecError::Damaged { line: number, reason });
         }
+        records.push(record);
     }
     Ok(records)
 }

@@ -21,9 +21,10 @@ pub struct StreamGap {
 
 impl fmt::Display for StreamGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (state, cure) = match self.is_enabled {
-            true => ("was enabled during the change", "switch it off, and on again 15 s later"),
-            false => ("is disabled", "switch it on"),
+        let (state, cure) = if self.is_enabled {
+            ("was enabled during the change", "switch it off, and on again 15 s later")
+        } else {
+            ("is disabled", "switch it on")
         };
         write!(f, "stream {} {state}: rows may be missing from ", stream_name(&self.name))?;
         match self.since {
