@@ -37,7 +37,7 @@ impl RunningHook {
         hook: Hook,
         node: NodeId,
     ) {
-        let node = describe(ledger, node);
+        let node = node_for_hook(ledger, node);
         let run = async move {
             let runner = runner.ok_or("it is in the plan, but no longer configured")?;
             let node = node.ok_or("the plan does not have this node")?;
@@ -71,7 +71,7 @@ impl RunningHook {
     }
 }
 
-fn describe(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
+fn node_for_hook(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
     let address = names::address(ledger, id)?;
     let host = names::host(ledger, id);
     let node = hook_node(id, address, host, &ledger.plan.request.inventory);

@@ -24,9 +24,9 @@ use crate::time::later;
 use crate::topology::NodeId;
 
 /// Deadline for each command in the dry run of a stop.
-const TRIAL_COMMAND: Duration = Duration::from_secs(30);
+const DRY_RUN_COMMAND_DEADLINE: Duration = Duration::from_secs(30);
 /// Deadline for the whole dry run.
-const TRIAL: SignedDuration = SignedDuration::from_secs(60);
+const DRY_RUN_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
 
 /// The inputs that only the caller has.
 #[doc(hidden)]
@@ -54,7 +54,7 @@ pub async fn check_for_plan(
     let request = for_observation(request, observation).into_owned();
     let checks = Checks { when: When::Plan, request, stopped: BTreeSet::new() };
     let details = observe_details(&*ports.facts, observation).await;
-    gather(ports, observation, details, &checks, policy, Some(caller)).await
+    gather_and_check(ports, observation, details, &checks, policy, Some(caller)).await
 }
 
 /// Completes the SQL observation of a poll as planning does, and runs the checks. `replies` include the queries of [`Details`].
@@ -71,10 +71,10 @@ pub(super) async fn check_in_poll(
         let options = ObserveOptions { request, certificates, ..ObserveOptions::default() };
         observe_hosts(observation, Some(&*ports.lifecycle), &options, Some(&*ports.clock)).await;
     }
-    gather(ports, observation, Details::build(observation, replies), checks, policy, caller).await
+    gather_and_check(ports, observation, Details::build(observation, replies), checks, policy, caller).await
 }
 
-async fn gather(
+async fn gather_and_check(
     ports: &Ports,
     observation: &Observation,
     mut details: Details,
@@ -92,7 +92,7 @@ async fn gather(
     let mut assessment = run_checks(when, observation, Some(&details), request, policy);
     // The dry run executes commands on hosts, and after another refusal its errors would add nothing.
     if Input::StopTrial.is_needed(when) && !assessment.refused() {
-        details.stop_errors = try_stops(ports, observation, request, &assessment.change.remove).await;
+        details.stop_errors = dry_run_stops(ports, observation, request, &assessment.change.remove).await;
         if !details.stop_errors.is_empty() {
             assessment = run_checks(when, observation, Some(&details), request, policy);
         }
@@ -111,7 +111,7 @@ async fn gather(
 }
 
 /// Runs the read-only part of the stop of each live node in `leaving`, and returns the errors.
-async fn try_stops(
+async fn dry_run_stops(
     ports: &Ports,
     observation: &Observation,
     request: &Request,
@@ -129,17 +129,18 @@ async fn try_stops(
             address: node.address.known()?.clone(),
             host: hosts.host_of(node).cloned(),
             via: gateways.iter().find(|gateway| gateway.node != *id)?.clone(),
-            deadline: TRIAL_COMMAND,
+            deadline: DRY_RUN_COMMAND_DEADLINE,
         })
     };
     let targets: Vec<StopNode> = leaving.iter().filter_map(target).collect();
-    let limit = later(ports.clock.now(), TRIAL);
+    let limit = later(ports.clock.now(), DRY_RUN_DEADLINE);
     let trials = targets.iter().map(|stop| async move {
-        let error =
-            match select(pin!(ports.lifecycle.check_stop(stop)), ports.clock.await_deadline(limit)).await {
-                Either::Left((result, _)) => result.err().map(|e| (e.kind(), e.chain()))?,
-                Either::Right(_) => (PortErrorKind::Deadline, format!("no answer within {TRIAL:#}")),
-            };
+        let error = match select(pin!(ports.lifecycle.check_stop(stop)), ports.clock.await_deadline(limit))
+            .await
+        {
+            Either::Left((result, _)) => result.err().map(|e| (e.kind(), e.chain()))?,
+            Either::Right(_) => (PortErrorKind::Deadline, format!("no answer within {DRY_RUN_DEADLINE:#}")),
+        };
         Some((stop.node, error))
     });
     join_all(trials).await.into_iter().flatten().collect()

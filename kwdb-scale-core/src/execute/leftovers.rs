@@ -38,15 +38,15 @@ pub async fn clean_certificates(
     control: &dyn CertificateControl,
     now: Timestamp,
 ) -> BTreeMap<HostName, Remains> {
-    let looks = ledger.certified.iter().map(|(host, certification)| async move {
+    let cleanups = ledger.certified.iter().map(|(host, certification)| async move {
         // Only an undo removes the directories that the operation created.
         let job = CertifyHost { made: None, ..certify::job_of(ledger, now, certification) };
-        (host.clone(), clean(certification, &job, control).await)
+        (host.clone(), clean_host(certification, &job, control).await)
     });
-    futures_util::future::join_all(looks).await.into_iter().collect()
+    futures_util::future::join_all(cleanups).await.into_iter().collect()
 }
 
-async fn clean(
+async fn clean_host(
     certification: &Certification,
     job: &CertifyHost,
     control: &dyn CertificateControl,
@@ -77,7 +77,7 @@ async fn clean(
             Err(e) => return unseen(before.leftovers, &e),
         }
     }
-    let what = joining(certification, &before);
+    let what = files_needed_by_join(certification, &before);
     if !what.is_empty() {
         let why = "deploy.sh join still needs it; resuming or undoing the operation removes it".to_owned();
         return Remains::Left { what, why };
@@ -89,7 +89,7 @@ async fn clean(
 }
 
 /// Returns the files that belong to a `deploy.sh join`, which include the CA's private key.
-fn joining(certification: &Certification, facts: &CertificateFacts) -> Vec<String> {
+fn files_needed_by_join(certification: &Certification, facts: &CertificateFacts) -> Vec<String> {
     let archive = certification.fresh && facts.present.iter().any(|name| name == ARCHIVE);
     let archive = archive.then(|| format!("{ARCHIVE} on host {}", certification.host));
     archive.into_iter().chain(facts.remains.iter().cloned()).collect()

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::awaited::Awaited;
-use super::perform::{follow_up, look_at_authority, reply};
-use super::reach::{reach, resolve_names};
+use super::perform::{follow_up_query, inspect_authority, reply_if_supported};
+use super::reach::{resolve_names, test_connections};
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -179,10 +179,10 @@ pub async fn observe(
     let is_gone = request.is_some_and(|r| r.operation.is_gone());
     let is_one_by_one = request.is_some_and(|r| r.operation.is_one_by_one());
     for query in full_survey().into_iter().filter(|q| *q != Query::Cluster) {
-        replies.push(ask(facts, &primary, query).await);
+        replies.push(fetch_reply(facts, &primary, query).await);
     }
-    if let Some(query) = follow_up(&replies) {
-        replies.push(ask(facts, &primary, query).await);
+    if let Some(query) = follow_up_query(&replies) {
+        replies.push(fetch_reply(facts, &primary, query).await);
     }
     let first = Observation::build(&primary, &replies, BTreeMap::new());
     // Ask all members when removing dead nodes, because a node counts as dead only if no member sees it live.
@@ -191,7 +191,7 @@ pub async fn observe(
     let further = other_gateways(facts, &first, &primary, &avoid_ids, &avoid_addresses);
     for gateway in further.into_iter().take(most.saturating_add(2)) {
         for query in view_survey() {
-            let reply = ask(facts, &gateway, query).await;
+            let reply = fetch_reply(facts, &gateway, query).await;
             let failed = reply.result.is_err();
             replies.push(reply);
             if failed {
@@ -207,7 +207,7 @@ pub async fn observe(
     if replies.iter().any(|r| r.gateway != primary) {
         // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
         // times before and after.
-        replies.push(ask(facts, &primary, Query::Cluster).await);
+        replies.push(fetch_reply(facts, &primary, Query::Cluster).await);
     }
     let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
     observe_hosts(&mut observation, lifecycle, options, None).await;
@@ -231,8 +231,8 @@ pub(super) async fn observe_hosts(
         let of_interest = hosts_of_interest(first, request);
         let names: Vec<HostName> = of_interest.joining.union(&of_interest.others).cloned().collect();
         let (mut hosts, reached) = join(
-            inspect(lifecycle, &names, &options.awaited),
-            reach(lifecycle, first, request, &of_interest.joining, &options.awaited),
+            inspect_hosts(lifecycle, &names, &options.awaited),
+            test_connections(lifecycle, first, request, &of_interest.joining, &options.awaited),
         )
         .await;
         resolve_names(lifecycle, &mut hosts, &reached, &options.awaited).await;
@@ -253,7 +253,7 @@ pub(super) async fn observe_hosts(
             .filter_map(|n| map.host_of(n).cloned())
             .take(MEMBER_HOSTS)
             .collect();
-        look_at_authority(options.certificates.as_deref(), &members, clock).await
+        inspect_authority(options.certificates.as_deref(), &members, clock).await
     };
     let ((hosts, reached), authority) = join(machines, authority).await;
     observation.hosts = hosts;
@@ -297,24 +297,24 @@ async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, ob
 pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) -> Details {
     let (gateway, mut replies) = (&observation.gateway, Vec::new());
     for query in &Details::QUERIES {
-        replies.extend(reply(gateway, query, facts.fetch(gateway, query).await));
+        replies.extend(reply_if_supported(gateway, query, facts.fetch(gateway, query).await));
     }
     Details::build(observation, &replies)
 }
 
-async fn inspect(
+async fn inspect_hosts(
     lifecycle: &dyn NodeLifecycle,
     hosts: &[HostName],
     awaited: &Awaited,
 ) -> BTreeMap<HostName, Fact<HostFacts>> {
     let looks = hosts.iter().map(|host| async move {
-        let facts = awaited.answer(host, lifecycle.inspect(host)).await;
+        let facts = awaited.track(host, lifecycle.inspect(host)).await;
         (host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
     });
     join_all(looks).await.into_iter().collect()
 }
 
-async fn ask(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
+async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
     let result = facts.fetch(gateway, &query).await.map_err(|e| format!("{gateway}: {}", e.chain()));
     Reply { gateway: gateway.clone(), query, result }
 }

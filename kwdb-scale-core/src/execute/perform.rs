@@ -35,9 +35,9 @@ const CERTIFICATES_DEADLINE: SignedDuration = SignedDuration::from_mins(3);
 
 /// Timeout of a quick query once another member has answered all its queries. Without it, a hung member would
 /// delay the poll by the much longer deadline for scans.
-const LATE: SignedDuration = SignedDuration::from_secs(5);
+const QUICK_QUERY_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 
-fn scans(query: &Query) -> bool {
+fn scans_ranges(query: &Query) -> bool {
     matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
 }
 
@@ -61,29 +61,29 @@ fn is_quick(query: &Query) -> bool {
     )
 }
 
-/// Runs one query. A quick query or a lease lookup times out early if `others` is set, which means that
+/// Runs one query. A quick query or a lease lookup times out early if `others_answered` is set, which means that
 /// another member has answered all its queries.
 async fn fetch(
     ports: &Ports,
     gateway: &Address,
     query: &Query,
-    others: &AtomicBool,
+    others_answered: &AtomicBool,
     longest_scan: SignedDuration,
 ) -> Result<Answer, PortError> {
     let mut fetch = ports.facts.fetch(gateway, query);
     let late = match query {
         // A lease holder that hangs must not hold up the poll.
-        _ if asks_leases(query) => LATE.saturating_add(longest_scan.saturating_mul(2)),
+        _ if asks_leases(query) => QUICK_QUERY_TIMEOUT.saturating_add(longest_scan.saturating_mul(2)),
         // The gateway waits for every node, and the answer only serves to show progress.
-        Query::Blocks(_) => LATE,
-        _ if is_quick(query) => LATE,
+        Query::Blocks(_) => QUICK_QUERY_TIMEOUT,
+        _ if is_quick(query) => QUICK_QUERY_TIMEOUT,
         _ => return fetch.await,
     };
     loop {
         let pause = ports.clock.await_deadline(later(ports.clock.now(), late));
         match select(fetch, pause).await {
             Either::Left((result, _)) => return result,
-            Either::Right(_) if others.load(Ordering::Relaxed) => {
+            Either::Right(_) if others_answered.load(Ordering::Relaxed) => {
                 let text = format!("{gateway} has not answered within {late:#}, while others answer");
                 return Err(PortError::new(PortErrorKind::Deadline, text));
             }
@@ -94,7 +94,11 @@ async fn fetch(
 }
 
 /// Returns the reply for a result, or `None` if the source does not support an optional query.
-pub(super) fn reply(gateway: &Address, query: &Query, result: Result<Answer, PortError>) -> Option<Reply> {
+pub(super) fn reply_if_supported(
+    gateway: &Address,
+    query: &Query,
+    result: Result<Answer, PortError>,
+) -> Option<Reply> {
     let is_unsupported = result.as_ref().is_err_and(|e| e.kind() == PortErrorKind::Unsupported);
     let result = result.map_err(|e| format!("{gateway}: {}", e.chain()));
     (!is_unsupported || !query.is_optional()).then(|| Reply {
@@ -105,15 +109,15 @@ pub(super) fn reply(gateway: &Address, query: &Query, result: Result<Answer, Por
 }
 
 /// Returns the query that is needed to interpret the replies of one gateway, if there is one.
-pub(super) fn follow_up(replies: &[Reply]) -> Option<Query> {
+pub(super) fn follow_up_query(replies: &[Reply]) -> Option<Query> {
     replies.iter().find_map(|reply| reply.result.as_ref().ok()?.rows.follow_up())
 }
 
 /// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.
 async fn yield_now() {
-    let mut given = false;
+    let mut has_yielded = false;
     poll_fn(|cx| {
-        if std::mem::replace(&mut given, true) {
+        if std::mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         cx.waker().wake_by_ref();
@@ -139,7 +143,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
             let begun = ports.clock.now();
             let result = fetch(ports, gateway, query, answered, look.longest_scan.max(scan_took)).await;
             let took = ports.clock.now().duration_since(begun);
-            if scans(query) {
+            if scans_ranges(query) {
                 scan_took += took;
             } else if asks_leases(query) {
                 leases_took += took;
@@ -147,7 +151,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
                 quickest = Some(took);
             }
             let failed = result.as_ref().err().map(PortError::kind);
-            replies.extend(reply(gateway, query, result));
+            replies.extend(reply_if_supported(gateway, query, result));
             if failed.is_some_and(PortErrorKind::is_transient) {
                 // The gateway is not answering, so do not wait for each of its other queries to time out.
                 break;
@@ -155,8 +159,8 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
         }
         if replies.iter().all(|r| r.result.is_ok()) {
             answered.store(true, Ordering::Relaxed);
-            if let Some(query) = follow_up(&replies) {
-                replies.extend(reply(gateway, &query, ports.facts.fetch(gateway, &query).await));
+            if let Some(query) = follow_up_query(&replies) {
+                replies.extend(reply_if_supported(gateway, &query, ports.facts.fetch(gateway, &query).await));
             }
         }
         (replies, scan_took, leases_took, quickest)
@@ -194,7 +198,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
         }
         if let Ok(facts) = &mut facts {
             let attempts =
-                look.inbound.iter().map(|(from, to)| super::reach::attempt(&*ports.lifecycle, from, to));
+                look.inbound.iter().map(|(from, to)| super::reach::connect_from(&*ports.lifecycle, from, to));
             facts.setup.inbound = join_all(attempts).await.concat();
         }
         (host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
@@ -211,8 +215,8 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     looked.ready = join_all(ready).await.into_iter().collect();
     let certificates = look.certificates.iter().map(|job| async move {
         let facts = match &ports.certificates {
-            Some(port) => in_time(&*ports.clock, port.look(job)).await,
-            None => Err(no_certificates()),
+            Some(port) => within_certificates_deadline(&*ports.clock, port.look(job)).await,
+            None => Err(no_issuer_error()),
         };
         (job.host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
     });
@@ -227,13 +231,13 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     looked.begun = join_all(begun).await;
     if let Some(members) = &look.authority {
         looked.authority =
-            look_at_authority(ports.certificates.as_deref(), members, Some(&*ports.clock)).await;
+            inspect_authority(ports.certificates.as_deref(), members, Some(&*ports.clock)).await;
     }
     looked
 }
 
 /// Awaits an inspection of certificates for at most `CERTIFICATES_DEADLINE`.
-async fn in_time<T>(
+async fn within_certificates_deadline<T>(
     clock: &dyn Clock,
     looking: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
@@ -247,33 +251,33 @@ async fn in_time<T>(
     }
 }
 
-fn no_certificates() -> PortError {
+fn no_issuer_error() -> PortError {
     let text = "no certificate issuer is configured; configure a CA, or put the certificates on the host and do \
      not request any";
     PortError::new(PortErrorKind::Config, text)
 }
 
 /// Inspects the CA. Returns `None` if no CA is configured.
-pub(super) async fn look_at_authority(
+pub(super) async fn inspect_authority(
     port: Option<&dyn CertificateControl>,
     members: &[HostName],
     clock: Option<&dyn Clock>,
 ) -> Option<Fact<AuthorityFacts>> {
     let reading = port.filter(|port| port.issues())?.authority(members);
     let facts = match clock {
-        Some(clock) => in_time(clock, reading).await,
+        Some(clock) => within_certificates_deadline(clock, reading).await,
         None => reading.await,
     };
     Some(facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
 }
 
-fn counted(statuses: Vec<DecommissionStatus>) -> ActResult {
+fn replica_counts(statuses: Vec<DecommissionStatus>) -> ActResult {
     ActResult::Counted(statuses.into_iter().map(|s| (s.node, s.replicas)).collect::<BTreeMap<_, _>>())
 }
 
 /// Returns the highest replica count that any member reports for each node. Omits a node unless all members
 /// report it as marked.
-fn agreed(nodes: &[NodeId], said: &[Vec<DecommissionStatus>]) -> ActResult {
+fn agreed_replica_counts(nodes: &[NodeId], said: &[Vec<DecommissionStatus>]) -> ActResult {
     let most = |node: &NodeId| {
         let of = |said: &Vec<DecommissionStatus>| {
             let status = said.iter().find(|s| s.node == *node)?;
@@ -314,7 +318,7 @@ pub(super) async fn perform_act(
             Ok(ActResult::Done(format!("{name} = {value}")))
         }
         Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
-            let port = ports.certificates.as_deref().ok_or_else(no_certificates)?;
+            let port = ports.certificates.as_deref().ok_or_else(no_issuer_error)?;
             let wanted = order.certify.as_ref().ok_or_else(|| {
                 PortError::new(PortErrorKind::Config, "the host that needs certificates is not known")
             })?;
@@ -357,18 +361,18 @@ pub(super) async fn perform_act(
             let job = ClearData { host: host.clone(), directories: directories.clone(), deadline };
             ports.lifecycle.clear_data(&job).await.map(ActResult::Done)
         }
-        Act::Mark { nodes } => ports.control.mark(via, nodes, deadline).await.map(counted),
-        Act::MarkGone { nodes } => ports.control.mark_gone(via, nodes, deadline).await.map(counted),
+        Act::Mark { nodes } => ports.control.mark(via, nodes, deadline).await.map(replica_counts),
+        Act::MarkGone { nodes } => ports.control.mark_gone(via, nodes, deadline).await.map(replica_counts),
         Act::Confirm { nodes } => {
             let status = |via| ports.control.status(via, nodes, deadline);
             let Some(first) = status(via).await? else {
-                return ports.control.mark(via, nodes, deadline).await.map(counted);
+                return ports.control.mark(via, nodes, deadline).await.map(replica_counts);
             };
             let second = match &order.also {
                 Some(also) => status(also).await?.unwrap_or_default(),
                 None => first.clone(),
             };
-            Ok(agreed(nodes, &[first, second]))
+            Ok(agreed_replica_counts(nodes, &[first, second]))
         }
         Act::Recommission { nodes } => {
             ports.control.recommission(via, nodes, deadline).await?;

@@ -19,7 +19,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Tests all connections concurrently: from each joining host to each member's addresses, and from each
 /// member's host that the inventory lists to each joining host's addresses.
-pub(super) async fn reach(
+pub(super) async fn test_connections(
     lifecycle: &dyn NodeLifecycle,
     observation: &Observation,
     request: &Request,
@@ -36,18 +36,18 @@ pub(super) async fn reach(
         observation.of_class(NodeClass::Member).filter(|node| !gone.contains(&node.id)).collect();
     let map = HostMap::new(observation, inventory);
     let to_members: Vec<(Service, Address)> =
-        members.iter().flat_map(|node| addresses_of(node, &map, brpc)).collect();
+        members.iter().flat_map(|node| member_addresses(node, &map, brpc)).collect();
     let new: Vec<(Service, Address)> = joining
         .iter()
         .filter_map(|host| inventory.hosts.get(host))
-        .flat_map(|entry| described(entry, brpc))
+        .flat_map(|entry| configured_addresses(entry, brpc))
         .collect();
     let hosts: BTreeSet<&HostName> = members.iter().filter_map(|n| map.host_of(n)).collect();
     let ways =
         joining.iter().map(|host| (host, &to_members)).chain(hosts.into_iter().map(|host| (host, &new)));
     let tries = ways
         .filter(|(_, to)| !to.is_empty())
-        .map(|(host, to)| awaited.answer(host, attempt(lifecycle, host, to)));
+        .map(|(host, to)| awaited.track(host, connect_from(lifecycle, host, to)));
     join_all(tries).await.into_iter().flatten().collect()
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn resolve_names(
         let names = names_to_resolve(facts, connections);
         if !names.is_empty() {
             facts.setup.resolved =
-                awaited.answer(host, lifecycle.resolve(host, &names)).await.unwrap_or_default();
+                awaited.track(host, lifecycle.resolve(host, &names)).await.unwrap_or_default();
         }
     });
     join_all(lookups).await;
@@ -80,7 +80,7 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     peers.into_iter().chain(&facts.setup.peer_listeners).filter_map(Address::dns_name).collect()
 }
 
-pub(super) async fn attempt(
+pub(super) async fn connect_from(
     lifecycle: &dyn NodeLifecycle,
     host: &HostName,
     to: &[(Service, Address)],
@@ -103,20 +103,20 @@ pub(super) async fn attempt(
 
 /// Returns a member's RPC and SQL addresses as the cluster reports them, and its brpc address from the
 /// inventory.
-fn addresses_of(node: &Node, map: &HostMap<'_>, brpc: bool) -> Vec<(Service, Address)> {
+fn member_addresses(node: &Node, map: &HostMap<'_>, brpc: bool) -> Vec<(Service, Address)> {
     let Some(address) = node.address.known() else { return Vec::new() };
     let sql = node.sql_address.known().filter(|sql| *sql != address);
     let entry = map.host_of(node).and_then(|host| map.inventory.hosts.get(host));
     let brpc = entry.and_then(|e| e.brpc_address.as_ref()).filter(|_| brpc);
-    listed(address, sql, brpc)
+    by_service(address, sql, brpc)
 }
 
-fn described(entry: &InventoryHost, brpc: bool) -> Vec<(Service, Address)> {
+fn configured_addresses(entry: &InventoryHost, brpc: bool) -> Vec<(Service, Address)> {
     let sql = entry.sql_address.as_ref().filter(|sql| **sql != entry.address);
-    listed(&entry.address, sql, entry.brpc_address.as_ref().filter(|_| brpc))
+    by_service(&entry.address, sql, entry.brpc_address.as_ref().filter(|_| brpc))
 }
 
-fn listed(rpc: &Address, sql: Option<&Address>, brpc: Option<&Address>) -> Vec<(Service, Address)> {
+fn by_service(rpc: &Address, sql: Option<&Address>, brpc: Option<&Address>) -> Vec<(Service, Address)> {
     let all = [(Service::Rpc, Some(rpc)), (Service::Sql, sql), (Service::Brpc, brpc)];
     all.into_iter().filter_map(|(service, address)| Some((service, address?.clone()))).collect()
 }

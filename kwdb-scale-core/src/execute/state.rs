@@ -68,7 +68,7 @@ impl Stage {
         }
     }
 
-    fn work(self, ledger: &Ledger) -> Work {
+    fn initial_work(self, ledger: &Ledger) -> Work {
         match self {
             Self::Preflight => Work::Preflight { polls: 0 },
             Self::Step => Work::of(ledger.plan.steps.get(ledger.cursor)),
@@ -164,7 +164,7 @@ impl State {
 
         Self {
             roster: Roster::new(&ledger.plan),
-            work: stage.work(&ledger),
+            work: stage.initial_work(&ledger),
             pacing: Pacing::default(),
             ledger,
             stage,
@@ -242,7 +242,7 @@ impl State {
     pub(super) fn enter(&mut self, stage: Stage, at: Timestamp) {
         self.stage = stage;
         self.pacing = Pacing { entered: Some(at), ..Pacing::default() };
-        self.work = stage.work(&self.ledger);
+        self.work = stage.initial_work(&self.ledger);
     }
 
     pub(super) fn record(&mut self, record: Record, effects: &mut VecDeque<Effect>) {

@@ -11,7 +11,7 @@ use crate::words::{about, size};
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&progress(self))
+        f.write_str(&describe_progress(self))
     }
 }
 
@@ -106,7 +106,7 @@ fn replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) ->
 }
 
 /// Describes an event in one line.
-fn progress(progress: &Progress) -> String {
+fn describe_progress(progress: &Progress) -> String {
     match progress {
         Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),
         Progress::Acting { act: doing } => act(doing),

@@ -18,7 +18,7 @@ use crate::shrinking::Shrinking;
 use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 
 /// How long ranges that drop replicas wait for another operation to recommission its nodes.
-const FRESH: SignedDuration = SignedDuration::from_secs(20);
+const RIVAL_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 
 /// The state of the current step.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -250,6 +250,6 @@ pub(super) struct Rivals {
 impl Rivals {
     /// Returns `true` if others marked nodes only moments ago.
     pub(super) fn is_fresh(&self, at: Timestamp) -> bool {
-        self.since.is_some_and(|since| at.duration_since(since) < FRESH)
+        self.since.is_some_and(|since| at.duration_since(since) < RIVAL_GRACE_PERIOD)
     }
 }
