@@ -67,8 +67,11 @@ pub(super) async fn check_in_poll(
     caller: Option<&dyn Caller>,
 ) -> Assessment {
     if Input::Hosts.is_needed(checks.when) {
-        let (request, certificates) = (Some(checks.request.clone()), ports.certificates.clone());
-        let options = ObserveOptions { request, certificates, ..ObserveOptions::default() };
+        let options = ObserveOptions {
+            request: Some(checks.request.clone()),
+            certificates: ports.certificates.clone(),
+            ..ObserveOptions::default()
+        };
         observe_hosts(observation, Some(&*ports.lifecycle), &options, Some(&*ports.clock)).await;
     }
     gather_and_check(ports, observation, Details::build(observation, replies), checks, policy, caller).await
@@ -82,14 +85,17 @@ async fn gather_and_check(
     policy: &Policy,
     caller: Option<&dyn Caller>,
 ) -> Assessment {
-    let (when, request) = (checks.when, &checks.request);
+    let when = checks.when;
+    let request = &checks.request;
+
     details.stopped.clone_from(&checks.stopped);
-    if let Some(caller) =
-        caller.filter(|_| Input::Configuration.is_needed(when) || Input::Journals.is_needed(when))
+    if let Some(caller) = caller
+        && (Input::Configuration.is_needed(when) || Input::Journals.is_needed(when))
     {
         caller.add_details(observation, &mut details).await;
     }
     let mut assessment = run_checks(when, observation, Some(&details), request, policy);
+
     // The dry run executes commands on hosts, and after another refusal its errors would add nothing.
     if Input::StopTrial.is_needed(when) && !assessment.refused() {
         details.stop_errors = dry_run_stops(ports, observation, request, &assessment.change.remove).await;
@@ -97,6 +103,7 @@ async fn gather_and_check(
             assessment = run_checks(when, observation, Some(&details), request, policy);
         }
     }
+
     let Some(caller) = caller else { return assessment };
     if Input::Caller.is_needed(when) {
         assessment.findings.extend(caller.check(observation, request).await);
@@ -120,9 +127,10 @@ async fn dry_run_stops(
     if request.operation.is_gone() || request.options.finish != Finish::Stop {
         return BTreeMap::new();
     }
+
     let gateways = gateways(observation, request, &leaving.iter().copied().collect());
     let hosts = HostMap::new(observation, &request.inventory);
-    let target = |id: &NodeId| {
+    let targets = leaving.iter().filter_map(|id| {
         let node = observation.nodes.get(id).filter(|node| node.is_live == Fact::Known(true))?;
         Some(StopNode {
             node: *id,
@@ -131,17 +139,18 @@ async fn dry_run_stops(
             via: gateways.iter().find(|gateway| gateway.node != *id)?.clone(),
             deadline: DRY_RUN_COMMAND_DEADLINE,
         })
-    };
-    let targets: Vec<StopNode> = leaving.iter().filter_map(target).collect();
+    });
+    let targets: Vec<StopNode> = targets.collect();
+
     let limit = later(ports.clock.now(), DRY_RUN_DEADLINE);
-    let trials = targets.iter().map(|stop| async move {
-        let error = match select(pin!(ports.lifecycle.check_stop(stop)), ports.clock.await_deadline(limit))
-            .await
-        {
-            Either::Left((result, _)) => result.err().map(|e| (e.kind(), e.chain()))?,
+    let dry_runs = targets.iter().map(|stop| async move {
+        let dry_run = pin!(ports.lifecycle.check_stop(stop));
+        let error = match select(dry_run, ports.clock.await_deadline(limit)).await {
+            Either::Left((Ok(_), _)) => return None,
+            Either::Left((Err(e), _)) => (e.kind(), e.chain()),
             Either::Right(_) => (PortErrorKind::Deadline, format!("no answer within {DRY_RUN_DEADLINE:#}")),
         };
         Some((stop.node, error))
     });
-    join_all(trials).await.into_iter().flatten().collect()
+    join_all(dry_runs).await.into_iter().flatten().collect()
 }

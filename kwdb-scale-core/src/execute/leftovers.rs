@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use super::steps::certify;
 use crate::certificate::ARCHIVE;
 use crate::journal::{Certification, Ledger};
-use crate::ports::{CertificateControl, CertificateFacts, CertificateState, CertifyHost};
+use crate::ports::{CertificateControl, CertificateFacts, CertificateState, CertifyHost, PortError};
 use crate::topology::HostName;
 
 /// The result of cleaning up an operation's temporary certificate files, on a host and where its certificates
@@ -51,18 +51,15 @@ async fn clean_host(
     job: &CertifyHost,
     control: &dyn CertificateControl,
 ) -> Remains {
-    let unseen = |what, e: &crate::ports::PortError| Remains::Left {
-        what,
-        why: format!("it could not be inspected: {}", e.chain()),
-    };
     let before = match control.look(job).await {
         Ok(facts) => facts,
-        Err(e) => return unseen(Vec::new(), &e),
+        Err(e) => return inspection_failed(Vec::new(), &e),
     };
     if before.state == CertificateState::Half {
         let why = "certificates were being installed; resume the operation to finish that, or undo it";
         return Remains::Left { what: before.leftovers, why: why.to_owned() };
     }
+
     if !before.leftovers.is_empty() {
         if let Err(e) = control.clean(job).await {
             let why = format!("it could not be removed: {}", e.chain());
@@ -74,23 +71,26 @@ async fn clean_host(
                 let why = "it was removed but still exists".to_owned();
                 return Remains::Left { what: after.leftovers, why };
             }
-            Err(e) => return unseen(before.leftovers, &e),
+            Err(e) => return inspection_failed(before.leftovers, &e),
         }
     }
+
     let what = files_needed_by_join(certification, &before);
     if !what.is_empty() {
         let why = "deploy.sh join still needs it; resuming or undoing the operation removes it".to_owned();
         return Remains::Left { what, why };
     }
-    match before.leftovers {
-        none if none.is_empty() => Remains::Nothing,
-        removed => Remains::Removed(removed),
-    }
+
+    if before.leftovers.is_empty() { Remains::Nothing } else { Remains::Removed(before.leftovers) }
+}
+
+fn inspection_failed(what: Vec<String>, error: &PortError) -> Remains {
+    Remains::Left { what, why: format!("it could not be inspected: {}", error.chain()) }
 }
 
 /// Returns the files that belong to a `deploy.sh join`, which include the CA's private key.
 fn files_needed_by_join(certification: &Certification, facts: &CertificateFacts) -> Vec<String> {
-    let archive = certification.fresh && facts.present.iter().any(|name| name == ARCHIVE);
-    let archive = archive.then(|| format!("{ARCHIVE} on host {}", certification.host));
+    let has_archive = certification.fresh && facts.present.iter().any(|name| name == ARCHIVE);
+    let archive = has_archive.then(|| format!("{ARCHIVE} on host {}", certification.host));
     archive.into_iter().chain(facts.remains.iter().cloned()).collect()
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::awaited::Awaited;
-use super::perform::{follow_up_query, inspect_authority, reply_if_supported};
+use super::perform::{fact_from, follow_up_query, inspect_authority, reply_if_supported};
 use super::reach::{resolve_names, test_connections};
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
 use crate::fact::Fact;
-use crate::observation::{HostMap, Observation, Reply, full_survey, view_survey};
+use crate::observation::{HostMap, Observation, Reach, Reply, full_survey, view_survey};
 use crate::ports::{
     CertificateControl, Clock, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
@@ -75,29 +75,36 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     if tried.len() < 2 {
         return String::new();
     }
-    let mut said: Vec<(&str, Vec<&str>)> = Vec::new();
+
+    let mut by_message: Vec<(&str, Vec<&str>)> = Vec::new();
     for (address, _, text) in tried {
-        // Strip the gateway's address from the start of the message, and the hint from its end.
-        let text =
-            text.strip_prefix(address.as_str()).map_or(text.as_str(), |rest| rest.trim_start_matches(": "));
-        let text = text.split(" (").next().unwrap_or(text);
-        match said.iter_mut().find(|(other, _)| *other == text) {
+        let message = bare_message(text, address);
+        match by_message.iter_mut().find(|(other, _)| *other == message) {
             Some((_, addresses)) => addresses.push(address.as_str()),
-            None => said.push((text, vec![address.as_str()])),
+            None => by_message.push((message, vec![address.as_str()])),
         }
     }
-    let said: Vec<String> =
-        said.into_iter().map(|(text, addresses)| format!("{}: {text}", addresses.join(", "))).collect();
-    let is = |kind: PortErrorKind| tried.iter().any(|(_, other, _)| *other == kind);
+    let groups: Vec<String> = by_message
+        .into_iter()
+        .map(|(message, addresses)| format!("{}: {message}", addresses.join(", ")))
+        .collect();
+    let mut summary = format!(": {}", groups.join("; "));
+
     // If some nodes time out and others are down, the cluster has probably lost its quorum.
-    let quorum = match is(PortErrorKind::Deadline) && is(PortErrorKind::Unreachable) {
-        true => {
-            "; a cluster answers only while more than half of its members run, and not for half a minute after \
-             one dies: retry, and start members that are down (never a removed node)"
-        }
-        false => "",
-    };
-    format!(": {}{quorum}", said.join("; "))
+    let has_error = |kind: PortErrorKind| tried.iter().any(|(_, other, _)| *other == kind);
+    if has_error(PortErrorKind::Deadline) && has_error(PortErrorKind::Unreachable) {
+        summary.push_str(
+            "; a cluster answers only while more than half of its members run, and not for half a minute \
+             after one dies: retry, and start members that are down (never a removed node)",
+        );
+    }
+    summary
+}
+
+/// Strips the gateway's address from the start of an error message, and the hint from its end.
+fn bare_message<'a>(text: &'a str, gateway: &Address) -> &'a str {
+    let text = text.strip_prefix(gateway.as_str()).map_or(text, |rest| rest.trim_start_matches(": "));
+    text.split(" (").next().unwrap_or(text)
 }
 
 impl ObserveError {
@@ -132,64 +139,96 @@ pub async fn observe(
     options: &ObserveOptions,
 ) -> Result<Observation, ObserveError> {
     let request = options.request.as_ref();
-    let (avoid_ids, avoid_addresses) = request.map(avoided).unwrap_or_default();
-    let mut tried = Vec::new();
-    let mut last =
-        PortError::new(PortErrorKind::Config, "no seed is configured; give at least one SQL address");
-    let mut replies: Vec<Reply> = Vec::new();
-    let mut primary: Option<Address> = None;
-    let mut fallback: Option<Address> = None;
-    // Try the leaving nodes last. If only they answer, the checks report that.
-    let (leaving, mut seeds): (Vec<Address>, Vec<Address>) =
-        facts.seeds().into_iter().partition(|seed| avoid_addresses.contains(seed));
-    seeds.extend(leaving);
-    for seed in seeds {
-        match facts.fetch(&seed, &Query::Cluster).await {
-            Ok(answer) => {
-                let avoided =
-                    matches!(&answer.rows, Rows::Cluster(row) if avoid_ids.contains(&row.gateway_node));
-                replies.push(Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) });
-                if avoided {
-                    fallback.get_or_insert(seed);
-                    continue;
-                }
-                primary = Some(seed);
-                break;
-            }
-            Err(e) => {
-                tried.push((seed.clone(), e.kind(), e.chain()));
-                // Other seeds would fail in the same way. A server certificate that has expired or lacks a
-                // name is not such an error, because it affects only one member.
-                let definite = matches!(
-                    e.kind(),
-                    PortErrorKind::Authentication | PortErrorKind::Denied | PortErrorKind::Config
-                );
-                last = e;
-                if definite {
-                    break;
-                }
-            }
-        }
-    }
-    // Fall back to a leaving node. The checks then report that no remaining member answered.
-    let Some(primary) = primary.or(fallback) else {
-        return Err(ObserveError { tried, last });
-    };
-    replies.retain(|r| r.gateway == primary);
-    let is_gone = request.is_some_and(|r| r.operation.is_gone());
-    let is_one_by_one = request.is_some_and(|r| r.operation.is_one_by_one());
-    for query in full_survey().into_iter().filter(|q| *q != Query::Cluster) {
+    let avoided = request.map(AvoidedGateways::for_request).unwrap_or_default();
+
+    let (primary, mut replies) = choose_primary(facts, &avoided).await?;
+    for query in full_survey().into_iter().filter(|query| *query != Query::Cluster) {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
     if let Some(query) = follow_up_query(&replies) {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
+
     let first = Observation::build(&primary, &replies, BTreeMap::new());
+    let others = other_gateways(facts, &first, &primary, &avoided);
+    let views = read_views(facts, others, other_views_wanted(request)).await;
+    if !views.is_empty() {
+        replies.extend(views);
+        // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
+        // times before and after.
+        replies.push(fetch_reply(facts, &primary, Query::Cluster).await);
+    }
+
+    let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
+    observe_hosts(&mut observation, lifecycle, options, None).await;
+    Ok(observation)
+}
+
+/// Returns the first seed that answers and is not avoided, with its replies so far.
+async fn choose_primary(
+    facts: &dyn FactSource,
+    avoided: &AvoidedGateways,
+) -> Result<(Address, Vec<Reply>), ObserveError> {
+    // Try the leaving nodes last.
+    let mut seeds = facts.seeds();
+    seeds.sort_by_key(|seed| avoided.addresses.contains(seed));
+
+    let mut tried = Vec::new();
+    let mut last =
+        PortError::new(PortErrorKind::Config, "no seed is configured; give at least one SQL address");
+    let mut replies = Vec::new();
+    let mut primary = None;
+    let mut fallback = None;
+    for seed in seeds {
+        match facts.fetch(&seed, &Query::Cluster).await {
+            Ok(answer) => {
+                let is_avoided =
+                    matches!(&answer.rows, Rows::Cluster(row) if avoided.ids.contains(&row.gateway_node));
+                replies.push(Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) });
+                if !is_avoided {
+                    primary = Some(seed);
+                    break;
+                }
+                fallback.get_or_insert(seed);
+            }
+            Err(e) => {
+                tried.push((seed, e.kind(), e.chain()));
+                last = e;
+                if affects_every_seed(last.kind()) {
+                    break;
+                }
+            }
+        }
+    }
+
+    // Fall back to a leaving node. The checks then report that no remaining member answered.
+    let Some(primary) = primary.or(fallback) else {
+        return Err(ObserveError { tried, last });
+    };
+    replies.retain(|reply| reply.gateway == primary);
+    Ok((primary, replies))
+}
+
+/// Returns `true` if other seeds would fail in the same way. A server certificate that has expired or lacks a
+/// name is not such an error, because it affects only one member.
+fn affects_every_seed(kind: PortErrorKind) -> bool {
+    matches!(kind, PortErrorKind::Authentication | PortErrorKind::Denied | PortErrorKind::Config)
+}
+
+fn other_views_wanted(request: Option<&Request>) -> usize {
     // Ask all members when removing dead nodes, because a node counts as dead only if no member sees it live.
     // Do the same in a one-by-one replacement, where the first node to leave may be one of the gateways.
-    let most = if is_gone || is_one_by_one { usize::MAX } else { OTHER_VIEWS };
-    let further = other_gateways(facts, &first, &primary, &avoid_ids, &avoid_addresses);
-    for gateway in further.into_iter().take(most.saturating_add(2)) {
+    match request {
+        Some(request) if request.operation.is_gone() || request.operation.is_one_by_one() => usize::MAX,
+        _ => OTHER_VIEWS,
+    }
+}
+
+/// Reads the membership through one gateway after another, until `wanted` of them have answered. Tries at
+/// most two more than that.
+async fn read_views(facts: &dyn FactSource, gateways: Vec<Address>, wanted: usize) -> Vec<Reply> {
+    let mut replies = Vec::new();
+    for gateway in gateways.into_iter().take(wanted.saturating_add(2)) {
         for query in view_survey() {
             let reply = fetch_reply(facts, &gateway, query).await;
             let failed = reply.result.is_err();
@@ -198,20 +237,13 @@ pub async fn observe(
                 break;
             }
         }
-        let views =
-            replies.iter().filter(|r| r.gateway != primary && r.query == Query::Liveness && r.result.is_ok());
-        if views.count() >= most {
+
+        let views = replies.iter().filter(|reply| reply.query == Query::Liveness && reply.result.is_ok());
+        if views.count() >= wanted {
             break;
         }
     }
-    if replies.iter().any(|r| r.gateway != primary) {
-        // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
-        // times before and after.
-        replies.push(fetch_reply(facts, &primary, Query::Cluster).await);
-    }
-    let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
-    observe_hosts(&mut observation, lifecycle, options, None).await;
-    Ok(observation)
+    replies
 }
 
 /// Adds what SQL does not show to an observation: the hosts, the connections between them, the CA, and what to install.
@@ -223,59 +255,80 @@ pub(super) async fn observe_hosts(
     options: &ObserveOptions,
     clock: Option<&dyn Clock>,
 ) {
-    let (first, request) = (&*observation, options.request.as_ref());
+    let request = options.request.as_ref();
     let machines = async {
-        let (Some(lifecycle), Some(request)) = (lifecycle, request) else {
+        let Some((lifecycle, request)) = lifecycle.zip(request) else {
             return (BTreeMap::new(), Vec::new());
         };
-        let of_interest = hosts_of_interest(first, request);
-        let names: Vec<HostName> = of_interest.joining.union(&of_interest.others).cloned().collect();
-        let (mut hosts, reached) = join(
-            inspect_hosts(lifecycle, &names, &options.awaited),
-            test_connections(lifecycle, first, request, &of_interest.joining, &options.awaited),
-        )
-        .await;
-        resolve_names(lifecycle, &mut hosts, &reached, &options.awaited).await;
-        for host in &of_interest.others {
-            if let (Some(facts), false) = (hosts.get_mut(host), of_interest.joining.contains(host)) {
-                *facts = facts.clone().map(HostFacts::brief);
-            }
-        }
-        (hosts, reached)
+        inspect_hosts_and_connections(lifecycle, observation, request, &options.awaited).await
     };
     let authority = async {
         let request = request.filter(|request| request.concerns_authority())?;
-        let avoid_ids = avoided(request).0;
-        let map = HostMap::new(first, &request.inventory);
-        let members: Vec<HostName> = first
-            .of_class(NodeClass::Member)
-            .filter(|n| !avoid_ids.contains(&n.id))
-            .filter_map(|n| map.host_of(n).cloned())
-            .take(MEMBER_HOSTS)
-            .collect();
+        let members = hosts_to_compare_with_ca(observation, request);
         inspect_authority(options.certificates.as_deref(), &members, clock).await
     };
-    let ((hosts, reached), authority) = join(machines, authority).await;
+    let ((hosts, connections), authority) = join(machines, authority).await;
+
     observation.hosts = hosts;
-    observation.reach = reached;
+    observation.reach = connections;
     observation.owned = lifecycle.map(NodeLifecycle::owned).unwrap_or_default();
     observation.authority = authority;
-    if let Some((lifecycle, request)) =
-        lifecycle.zip(request).filter(|(_, request)| request.operation.extra_options().install.is_some())
+
+    if let Some(lifecycle) = lifecycle
+        && let Some(request) = request
+        && request.operation.extra_options().install.is_some()
     {
         plan_installations(lifecycle, request, observation).await;
     }
 }
 
+async fn inspect_hosts_and_connections(
+    lifecycle: &dyn NodeLifecycle,
+    observation: &Observation,
+    request: &Request,
+    awaited: &Awaited,
+) -> (BTreeMap<HostName, Fact<HostFacts>>, Vec<Reach>) {
+    let HostsOfInterest { joining, others } = hosts_of_interest(observation, request);
+    let names: Vec<HostName> = joining.union(&others).cloned().collect();
+
+    let (mut hosts, connections) = join(
+        inspect_hosts(lifecycle, &names, awaited),
+        test_connections(lifecycle, observation, request, &joining, awaited),
+    )
+    .await;
+    resolve_names(lifecycle, &mut hosts, &connections, awaited).await;
+
+    for host in others.difference(&joining) {
+        if let Some(facts) = hosts.get_mut(host) {
+            *facts = facts.clone().map(HostFacts::brief);
+        }
+    }
+    (hosts, connections)
+}
+
+/// Returns the hosts of a few members, whose CA certificates are compared with the issuer's.
+fn hosts_to_compare_with_ca(observation: &Observation, request: &Request) -> Vec<HostName> {
+    let avoided = AvoidedGateways::for_request(request);
+    let hosts = HostMap::new(observation, &request.inventory);
+    observation
+        .of_class(NodeClass::Member)
+        .filter(|node| !avoided.ids.contains(&node.id))
+        .filter_map(|node| hosts.host_of(node).cloned())
+        .take(MEMBER_HOSTS)
+        .collect()
+}
+
 /// Plans the installation for each host without KWDB, and adds it to the host's facts. If no model can be
 /// copied, adds the first model's error.
 async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, observation: &mut Observation) {
-    let (map, change) = (&HostMap::new(observation, &request.inventory), &resolve(observation, request).0);
+    let map = &HostMap::new(observation, &request.inventory);
+    let (change, _) = &resolve(observation, request);
     let bare = change
         .add
         .iter()
         .filter_map(|host| observation.hosts.get(host)?.known())
         .filter(|facts| is_installed_by(request, facts));
+
     let planning = bare.map(|facts| async move {
         let mut first_error = None;
         for model in models(map, request, change, facts).unwrap_or_default().into_iter().take(MODELS) {
@@ -286,6 +339,7 @@ async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, ob
         }
         (facts.host.clone(), first_error)
     });
+
     for (host, installation) in join_all(planning).await {
         if let Some(Fact::Known(facts)) = observation.hosts.get_mut(&host) {
             facts.setup.installation = installation;
@@ -295,7 +349,8 @@ async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, ob
 
 /// Reads the [`Details`] of an observed cluster through the same gateway. A query that fails gives an unknown fact.
 pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) -> Details {
-    let (gateway, mut replies) = (&observation.gateway, Vec::new());
+    let gateway = &observation.gateway;
+    let mut replies = Vec::new();
     for query in &Details::QUERIES {
         replies.extend(reply_if_supported(gateway, query, facts.fetch(gateway, query).await));
     }
@@ -307,11 +362,11 @@ async fn inspect_hosts(
     hosts: &[HostName],
     awaited: &Awaited,
 ) -> BTreeMap<HostName, Fact<HostFacts>> {
-    let looks = hosts.iter().map(|host| async move {
+    let inspections = hosts.iter().map(|host| async move {
         let facts = awaited.track(host, lifecycle.inspect(host)).await;
-        (host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+        (host.clone(), fact_from(facts))
     });
-    join_all(looks).await.into_iter().collect()
+    join_all(inspections).await.into_iter().collect()
 }
 
 async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
@@ -319,33 +374,45 @@ async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) ->
     Reply { gateway: gateway.clone(), query, result }
 }
 
-/// Returns the node ids and SQL addresses to avoid as gateways.
-fn avoided(request: &Request) -> (BTreeSet<NodeId>, BTreeSet<Address>) {
-    let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
-    // In a one-by-one replacement all nodes may leave, and each is a normal member until its turn.
-    if request.operation.is_one_by_one() {
-        return (ids, addresses);
-    }
-    let inventory = &request.inventory;
-    let mut avoid_host = |host: &HostName| {
-        if let Some(entry) = inventory.hosts.get(host) {
-            addresses.insert(entry.sql_address.clone().unwrap_or_else(|| entry.address.clone()));
+/// The node ids and SQL addresses to avoid as gateways, because those nodes leave.
+#[derive(Default)]
+struct AvoidedGateways {
+    ids: BTreeSet<NodeId>,
+    addresses: BTreeSet<Address>,
+}
+
+impl AvoidedGateways {
+    fn for_request(request: &Request) -> Self {
+        let mut avoided = Self::default();
+        // In a one-by-one replacement all nodes may leave, and each is a normal member until its turn.
+        if request.operation.is_one_by_one() {
+            return avoided;
         }
-    };
-    if let Some(members) = request.operation.members() {
-        inventory.hosts.keys().filter(|h| !members.contains(h)).for_each(&mut avoid_host);
-    }
-    for node in request.operation.leaving() {
-        match node {
-            NodeRef::Id(id) => {
-                ids.insert(*id);
+
+        if let Some(members) = request.operation.members() {
+            for host in request.inventory.hosts.keys().filter(|host| !members.contains(host)) {
+                avoided.add_host(request, host);
             }
-            // Another machine may have taken over the dead node's address.
-            NodeRef::Host(_) if request.operation.is_gone() => {}
-            NodeRef::Host(host) => avoid_host(host),
+        }
+
+        for node in request.operation.leaving() {
+            match node {
+                NodeRef::Id(id) => {
+                    avoided.ids.insert(*id);
+                }
+                // Another machine may have taken over the dead node's address.
+                NodeRef::Host(_) if request.operation.is_gone() => {}
+                NodeRef::Host(host) => avoided.add_host(request, host),
+            }
+        }
+        avoided
+    }
+
+    fn add_host(&mut self, request: &Request, host: &HostName) {
+        if let Some(entry) = request.inventory.hosts.get(host) {
+            self.addresses.insert(entry.sql_address.as_ref().unwrap_or(&entry.address).clone());
         }
     }
-    (ids, addresses)
 }
 
 /// Returns further SQL addresses to query: first those that members advertise, then seeds that no node
@@ -354,18 +421,18 @@ fn other_gateways(
     facts: &dyn FactSource,
     first: &Observation,
     primary: &Address,
-    avoid_ids: &BTreeSet<NodeId>,
-    avoid_addresses: &BTreeSet<Address>,
+    avoided: &AvoidedGateways,
 ) -> Vec<Address> {
-    let mut list: Vec<Address> = Vec::new();
     let advertised = first
         .of_class(NodeClass::Member)
-        .filter(|n| !avoid_ids.contains(&n.id))
+        .filter(|n| !avoided.ids.contains(&n.id))
         .filter_map(|n| n.sql_address.known());
     let known: BTreeSet<&Address> = first.nodes.values().filter_map(|n| n.sql_address.known()).collect();
-    let seeds = facts.seeds();
-    for address in advertised.cloned().chain(seeds.into_iter().filter(|s| !known.contains(s))) {
-        if address != *primary && !avoid_addresses.contains(&address) && !list.contains(&address) {
+    let unknown_seeds = facts.seeds().into_iter().filter(|seed| !known.contains(seed));
+
+    let mut list: Vec<Address> = Vec::new();
+    for address in advertised.cloned().chain(unknown_seeds) {
+        if address != *primary && !avoided.addresses.contains(&address) && !list.contains(&address) {
             list.push(address);
         }
     }
@@ -384,10 +451,12 @@ fn hosts_of_interest(observation: &Observation, request: &Request) -> HostsOfInt
     let mut found = HostsOfInterest { joining: BTreeSet::new(), others: BTreeSet::new() };
     let inventory = &request.inventory;
     let map = HostMap::new(observation, inventory);
+
     found.joining.extend(request.operation.joining().iter().cloned());
     if let Some(members) = request.operation.members() {
         found.joining.extend(map.free_hosts().filter(|host| members.contains(host)).cloned());
     }
+
     let nodes = observation.nodes.values().filter(|n| n.class != NodeClass::Removed);
     let hosts = nodes.filter_map(|n| map.host_of(n));
     found.others.extend(hosts.chain(&inventory.control).cloned());

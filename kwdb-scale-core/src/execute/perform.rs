@@ -10,14 +10,15 @@ use std::time::Duration;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::event::{Begun, Look, Looked, Order};
+use super::event::{Begun, Look, Looked, Order, Statuses};
+use super::reach::connect_from;
 use crate::fact::Fact;
 use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
 use crate::ports::{
-    AuthorityFacts, CertificateControl, ClearData, Clock, DecommissionStatus, PortError, PortErrorKind,
-    Ports, ProcessState, StartNode, StartOutcome,
+    AuthorityFacts, CertificateControl, CertificateFacts, ClearData, Clock, DecommissionStatus, HostFacts,
+    PortError, PortErrorKind, Ports, ProcessState, Readiness, StartNode, StartOutcome, StopNode,
 };
 use crate::rows::{Answer, Query};
 use crate::time::later;
@@ -71,7 +72,7 @@ async fn fetch(
     longest_scan: SignedDuration,
 ) -> Result<Answer, PortError> {
     let mut fetch = ports.facts.fetch(gateway, query);
-    let late = match query {
+    let timeout = match query {
         // A lease holder that hangs must not hold up the poll.
         _ if asks_leases(query) => QUICK_QUERY_TIMEOUT.saturating_add(longest_scan.saturating_mul(2)),
         // The gateway waits for every node, and the answer only serves to show progress.
@@ -79,12 +80,13 @@ async fn fetch(
         _ if is_quick(query) => QUICK_QUERY_TIMEOUT,
         _ => return fetch.await,
     };
+
     loop {
-        let pause = ports.clock.await_deadline(later(ports.clock.now(), late));
+        let pause = ports.clock.await_deadline(later(ports.clock.now(), timeout));
         match select(fetch, pause).await {
             Either::Left((result, _)) => return result,
             Either::Right(_) if others_answered.load(Ordering::Relaxed) => {
-                let text = format!("{gateway} has not answered within {late:#}, while others answer");
+                let text = format!("{gateway} has not answered within {timeout:#}, while others answer");
                 return Err(PortError::new(PortErrorKind::Deadline, text));
             }
             Either::Right(((), rest)) => fetch = rest,
@@ -100,12 +102,12 @@ pub(super) fn reply_if_supported(
     result: Result<Answer, PortError>,
 ) -> Option<Reply> {
     let is_unsupported = result.as_ref().is_err_and(|e| e.kind() == PortErrorKind::Unsupported);
+    if is_unsupported && query.is_optional() {
+        return None;
+    }
+
     let result = result.map_err(|e| format!("{gateway}: {}", e.chain()));
-    (!is_unsupported || !query.is_optional()).then(|| Reply {
-        gateway: gateway.clone(),
-        query: query.clone(),
-        result,
-    })
+    Some(Reply { gateway: gateway.clone(), query: query.clone(), result })
 }
 
 /// Returns the query that is needed to interpret the replies of one gateway, if there is one.
@@ -128,112 +130,175 @@ async fn yield_now() {
 
 /// Performs a poll. Queries the gateways concurrently, and runs the queries of each gateway in order.
 pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
+    let mut looked = Looked::default();
+    for poll in query_gateways(ports, look).await {
+        looked.replies.extend(poll.replies);
+        looked.scan_took = looked.scan_took.max(poll.scan_took);
+        looked.leases_took = looked.leases_took.max(poll.leases_took);
+        looked.quickest = [looked.quickest, poll.liveness_took].into_iter().flatten().min();
+    }
+
+    looked.can_nudge = ports.queue.is_some();
+    looked.means = ports.control.means();
+    looked.owned = ports.lifecycle.owned();
+
+    // Status requests also scan the meta ranges.
+    let began = ports.clock.now();
+    looked.statuses = read_statuses(ports, look, &looked.replies).await;
+    looked.scan_took += ports.clock.now().duration_since(began);
+
+    looked.hosts = inspect_hosts(ports, look).await;
+    looked.processes = inspect_processes(ports, look).await;
+    looked.ready = probe_readiness(ports, look).await;
+    looked.certificates = inspect_certificates(ports, look).await;
+    looked.begun = find_running_actions(ports, look).await;
+    if let Some(members) = &look.authority {
+        looked.authority =
+            inspect_authority(ports.certificates.as_deref(), members, Some(&*ports.clock)).await;
+    }
+    looked
+}
+
+/// The replies of one gateway in a poll, and how long its queries took.
+#[derive(Default)]
+struct GatewayPoll {
+    replies: Vec<Reply>,
+    scan_took: SignedDuration,
+    leases_took: SignedDuration,
+    liveness_took: Option<SignedDuration>,
+}
+
+async fn query_gateways(ports: &Ports, look: &Look) -> Vec<GatewayPoll> {
     let mut gateways: Vec<&Address> = Vec::new();
     for (gateway, _) in &look.asks {
         if !gateways.contains(&gateway) {
             gateways.push(gateway);
         }
     }
-    let answered = &AtomicBool::new(false);
-    let per_gateway = gateways.into_iter().map(|gateway| async move {
-        let mut replies = Vec::new();
-        let (mut scan_took, mut leases_took, mut quickest) =
-            (SignedDuration::ZERO, SignedDuration::ZERO, None);
-        for (_, query) in look.asks.iter().filter(|(g, _)| g == gateway) {
-            let begun = ports.clock.now();
-            let result = fetch(ports, gateway, query, answered, look.longest_scan.max(scan_took)).await;
-            let took = ports.clock.now().duration_since(begun);
-            if scans_ranges(query) {
-                scan_took += took;
-            } else if asks_leases(query) {
-                leases_took += took;
-            } else if matches!(query, Query::Liveness) && result.is_ok() {
-                quickest = Some(took);
-            }
-            let failed = result.as_ref().err().map(PortError::kind);
-            replies.extend(reply_if_supported(gateway, query, result));
-            if failed.is_some_and(PortErrorKind::is_transient) {
-                // The gateway is not answering, so do not wait for each of its other queries to time out.
-                break;
-            }
+
+    let any_answered = AtomicBool::new(false);
+    join_all(gateways.into_iter().map(|gateway| query_gateway(ports, look, gateway, &any_answered))).await
+}
+
+/// Runs the queries of one gateway in order. Sets `any_answered` if all of them succeed.
+async fn query_gateway(
+    ports: &Ports,
+    look: &Look,
+    gateway: &Address,
+    any_answered: &AtomicBool,
+) -> GatewayPoll {
+    let mut poll = GatewayPoll::default();
+    for (_, query) in look.asks.iter().filter(|(asked, _)| asked == gateway) {
+        let longest_scan = look.longest_scan.max(poll.scan_took);
+        let began = ports.clock.now();
+        let result = fetch(ports, gateway, query, any_answered, longest_scan).await;
+        let took = ports.clock.now().duration_since(began);
+
+        if scans_ranges(query) {
+            poll.scan_took += took;
+        } else if asks_leases(query) {
+            poll.leases_took += took;
+        } else if matches!(query, Query::Liveness) && result.is_ok() {
+            poll.liveness_took = Some(took);
         }
-        if replies.iter().all(|r| r.result.is_ok()) {
-            answered.store(true, Ordering::Relaxed);
-            if let Some(query) = follow_up_query(&replies) {
-                replies.extend(reply_if_supported(gateway, &query, ports.facts.fetch(gateway, &query).await));
-            }
+
+        let is_silent = result.as_ref().is_err_and(|e| e.kind().is_transient());
+        poll.replies.extend(reply_if_supported(gateway, query, result));
+        if is_silent {
+            // Do not wait for each of the gateway's other queries to time out.
+            break;
         }
-        (replies, scan_took, leases_took, quickest)
-    });
-    let mut looked = Looked::default();
-    for (replies, scan_took, leases_took, quickest) in join_all(per_gateway).await {
-        looked.leases_took = looked.leases_took.max(leases_took);
-        looked.replies.extend(replies);
-        looked.scan_took = looked.scan_took.max(scan_took);
-        looked.quickest = [looked.quickest, quickest].into_iter().flatten().min();
     }
-    looked.can_nudge = ports.queue.is_some();
-    looked.means = ports.control.means();
-    looked.owned = ports.lifecycle.owned();
-    let begun = ports.clock.now();
-    let late = |gateway: &Address| looked.replies.iter().any(|r| r.gateway == *gateway && r.result.is_err());
-    let statuses = look.statuses.iter().map(|(via, nodes)| {
-        let late = late(&via.sql_address);
-        async move {
-            let said = match late {
-                true => Err(format!("{} was not asked: it does not answer SQL", via.sql_address)),
-                false => ports.control.status(via, nodes, STATUS_DEADLINE).await.map_err(|e| e.chain()),
-            };
-            (via.sql_address.clone(), said)
+
+    if poll.replies.iter().all(|reply| reply.result.is_ok()) {
+        any_answered.store(true, Ordering::Relaxed);
+        if let Some(query) = follow_up_query(&poll.replies) {
+            let result = ports.facts.fetch(gateway, &query).await;
+            poll.replies.extend(reply_if_supported(gateway, &query, result));
         }
+    }
+    poll
+}
+
+/// Reads the decommission statuses, except through gateways that have an error in `replies`.
+async fn read_statuses(ports: &Ports, look: &Look, replies: &[Reply]) -> Vec<(Address, Statuses)> {
+    let requests = look.statuses.iter().map(|(via, nodes)| async move {
+        let gateway = &via.sql_address;
+        let has_failed = replies.iter().any(|reply| reply.gateway == *gateway && reply.result.is_err());
+        let statuses = if has_failed {
+            Err(format!("{gateway} was not asked: it does not answer SQL"))
+        } else {
+            ports.control.status(via, nodes, STATUS_DEADLINE).await.map_err(|e| e.chain())
+        };
+        (gateway.clone(), statuses)
     });
-    looked.statuses = join_all(statuses).await;
-    // Status requests also scan the meta ranges.
-    looked.scan_took += ports.clock.now().duration_since(begun);
-    let hosts = look.hosts.iter().map(|host| async move {
-        let mut facts = ports.lifecycle.inspect(host).await;
-        if let (Ok(facts), true) = (&mut facts, look.logs.contains(host)) {
-            let log = ports.lifecycle.log_end(host).await;
-            facts.log_end = log.unwrap_or_else(|e| vec![format!("(it cannot be read: {})", e.chain())]);
-        }
-        if let Ok(facts) = &mut facts {
-            let attempts =
-                look.inbound.iter().map(|(from, to)| super::reach::connect_from(&*ports.lifecycle, from, to));
-            facts.setup.inbound = join_all(attempts).await.concat();
-        }
-        (host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+    join_all(requests).await
+}
+
+async fn inspect_hosts(ports: &Ports, look: &Look) -> BTreeMap<HostName, Fact<HostFacts>> {
+    let inspections = look.hosts.iter().map(|host| async move {
+        let facts = inspect_host(ports, look, host).await;
+        (host.clone(), fact_from(facts))
     });
-    looked.hosts = join_all(hosts).await.into_iter().collect();
-    let processes = look.processes.iter().map(|node| async move {
-        (node.node, ports.lifecycle.process(node).await.unwrap_or(ProcessState::Unknown))
+    join_all(inspections).await.into_iter().collect()
+}
+
+/// Inspects a host, and adds its log and the connections to it if the poll asks for them.
+async fn inspect_host(ports: &Ports, look: &Look, host: &HostName) -> Result<HostFacts, PortError> {
+    let mut facts = ports.lifecycle.inspect(host).await?;
+
+    if look.logs.contains(host) {
+        let log = ports.lifecycle.log_end(host).await;
+        facts.log_end = log.unwrap_or_else(|e| vec![format!("(it cannot be read: {})", e.chain())]);
+    }
+
+    let attempts = look.inbound.iter().map(|(from, to)| connect_from(&*ports.lifecycle, from, to));
+    facts.setup.inbound = join_all(attempts).await.concat();
+    Ok(facts)
+}
+
+async fn inspect_processes(ports: &Ports, look: &Look) -> BTreeMap<NodeId, ProcessState> {
+    let inspections = look.processes.iter().map(|target| async move {
+        let state = ports.lifecycle.process(target).await;
+        (target.node, state.unwrap_or(ProcessState::Unknown))
     });
-    looked.processes = join_all(processes).await.into_iter().collect();
-    let ready = look.ready.iter().map(|node| async move {
-        let told = ports.lifecycle.readiness(node, READY_DEADLINE).await;
-        (node.clone(), told.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+    join_all(inspections).await.into_iter().collect()
+}
+
+async fn probe_readiness(ports: &Ports, look: &Look) -> BTreeMap<Address, Fact<Option<Readiness>>> {
+    let probes = look.ready.iter().map(|node| async move {
+        let readiness = ports.lifecycle.readiness(node, READY_DEADLINE).await;
+        (node.clone(), fact_from(readiness))
     });
-    looked.ready = join_all(ready).await.into_iter().collect();
-    let certificates = look.certificates.iter().map(|job| async move {
+    join_all(probes).await.into_iter().collect()
+}
+
+async fn inspect_certificates(ports: &Ports, look: &Look) -> BTreeMap<HostName, Fact<CertificateFacts>> {
+    let inspections = look.certificates.iter().map(|job| async move {
         let facts = match &ports.certificates {
             Some(port) => within_certificates_deadline(&*ports.clock, port.look(job)).await,
             None => Err(no_issuer_error()),
         };
-        (job.host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+        (job.host.clone(), fact_from(facts))
     });
-    looked.certificates = join_all(certificates).await.into_iter().collect();
-    let begun = look.begun.iter().map(|(act, begun)| async move {
-        let told = match begun {
+    join_all(inspections).await.into_iter().collect()
+}
+
+/// Asks for each action that was begun whether it is still running.
+async fn find_running_actions(ports: &Ports, look: &Look) -> Vec<(Act, Fact<Option<String>>)> {
+    let requests = look.begun.iter().map(|(act, begun)| async move {
+        let running = match begun {
             Begun::Mark(mark) => ports.control.mark_under_way(mark).await,
             Begun::Work(work) => ports.lifecycle.work_under_way(work).await,
         };
-        (act.clone(), told.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+        (act.clone(), fact_from(running))
     });
-    looked.begun = join_all(begun).await;
-    if let Some(members) = &look.authority {
-        looked.authority =
-            inspect_authority(ports.certificates.as_deref(), members, Some(&*ports.clock)).await;
-    }
-    looked
+    join_all(requests).await
+}
+
+/// Converts the result of a port to a fact, which is unknown if the port failed.
+pub(super) fn fact_from<T>(result: Result<T, PortError>) -> Fact<T> {
+    result.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known)
 }
 
 /// Awaits an inspection of certificates for at most `CERTIFICATES_DEADLINE`.
@@ -252,8 +317,8 @@ async fn within_certificates_deadline<T>(
 }
 
 fn no_issuer_error() -> PortError {
-    let text = "no certificate issuer is configured; configure a CA, or put the certificates on the host and do \
-     not request any";
+    let text = "no certificate issuer is configured; configure a CA, or put the certificates on the host \
+                and do not request any";
     PortError::new(PortErrorKind::Config, text)
 }
 
@@ -268,39 +333,41 @@ pub(super) async fn inspect_authority(
         Some(clock) => within_certificates_deadline(clock, reading).await,
         None => reading.await,
     };
-    Some(facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+    Some(fact_from(facts))
 }
 
 fn replica_counts(statuses: Vec<DecommissionStatus>) -> ActResult {
     ActResult::Counted(statuses.into_iter().map(|s| (s.node, s.replicas)).collect::<BTreeMap<_, _>>())
 }
 
-/// Returns the highest replica count that any member reports for each node. Omits a node unless all members
+/// Returns the higher of two members' replica counts for each node. Omits a node unless both members
 /// report it as marked.
-fn agreed_replica_counts(nodes: &[NodeId], said: &[Vec<DecommissionStatus>]) -> ActResult {
-    let most = |node: &NodeId| {
-        let of = |said: &Vec<DecommissionStatus>| {
-            let status = said.iter().find(|s| s.node == *node)?;
-            status.decommissioning.then_some(status.replicas)
-        };
-        said.iter().map(of).collect::<Option<Vec<u64>>>()?.into_iter().max().map(|most| (*node, most))
-    };
-    ActResult::Counted(nodes.iter().filter_map(most).collect())
+fn agreed_replica_counts(
+    nodes: &[NodeId],
+    first: &[DecommissionStatus],
+    second: &[DecommissionStatus],
+) -> ActResult {
+    let counts = nodes.iter().filter_map(|&node| {
+        let highest = replicas_if_marked(first, node)?.max(replicas_if_marked(second, node)?);
+        Some((node, highest))
+    });
+    ActResult::Counted(counts.collect())
 }
 
+fn replicas_if_marked(statuses: &[DecommissionStatus], node: NodeId) -> Option<u64> {
+    let status = statuses.iter().find(|status| status.node == node)?;
+    status.decommissioning.then_some(status.replicas)
+}
+
+/// Performs the action of an order through the port that is responsible for it.
 pub(super) async fn perform_act(
     ports: &Ports,
     ledger: &Ledger,
     order: &Order,
 ) -> Result<ActResult, PortError> {
-    let (plan, via) = (&ledger.plan, &order.via);
-    let deadline: Duration = order.deadline.unsigned_abs();
-    let target = || {
-        order
-            .target
-            .clone()
-            .ok_or_else(|| PortError::new(PortErrorKind::Config, "the node to stop is not known"))
-    };
+    let via = &order.via;
+    let deadline = order.deadline.unsigned_abs();
+
     match &order.act {
         // The setting had no stored value, so reset it. Setting the old default explicitly would keep that
         // value after an upgrade.
@@ -318,38 +385,23 @@ pub(super) async fn perform_act(
             Ok(ActResult::Done(format!("{name} = {value}")))
         }
         Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
-            let port = ports.certificates.as_deref().ok_or_else(no_issuer_error)?;
-            let wanted = order.certify.as_ref().ok_or_else(|| {
-                PortError::new(PortErrorKind::Config, "the host that needs certificates is not known")
-            })?;
-            let what = match &order.act {
-                Act::Certify { .. } => port.install(wanted).await.map(|()| "certificates installed"),
-                Act::RestoreCertificates { .. } => {
-                    port.restore(wanted).await.map(|()| "certificates restored")
-                }
-                _ => port.clean(wanted).await.map(|()| "temporary files removed"),
-            };
-            what.map(|what| ActResult::Done(format!("{what} on host {}", job.host)))
+            let what = change_certificates(ports, order).await?;
+            Ok(ActResult::Done(format!("{what} on host {}", job.host)))
         }
         Act::Start { host, mode, join, .. } => {
             let node = StartNode { host: host.clone(), mode: mode.clone(), join: join.clone(), deadline };
-            Ok(match ports.lifecycle.start(&node).await? {
-                StartOutcome::Started => ActResult::Done("the start command returned".into()),
-                StartOutcome::StillStarting(pid) => ActResult::Done(format!("still starting, pid {pid}")),
-                StartOutcome::Failed(message) => {
-                    ActResult::Failed { kind: PortErrorKind::CommandFailed, message }
-                }
-            })
+            ports.lifecycle.start(&node).await.map(start_result)
         }
         Act::WriteStartMode { host, mode } => {
             ports.lifecycle.write_start_mode(host, mode, deadline).await?;
             Ok(ActResult::Done(format!("{mode} is recorded on host {host}")))
         }
         Act::Install { host, action } => {
-            let planned = plan.installation(host).cloned().zip(plan.join_list(host).map(<[_]>::to_vec));
             let unplanned =
                 || PortError::new(PortErrorKind::Config, format!("the plan installs nothing on host {host}"));
-            let (installation, join) = planned.ok_or_else(unplanned)?;
+            let installation = ledger.plan.installation(host).ok_or_else(unplanned)?.clone();
+            let join = ledger.plan.join_list(host).ok_or_else(unplanned)?.to_vec();
+
             let job = InstallHost { host: host.clone(), installation, action: *action, join, deadline };
             ports.lifecycle.install(&job).await.map(ActResult::Done)
         }
@@ -363,28 +415,62 @@ pub(super) async fn perform_act(
         }
         Act::Mark { nodes } => ports.control.mark(via, nodes, deadline).await.map(replica_counts),
         Act::MarkGone { nodes } => ports.control.mark_gone(via, nodes, deadline).await.map(replica_counts),
-        Act::Confirm { nodes } => {
-            let status = |via| ports.control.status(via, nodes, deadline);
-            let Some(first) = status(via).await? else {
-                return ports.control.mark(via, nodes, deadline).await.map(replica_counts);
-            };
-            let second = match &order.also {
-                Some(also) => status(also).await?.unwrap_or_default(),
-                None => first.clone(),
-            };
-            Ok(agreed_replica_counts(nodes, &[first, second]))
-        }
+        Act::Confirm { nodes } => recount_replicas(ports, order, nodes).await,
         Act::Recommission { nodes } => {
             ports.control.recommission(via, nodes, deadline).await?;
             Ok(ActResult::Done("recommissioned".into()))
         }
         Act::Drain { .. } => {
-            ports.lifecycle.drain(&target()?).await?;
+            ports.lifecycle.drain(stop_target(order)?).await?;
             Ok(ActResult::Done("drained".into()))
         }
         Act::Stop { .. } => {
-            ports.lifecycle.stop(&target()?).await?;
+            ports.lifecycle.stop(stop_target(order)?).await?;
             Ok(ActResult::Done("stopped".into()))
         }
     }
+}
+
+/// Installs, restores or cleans up certificates, and returns what was done.
+async fn change_certificates(ports: &Ports, order: &Order) -> Result<&'static str, PortError> {
+    let port = ports.certificates.as_deref().ok_or_else(no_issuer_error)?;
+    let job = order.certify.as_ref().ok_or_else(|| {
+        PortError::new(PortErrorKind::Config, "the host that needs certificates is not known")
+    })?;
+
+    match &order.act {
+        Act::Certify { .. } => port.install(job).await.map(|()| "certificates installed"),
+        Act::RestoreCertificates { .. } => port.restore(job).await.map(|()| "certificates restored"),
+        _ => port.clean(job).await.map(|()| "temporary files removed"),
+    }
+}
+
+fn start_result(outcome: StartOutcome) -> ActResult {
+    match outcome {
+        StartOutcome::Started => ActResult::Done("the start command returned".into()),
+        StartOutcome::StillStarting(pid) => ActResult::Done(format!("still starting, pid {pid}")),
+        StartOutcome::Failed(message) => ActResult::Failed { kind: PortErrorKind::CommandFailed, message },
+    }
+}
+
+/// Counts the replicas on marked nodes, through two members if the order names a second one.
+async fn recount_replicas(ports: &Ports, order: &Order, nodes: &[NodeId]) -> Result<ActResult, PortError> {
+    let deadline = order.deadline.unsigned_abs();
+    let Some(first) = ports.control.status(&order.via, nodes, deadline).await? else {
+        // The port cannot read a status, but repeating the mark also returns the counts.
+        return ports.control.mark(&order.via, nodes, deadline).await.map(replica_counts);
+    };
+
+    let second = match &order.also {
+        Some(also) => ports.control.status(also, nodes, deadline).await?.unwrap_or_default(),
+        None => first.clone(),
+    };
+    Ok(agreed_replica_counts(nodes, &first, &second))
+}
+
+fn stop_target(order: &Order) -> Result<&StopNode, PortError> {
+    order
+        .target
+        .as_ref()
+        .ok_or_else(|| PortError::new(PortErrorKind::Config, "the node to stop is not known"))
 }

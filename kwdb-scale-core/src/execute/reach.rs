@@ -27,28 +27,32 @@ pub(super) async fn test_connections(
     awaited: &Awaited,
 ) -> Vec<Reach> {
     // Before V3.0.0 nodes have no brpc address.
-    let brpc = Capabilities::of(observation.version().known().copied()).brpc_addr;
+    let has_brpc = Capabilities::of(observation.version().known().copied()).brpc_addr;
     let inventory = &request.inventory;
+
     // A node that has just died counts as a member until its liveness expires. New nodes need not reach one
     // that is being removed as dead.
     let gone = if request.operation.is_gone() { resolve(observation, request).0.remove } else { Vec::new() };
     let members: Vec<&Node> =
         observation.of_class(NodeClass::Member).filter(|node| !gone.contains(&node.id)).collect();
+
     let map = HostMap::new(observation, inventory);
     let to_members: Vec<(Service, Address)> =
-        members.iter().flat_map(|node| member_addresses(node, &map, brpc)).collect();
-    let new: Vec<(Service, Address)> = joining
+        members.iter().flat_map(|node| member_addresses(node, &map, has_brpc)).collect();
+    let to_joining: Vec<(Service, Address)> = joining
         .iter()
         .filter_map(|host| inventory.hosts.get(host))
-        .flat_map(|entry| configured_addresses(entry, brpc))
+        .flat_map(|entry| configured_addresses(entry, has_brpc))
         .collect();
+
     let hosts: BTreeSet<&HostName> = members.iter().filter_map(|n| map.host_of(n)).collect();
-    let ways =
-        joining.iter().map(|host| (host, &to_members)).chain(hosts.into_iter().map(|host| (host, &new)));
-    let tries = ways
+    let outbound = joining.iter().map(|host| (host, &to_members));
+    let inbound = hosts.into_iter().map(|host| (host, &to_joining));
+    let attempts = outbound
+        .chain(inbound)
         .filter(|(_, to)| !to.is_empty())
         .map(|(host, to)| awaited.track(host, connect_from(lifecycle, host, to)));
-    join_all(tries).await.into_iter().flatten().collect()
+    join_all(attempts).await.into_iter().flatten().collect()
 }
 
 /// Looks up on each host the names that its node connects to and listens at, and adds the results to its facts.
@@ -80,6 +84,7 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     peers.into_iter().chain(&facts.setup.peer_listeners).filter_map(Address::dns_name).collect()
 }
 
+/// Tries to connect from `host` to each address, and returns one result for each.
 pub(super) async fn connect_from(
     lifecycle: &dyn NodeLifecycle,
     host: &HostName,
@@ -90,6 +95,7 @@ pub(super) async fn connect_from(
         Ok(states) => states,
         Err(e) => vec![Fact::Unknown(e.chain()); to.len()],
     };
+
     let mut states = states.into_iter();
     to.iter()
         .map(|(service, address)| Reach {
@@ -103,17 +109,18 @@ pub(super) async fn connect_from(
 
 /// Returns a member's RPC and SQL addresses as the cluster reports them, and its brpc address from the
 /// inventory.
-fn member_addresses(node: &Node, map: &HostMap<'_>, brpc: bool) -> Vec<(Service, Address)> {
+fn member_addresses(node: &Node, map: &HostMap<'_>, has_brpc: bool) -> Vec<(Service, Address)> {
     let Some(address) = node.address.known() else { return Vec::new() };
     let sql = node.sql_address.known().filter(|sql| *sql != address);
     let entry = map.host_of(node).and_then(|host| map.inventory.hosts.get(host));
-    let brpc = entry.and_then(|e| e.brpc_address.as_ref()).filter(|_| brpc);
+    let brpc = if has_brpc { entry.and_then(|entry| entry.brpc_address.as_ref()) } else { None };
     by_service(address, sql, brpc)
 }
 
-fn configured_addresses(entry: &InventoryHost, brpc: bool) -> Vec<(Service, Address)> {
+fn configured_addresses(entry: &InventoryHost, has_brpc: bool) -> Vec<(Service, Address)> {
     let sql = entry.sql_address.as_ref().filter(|sql| **sql != entry.address);
-    by_service(&entry.address, sql, entry.brpc_address.as_ref().filter(|_| brpc))
+    let brpc = if has_brpc { entry.brpc_address.as_ref() } else { None };
+    by_service(&entry.address, sql, brpc)
 }
 
 fn by_service(rpc: &Address, sql: Option<&Address>, brpc: Option<&Address>) -> Vec<(Service, Address)> {
