@@ -137,9 +137,12 @@ pub(crate) struct Checks {
 impl Look {
     /// Adds a query unless it is there already. Settings are read in one query.
     pub(super) fn add(&mut self, gateway: &Address, query: Query) {
-        for (_, asked) in self.asks.iter_mut().filter(|(asked, _)| asked == gateway) {
+        for (_, asked) in self.asks.iter_mut().filter(|(address, _)| address == gateway) {
             match (asked, &query) {
-                (Query::Settings(names), Query::Settings(more)) => return names.extend(more.iter().cloned()),
+                (Query::Settings(names), Query::Settings(more)) => {
+                    names.extend(more.iter().cloned());
+                    return;
+                }
                 (asked, _) if *asked == query => return,
                 _ => {}
             }

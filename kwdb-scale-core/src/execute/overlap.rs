@@ -47,13 +47,16 @@ impl Ledger {
         if yielded || matches!(newer.ended, Some(End::Undone(_))) {
             return BTreeSet::new();
         }
+
         // An undo does not touch hosts that have joined, or nodes that are removed.
         let hosts = self.touched_hosts().filter(|host| !self.joined.contains_key(*host));
         let hosts = hosts.filter(|host| self.has_files_on(host) || !newer.is_done());
         let hosts = hosts.filter(|host| newer.touched_hosts().any(|other| other == *host));
+
         let removed = &newer.ended_there | &newer.removed_gone();
         let nodes = self.marked.intersection(&newer.marked).filter(|node| !removed.contains(node));
         let settings = self.restorable().into_keys().filter(|name| newer.keeps_setting(name));
+
         hosts
             .cloned()
             .map(Changed::Host)

@@ -28,8 +28,8 @@ impl Owed {
         let Some(node) = obs.nodes.get(&id) else {
             return Fact::unknown(obs.membership.why_unknown().unwrap_or("it has no liveness record"));
         };
-        let has_left = |node: &Node| node.decommissioning == Fact::Known(true) && is_down(obs, node);
-        for newer in obs.nodes.values().filter(|other| other.id > id && !has_left(other)) {
+
+        for newer in obs.nodes.values().filter(|other| other.id > id && !has_left(obs, other)) {
             match &newer.address {
                 Fact::Known(other) if other == address => {
                     return Fact::Known(Self::Nothing { successor: newer.id });
@@ -38,12 +38,21 @@ impl Owed {
                 _ => {}
             }
         }
-        node.decommissioning.clone().map(|is_marked| match is_marked {
-            false => Self::Hook(Hook::Joined),
-            true if has_left(node) => Self::Hook(Hook::Removed),
-            true => Self::Hook(Hook::Leaving),
+
+        node.decommissioning.clone().map(|is_marked| {
+            if !is_marked {
+                Self::Hook(Hook::Joined)
+            } else if has_left(obs, node) {
+                Self::Hook(Hook::Removed)
+            } else {
+                Self::Hook(Hook::Leaving)
+            }
         })
     }
+}
+
+fn has_left(obs: &Observation, node: &Node) -> bool {
+    node.decommissioning == Fact::Known(true) && is_down(obs, node)
 }
 
 /// Describes a node for its hooks.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::fact::Fact;
 use crate::gone::is_down;
 use crate::journal::{Cancel, Ledger};
-use crate::observation::{Node, Observation};
+use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::topology::{Gateway, NodeClass, NodeId};
 
@@ -34,16 +34,28 @@ impl Roster {
 
     /// Updates the roster from a poll. Facts that the poll did not read keep their values.
     pub(super) fn update(&mut self, ledger: &Ledger, obs: &Observation) {
+        self.update_marks(ledger, obs);
+
+        let has_addresses = obs.nodes.values().any(|node| node.sql_address.known().is_some());
+        if has_addresses {
+            self.live = live_gateways(&ledger.plan, obs);
+        }
+    }
+
+    fn update_marks(&mut self, ledger: &Ledger, obs: &Observation) {
         // While we empty our nodes, another live node that becomes empty may belong to a concurrent operation
         // that is in the same step, so its decommission is not over yet.
         let is_emptying = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::AwaitEmpty { .. }))
             && ledger.withdrawn.is_empty();
+
         for node in obs.nodes.values() {
             match node.decommissioning {
                 Fact::Known(true) => {
                     self.marked.insert(node.id, !is_down(obs, node));
                     let is_over = node.replicas == Fact::Known(0) && (!is_emptying || is_down(obs, node));
-                    self.emptied.extend(is_over.then_some(node.id));
+                    if is_over {
+                        self.emptied.insert(node.id);
+                    }
                 }
                 Fact::Known(false) => {
                     self.marked.remove(&node.id);
@@ -52,20 +64,6 @@ impl Roster {
                 Fact::Unknown(_) => {}
             }
         }
-        if obs.nodes.values().all(|node| node.sql_address.known().is_none()) {
-            return;
-        }
-        let is_fit =
-            |node: &&Node| node.is_healthy() == Fact::Known(true) && node.draining == Fact::Known(false);
-        // If commands run on the control host, the plan's gateways have no host, and new ones must not get
-        // one.
-        let names_hosts = ledger.plan.gateways.iter().any(|gateway| gateway.host.is_some());
-        self.live = obs
-            .of_class(NodeClass::Member)
-            .filter(is_fit)
-            .filter_map(|node| obs.gateway_of(node, &ledger.plan.request.inventory))
-            .map(|gateway| Gateway { host: gateway.host.filter(|_| names_hosts), ..gateway })
-            .collect();
     }
 
     pub(super) fn is_marked(&self, node: NodeId) -> bool {
@@ -90,22 +88,42 @@ impl Roster {
     /// Returns the gateways for the current step: those of the plan, then other live members.
     pub(super) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
         // A joining or leaving node must not be asked to confirm its own state.
-        let is_joining = |gateway: &Gateway| matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Join { address, .. }) if *address == gateway.address);
-        let is_planned =
-            |gateway: &Gateway| ledger.gateways.iter().any(|planned| planned.node == gateway.node);
-        let others = self.live.iter().filter(|gateway| !is_planned(gateway) && !is_joining(gateway));
+        let others =
+            self.live.iter().filter(|gateway| !is_planned(ledger, gateway) && !is_joining(ledger, gateway));
         let (leaving, others): (Vec<_>, Vec<_>) =
             others.partition(|gateway| ledger.plan.leaving(gateway.node).is_some());
+
         let (marked, mut list): (Vec<_>, Vec<_>) =
             ledger.gateways.iter().chain(others).partition(|gateway| self.is_marked(gateway.node));
         if list.len() < 2 {
             // Too few gateways. Fall back to leaving nodes that an undo keeps because they were never marked,
             // then to marked nodes, which answer while they run.
-            let stays = |gateway: &&Gateway| {
-                ledger.cancel == Some(Cancel::Undo) && !ledger.marked.contains(&gateway.node)
-            };
-            list.extend(leaving.into_iter().filter(stays).chain(marked));
+            if ledger.cancel == Some(Cancel::Undo) {
+                list.extend(leaving.into_iter().filter(|gateway| !ledger.marked.contains(&gateway.node)));
+            }
+            list.extend(marked);
         }
         list
     }
+}
+
+/// Returns the healthy members that are not draining.
+fn live_gateways(plan: &Plan, obs: &Observation) -> Vec<Gateway> {
+    // If commands run on the control host, the plan's gateways have no host, and new ones must not get one.
+    let names_hosts = plan.gateways.iter().any(|gateway| gateway.host.is_some());
+
+    obs.of_class(NodeClass::Member)
+        .filter(|node| node.is_healthy() == Fact::Known(true) && node.draining == Fact::Known(false))
+        .filter_map(|node| obs.gateway_of(node, &plan.request.inventory))
+        .map(|gateway| if names_hosts { gateway } else { Gateway { host: None, ..gateway } })
+        .collect()
+}
+
+fn is_planned(ledger: &Ledger, gateway: &Gateway) -> bool {
+    ledger.gateways.iter().any(|planned| planned.node == gateway.node)
+}
+
+fn is_joining(ledger: &Ledger, gateway: &Gateway) -> bool {
+    let step = ledger.plan.steps.get(ledger.cursor);
+    matches!(step, Some(Step::Join { address, .. }) if *address == gateway.address)
 }

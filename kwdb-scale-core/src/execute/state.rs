@@ -208,9 +208,12 @@ impl State {
         self.run.resting.get(&gateway.sql_address).is_none_or(|rest| rest.until <= at)
     }
 
+    /// Avoids a gateway that has failed, for twice as long after each further failure.
     pub(super) fn rest(&mut self, address: Address, at: Timestamp) {
-        let length =
-            self.run.resting.get(&address).map_or(GATEWAY_REST, |r| (r.length * 2).min(LONGEST_REST));
+        let length = match self.run.resting.get(&address) {
+            Some(previous) => (previous.length * 2).min(LONGEST_REST),
+            None => GATEWAY_REST,
+        };
         self.run.resting.insert(address, Rest { until: later(at, length), length });
     }
 

@@ -6,6 +6,7 @@ use super::work::Work;
 use crate::hook::Hook;
 use crate::journal::{Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;
+use crate::topology::NodeId;
 
 impl Ledger {
     /// Describes the progress and the changes of an operation that stopped for `reason`, one fact a line.
@@ -21,58 +22,81 @@ impl Ledger {
         if self.cursor < steps {
             lines.push(format!("current step: {}", self.plan.describe(self.cursor)));
         }
-        let removable = self
-            .installed
-            .iter()
-            .filter(|(host, removal)| removal.is_none() && !self.started.contains(*host));
-        lines.extend(removable.map(|(host, _)| {
-            format!("files and a user may have been installed on host {host}; an undo removes them")
-        }));
+
+        lines.extend(self.describe_new_hosts());
+        lines.extend(self.marked.iter().map(|node| self.describe_marked_node(*node, reason)));
+        lines.extend(self.describe_leaving_hooks());
+        for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
+            let old = saved.old.as_deref().unwrap_or("no value");
+            lines.push(format!("{name} was changed from {old} to {}", saved.ours));
+        }
+        lines
+    }
+
+    /// Describes what may have been installed, started or left behind on the joining hosts.
+    fn describe_new_hosts(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (host, removal) in &self.installed {
+            if removal.is_none() && !self.started.contains(host) {
+                lines.push(format!(
+                    "files and a user may have been installed on host {host}; an undo removes them"
+                ));
+            }
+        }
+
         for host in &self.started {
             lines.push(match self.joined.get(host) {
                 Some(node) => format!("{host} joined as {node}"),
                 None => format!("a node may have been started on host {host}, and may still join"),
             });
         }
-        lines.extend(self.left_archives().map(|certification| {
-            format!(
-                "an archive with the CA's private key may be on host {}; an undo removes it",
-                certification.host
-            )
-        }));
-        lines.extend(self.marked.iter().map(|node| {
-            let name = name(self, *node);
-            match reason {
-                _ if self.stopped.contains(node) => format!("{name} was told to stop"),
-                StopReason::Recommissioned => format!("{name} had been marked by this operation"),
-                _ if self.mark_failed(*node) => format!("marking {name} failed, but it may be marked anyway"),
-                _ if self.withdrawn.contains(node) && self.suspended.is_some() => format!("{name} is recommissioned for the pause"),
-                _ if self.withdrawn.contains(node) => {
-                    format!("{name} was recommissioned while a member was down")
-                }
-                StopReason::Suspended if !matches!(self.plan.steps.get(self.cursor), Some(Step::AwaitEmpty { .. })) => format!("{name} is empty, and stays marked"),
-                _ if self.plan.gone().contains(node) => {
-                    format!("{name} stays marked as decommissioning, and KWDB keeps rebuilding its replicas on other nodes")
-                }
-                _ if matches!(self.plan.steps.get(self.cursor), Some(Step::Hook { .. })) => format!("{name} is empty, and stays marked"),
-                _ => format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas"),
-            }
-        }));
-        for run in
-            self.hooks.iter().filter(|run| run.hook == Hook::Leaving && !self.stopped.contains(&run.node))
-        {
-            let has =
-                if run.result == Some(Ok(())) { "has succeeded" } else { "may have done part of its work" };
-            lines.push(format!("the leaving hook for {} {has}", name(self, run.node)));
-        }
-        for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
+
+        for Certification { host, .. } in self.left_archives() {
             lines.push(format!(
-                "{name} was changed from {} to {}",
-                saved.old.as_deref().unwrap_or("no value"),
-                saved.ours
+                "an archive with the CA's private key may be on host {host}; an undo removes it"
             ));
         }
         lines
+    }
+
+    fn describe_marked_node(&self, node: NodeId, reason: StopReason) -> String {
+        let name = name(self, node);
+        let step = self.plan.steps.get(self.cursor);
+        let is_withdrawn = self.withdrawn.contains(&node);
+
+        if self.stopped.contains(&node) {
+            format!("{name} was told to stop")
+        } else if reason == StopReason::Recommissioned {
+            format!("{name} had been marked by this operation")
+        } else if self.mark_failed(node) {
+            format!("marking {name} failed, but it may be marked anyway")
+        } else if is_withdrawn && self.suspended.is_some() {
+            format!("{name} is recommissioned for the pause")
+        } else if is_withdrawn {
+            format!("{name} was recommissioned while a member was down")
+        } else if reason == StopReason::Suspended && !matches!(step, Some(Step::AwaitEmpty { .. })) {
+            format!("{name} is empty, and stays marked")
+        } else if self.plan.gone().contains(&node) {
+            format!(
+                "{name} stays marked as decommissioning, and KWDB keeps rebuilding its replicas on other \
+                 nodes"
+            )
+        } else if matches!(step, Some(Step::Hook { .. })) {
+            format!("{name} is empty, and stays marked")
+        } else {
+            format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas")
+        }
+    }
+
+    /// Describes the `leaving` hooks of the nodes that were not told to stop.
+    fn describe_leaving_hooks(&self) -> impl Iterator<Item = String> {
+        let runs =
+            self.hooks.iter().filter(|run| run.hook == Hook::Leaving && !self.stopped.contains(&run.node));
+        runs.map(|run| {
+            let outcome =
+                if run.result == Some(Ok(())) { "has succeeded" } else { "may have done part of its work" };
+            format!("the leaving hook for {} {outcome}", name(self, run.node))
+        })
     }
 }
 

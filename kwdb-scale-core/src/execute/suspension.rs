@@ -21,8 +21,8 @@ impl Plan {
                 Some("KWDB keeps moving relational ranges during the pause, to spread them over more zones")
             }
             (true, true) => Some(
-                "ranges that dropped replicas for the smaller cluster copy them back during the pause, and KWDB keeps spreading relational \
-                 ranges over more zones",
+                "ranges that dropped replicas for the smaller cluster copy them back during the pause, and \
+                 KWDB keeps spreading relational ranges over more zones",
             ),
             (false, false) => None,
         }
@@ -36,10 +36,15 @@ impl Ledger {
         let mut ahead = self.plan.steps.iter().skip(self.cursor).skip_while(|step| {
             matches!(step, Step::SetSetting { .. } | Step::Enable { .. } | Step::Hook { .. })
         });
-        ahead.next().filter(|step| matches!(step, Step::Mark { .. } | Step::AwaitEmpty { .. }))?;
+        if !matches!(ahead.next(), Some(Step::Mark { .. } | Step::AwaitEmpty { .. })) {
+            return None;
+        }
+
         let nodes = self.leaving_next();
-        let is_marked = |node| self.marked.contains(node) && !self.withdrawn.contains(node);
-        (!nodes.iter().any(is_marked)).then(|| self.removal_of(nodes.clone()))
+        if nodes.iter().any(|node| self.marked.contains(node) && !self.withdrawn.contains(node)) {
+            return None;
+        }
+        Some(self.removal_of(nodes))
     }
 
     /// Returns the nodes that have yet to be emptied before another node joins.
@@ -74,39 +79,43 @@ impl Ledger {
     /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one, which takes no replicas until it is
     /// restarted.
     pub(super) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
-        let done = self.plan.steps.iter().take(self.cursor);
-        let is_useful = |node: &Node| {
-            let was_emptied =
-                |step: &Step| matches!(step, Step::AwaitEmpty { nodes } if nodes.contains(&node.id));
-            node.is_available == Fact::Known(true)
-                && !(node.draining == Fact::Known(true) && done.clone().any(was_emptied))
-        };
-        self.withdrawable()
-            .into_iter()
-            .filter(|id| observation.nodes.get(id).is_some_and(is_useful))
-            .collect()
+        let mut nodes = self.withdrawable();
+        nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| self.could_take_replicas(node)));
+        nodes
+    }
+
+    fn could_take_replicas(&self, node: &Node) -> bool {
+        let is_drained = node.draining == Fact::Known(true) && self.has_emptied(node.id);
+        node.is_available == Fact::Known(true) && !is_drained
+    }
+
+    fn has_emptied(&self, node: NodeId) -> bool {
+        let mut done = self.plan.steps.iter().take(self.cursor);
+        done.any(|step| matches!(step, Step::AwaitEmpty { nodes } if nodes.contains(&node)))
     }
 
     /// Changes `observation` to what it will be once the operation has given way.
     pub fn assume_gave_way(&self, observation: &mut Observation) {
         if let Fact::Known(settings) = &mut observation.settings {
             for (name, saved) in self.restorable() {
-                if let Some((now, old)) =
-                    settings.get_mut(&name).filter(|now| **now == saved.ours).zip(saved.old)
+                if let Some(value) = settings.get_mut(&name)
+                    && *value == saved.ours
+                    && let Some(old) = saved.old
                 {
-                    *now = old;
+                    *value = old;
                 }
             }
         }
-        let ours = self.needed_for_repair(observation);
-        for node in observation.nodes.values_mut().filter(|node| ours.contains(&node.id)) {
-            (node.class, node.decommissioning) = (NodeClass::Member, Fact::Known(false));
-            for view in &mut observation.other_views {
-                if let Fact::Known(rows) = &mut view.liveness {
-                    rows.iter_mut()
-                        .filter(|row| row.node_id == node.id)
-                        .for_each(|row| row.decommissioning = Some(false));
-                }
+
+        let recommissioned = self.needed_for_repair(observation);
+        for node in observation.nodes.values_mut().filter(|node| recommissioned.contains(&node.id)) {
+            node.class = NodeClass::Member;
+            node.decommissioning = Fact::Known(false);
+        }
+        for view in &mut observation.other_views {
+            let Fact::Known(rows) = &mut view.liveness else { continue };
+            for row in rows.iter_mut().filter(|row| recommissioned.contains(&row.node_id)) {
+                row.decommissioning = Some(false);
             }
         }
     }

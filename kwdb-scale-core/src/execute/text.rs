@@ -54,7 +54,7 @@ impl fmt::Display for Stopped {
 }
 
 /// Describes an action, such as `drain node 4`.
-fn act(act: &Act) -> String {
+fn describe_action(act: &Act) -> String {
     match act {
         Act::SetSetting { name, value, .. } => format!("set {name} = {value}"),
         Act::RestoreSetting { name, value } => format!("restore {name} = {value}"),
@@ -87,15 +87,17 @@ fn act(act: &Act) -> String {
 }
 
 /// Describes the number of replicas left, the rate and the estimated time.
-fn replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) -> String {
+fn describe_replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) -> String {
     if of == 0 {
         // The operation was resumed after the last replica had moved.
         return "0 replicas left".to_owned();
     }
+
     let mut text = format!("{left} of {of} replicas left");
     if left == 0 {
         return text;
     }
+
     if per_minute >= 0.5 {
         text.push_str(&format!(", {per_minute:.0} a minute"));
     }
@@ -109,10 +111,13 @@ fn replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) ->
 fn describe_progress(progress: &Progress) -> String {
     match progress {
         Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),
-        Progress::Acting { act: doing } => act(doing),
-        Progress::Replicas { left, of, per_minute, eta } => replicas(*left, *of, *per_minute, *eta),
+        Progress::Acting { act } => describe_action(act),
+        Progress::Replicas { left, of, per_minute, eta } => describe_replicas(*left, *of, *per_minute, *eta),
         Progress::Bytes { left, of, eta } => {
-            let eta = eta.filter(|_| *left > 0).map_or_else(String::new, |eta| format!(", {}", about(eta)));
+            let eta = match eta {
+                Some(eta) if *left > 0 => format!(", {}", about(*eta)),
+                _ => String::new(),
+            };
             format!("{} of {} left{eta}", size(*left), size(*of))
         }
         Progress::TimeSeriesBytes { left, is_upper_bound, .. } => {
@@ -142,14 +147,17 @@ mod tests {
         };
         let directories = vec![of("/d/a", Some("/d/a.node-5")), of("/d/b", None)];
         let clear = Act::ClearData { host: HostName::new("n5"), directories };
-        assert_eq!(super::act(&clear), "on host n5 move /d/a to /d/a.node-5, delete what /d/b holds");
+        assert_eq!(
+            super::describe_action(&clear),
+            "on host n5 move /d/a to /d/a.node-5, delete what /d/b holds"
+        );
     }
 
     #[test]
     fn an_estimate_is_shown_only_when_there_is_one() {
-        assert_eq!(replicas(5, 9, 0.0, None), "5 of 9 replicas left");
+        assert_eq!(describe_replicas(5, 9, 0.0, None), "5 of 9 replicas left");
         let eta = Some(SignedDuration::from_secs(118));
-        assert_eq!(replicas(5, 9, 12.4, eta), "5 of 9 replicas left, 12 a minute, about 2 min");
-        assert_eq!(replicas(0, 9, 12.4, eta), "0 of 9 replicas left");
+        assert_eq!(describe_replicas(5, 9, 12.4, eta), "5 of 9 replicas left, 12 a minute, about 2 min");
+        assert_eq!(describe_replicas(0, 9, 12.4, eta), "0 of 9 replicas left");
     }
 }

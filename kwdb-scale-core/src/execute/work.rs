@@ -67,7 +67,10 @@ impl Work {
     pub(super) fn acted(&mut self) {
         match self {
             Self::Certify(work) => *work = Certifying::default(),
-            Self::Join(work) => (work.inspects_host, work.started) = (false, Started::default()),
+            Self::Join(work) => {
+                work.inspects_host = false;
+                work.started = Started::default();
+            }
             _ => {}
         }
     }
@@ -201,7 +204,9 @@ impl Moves {
         stores: Vec<StoreId>,
         look: &mut Look,
     ) {
-        if let Some(via) = gateways.first().filter(|_| !self.short.is_empty()) {
+        if let Some(via) = gateways.first()
+            && !self.short.is_empty()
+        {
             self.nudges.ask(at, via, stores, &self.short, look);
         }
     }
