@@ -77,12 +77,12 @@ pub struct Rule {
     pub says: &'static str,
     /// The origin of the rule: KWDB's scaling page, a KWDB release, or an invariant of this library.
     pub source: &'static str,
-    judge: Judge,
+    checker: Checker,
 }
 
 /// The function that checks a rule.
 #[derive(Clone, Copy, Debug)]
-enum Judge {
+enum Checker {
     /// Needs only the plan.
     Plan(fn(&Case<'_>, &mut Report)),
     /// Compares the plan with an observation.
@@ -93,16 +93,16 @@ enum Judge {
 const fn rule(
     name: &'static str,
     source: &'static str,
-    judge: fn(&Case<'_>, &mut Report),
+    checker: fn(&Case<'_>, &mut Report),
     says: &'static str,
 ) -> Rule {
-    Rule { name, says, source, judge: Judge::Plan(judge) }
+    Rule { name, says, source, checker: Checker::Plan(checker) }
 }
 
 impl Rule {
     /// Returns `true` if the rule compares the plan with an observation.
     pub fn needs_observation(&self) -> bool {
-        matches!(self.judge, Judge::Facts(_))
+        matches!(self.checker, Checker::Facts(_))
     }
 }
 
@@ -138,10 +138,10 @@ pub fn check(plan: &Plan, observation: Option<&Observation>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for rule in rules() {
         let mut report = Report::default();
-        match (rule.judge, observation) {
-            (Judge::Plan(judge), _) => judge(&case, &mut report),
-            (Judge::Facts(judge), Some(observation)) => judge(&case, observation, &mut report),
-            (Judge::Facts(_), None) => {}
+        match (rule.checker, observation) {
+            (Checker::Plan(checker), _) => checker(&case, &mut report),
+            (Checker::Facts(checker), Some(observation)) => checker(&case, observation, &mut report),
+            (Checker::Facts(_), None) => {}
         }
         violations.extend(report.found.into_iter().map(|(step, message)| Violation {
             rule: rule.name,
@@ -161,12 +161,12 @@ struct Report {
 
 impl Report {
     /// Reports a violation of the plan as a whole.
-    fn whole(&mut self, message: impl Into<String>) {
+    fn in_plan(&mut self, message: impl Into<String>) {
         self.found.push((None, message.into()));
     }
 
     /// Reports a violation in one step.
-    fn at(&mut self, step: usize, message: impl Into<String>) {
+    fn in_step(&mut self, step: usize, message: impl Into<String>) {
         self.found.push((Some(step), message.into()));
     }
 }
@@ -214,7 +214,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns the index and the nodes of every step that waits for live or dead nodes to become empty.
-    fn waits(&self) -> impl Iterator<Item = (usize, &'a [NodeId])> {
+    fn empty_waits(&self) -> impl Iterator<Item = (usize, &'a [NodeId])> {
         self.steps().filter_map(|(i, step)| match step {
             Step::AwaitEmpty { nodes } | Step::AwaitRepair { nodes } => Some((i, nodes.as_slice())),
             _ => None,
@@ -257,7 +257,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns the number of nodes whose mark is taken over. They count as members before the plan.
-    fn adopted(&self) -> usize {
+    fn adopted_count(&self) -> usize {
         if self.plan.request.operation.extra_options().take_over { self.plan.leaving.len() } else { 0 }
     }
 
@@ -269,7 +269,7 @@ impl<'a> Case<'a> {
     fn something_leaves(&self) -> bool {
         !self.plan.leaving.is_empty()
             || self.marks().next().is_some()
-            || self.waits().next().is_some()
+            || self.empty_waits().next().is_some()
             || self.drains().chain(self.stops()).next().is_some()
     }
 

@@ -15,7 +15,7 @@ use crate::topology::{Address, NodeClass, NodeId, StoreId};
 use crate::zone::{ConstraintGroup, ZoneSet};
 
 /// The settings that a plan relies on.
-const RELIED_ON: [&str; 2] = [TS_REBALANCE, TS_DEAD_REBALANCE];
+const RELEVANT_SETTINGS: [&str; 2] = [TS_REBALANCE, TS_DEAD_REBALANCE];
 
 /// The facts that a plan depends on.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -116,7 +116,7 @@ impl Fingerprint {
                     .collect()
             })
             .unwrap_or_default();
-        let settings = RELIED_ON
+        let settings = RELEVANT_SETTINGS
             .iter()
             .map(|name| {
                 let value = observation.setting(name).map(|v| v.unwrap_or("(no such setting)").to_owned());
@@ -152,7 +152,7 @@ impl Fingerprint {
             match (self.nodes.get(&id), now.nodes.get(&id)) {
                 (Some(was), Some(is)) => {
                     note(what("class"), was.class.to_string(), is.class.to_string());
-                    note(what("stores"), join(&was.stores), join(&is.stores));
+                    note(what("stores"), store_list(&was.stores), store_list(&is.stores));
                     note(what("address"), was.address.to_string(), is.address.to_string());
                     note(what("start mode"), was.start_mode.to_string(), is.start_mode.to_string());
                     note(what("build"), was.build.to_string(), is.build.to_string());
@@ -192,7 +192,7 @@ fn group_text(group: &ConstraintGroup) -> String {
     }
 }
 
-fn join(stores: &BTreeSet<StoreId>) -> String {
+fn store_list(stores: &BTreeSet<StoreId>) -> String {
     let list: Vec<String> = stores.iter().map(ToString::to_string).collect();
     if list.is_empty() { "none known".into() } else { list.join(", ") }
 }

@@ -21,9 +21,9 @@ use crate::request::{Finish, NodeRef, OldData, Redistribution, Request};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
 /// Maximum number of addresses in a `--join` list. KWDB's manual advises three to five.
-const JOIN_LIST: usize = 5;
+const MAX_JOIN_LIST: usize = 5;
 /// A shorter `--join` list is filled up to this length with members that leave later.
-const FEW_TO_JOIN: usize = 3;
+const MIN_JOIN_LIST: usize = 3;
 
 /// The reason why no plan was made: all findings of the checks, of which at least one refuses.
 #[derive(Clone, Debug, PartialEq)]
@@ -99,7 +99,14 @@ pub fn plan_assessed(
     if findings.iter().any(|f| f.severity == Severity::Refuse) {
         return Err(Refusal { findings });
     }
-    match build(observation, &for_observation(request, observation), policy, change, &findings, time_budget) {
+    match build_plan(
+        observation,
+        &for_observation(request, observation),
+        policy,
+        change,
+        &findings,
+        time_budget,
+    ) {
         Ok(mut plan) => {
             plan.findings = findings;
             match plan.content_id() {
@@ -111,31 +118,31 @@ pub fn plan_assessed(
             }
         }
         Err(why) => {
-            findings.push(missing(&why));
+            findings.push(unknown_fact_finding(&why));
             Err(Refusal { findings })
         }
     }
 }
 
-fn missing(what: &str) -> Finding {
+fn unknown_fact_finding(what: &str) -> Finding {
     Finding::new("plan-facts", Severity::Refuse, format!("a fact that the plan needs is unknown: {what}"))
         .cure("try again when that can be read")
         .retry(Retry::WhenFactChanges(what.to_owned()))
 }
 
 fn internal(mut findings: Vec<Finding>, what: &str) -> Refusal {
-    findings.push(missing(what));
+    findings.push(unknown_fact_finding(what));
     Refusal { findings }
 }
 
-fn need<T: Clone>(fact: &Fact<T>, what: &str) -> Result<T, String> {
+fn require_known<T: Clone>(fact: &Fact<T>, what: &str) -> Result<T, String> {
     match fact {
         Fact::Known(value) => Ok(value.clone()),
         Fact::Unknown(why) => Err(format!("{what}: {why}")),
     }
 }
 
-fn build(
+fn build_plan(
     observation: &Observation,
     request: &Request,
     policy: &Policy,
@@ -143,8 +150,8 @@ fn build(
     findings: &[Finding],
     time_budget: Option<String>,
 ) -> Result<Plan, String> {
-    let cluster_id = need(&observation.cluster_id, "cluster id")?;
-    let start_mode = need(&observation.start_mode(), "start mode")?;
+    let cluster_id = require_known(&observation.cluster_id, "cluster id")?;
+    let start_mode = require_known(&observation.start_mode(), "start mode")?;
     let removed: BTreeSet<NodeId> = change.remove.iter().copied().collect();
     let gateways = gateways(observation, request, &removed);
     let hosts = HostMap::new(observation, &request.inventory);
@@ -163,7 +170,7 @@ fn build(
         observation.counted_members() + if request.operation.takes_over() { leaving.len() } else { 0 };
     let steps = match change.kind {
         OperationKind::Nothing => Vec::new(),
-        _ => steps(observation, request, &change, &start_mode, &gateways, &leaving, time_budget)?,
+        _ => plan_steps(observation, request, &change, &start_mode, &gateways, &leaving, time_budget)?,
     };
     Ok(Plan {
         schema: SCHEMA.to_owned(),
@@ -185,7 +192,7 @@ fn build(
 }
 
 /// Returns the step that clears a removed node's data on `host`, if the request allows that and there is any.
-fn clear_data(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
+fn clear_data_step(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
     let Some(found) = OldDataOf::on(&HostMap::new(obs, &request.inventory), request, host) else {
         return Ok(None);
     };
@@ -214,7 +221,7 @@ fn clear_data(obs: &Observation, request: &Request, host: &HostName) -> Result<O
 }
 
 /// Returns the step that installs KWDB on `host`, if the request says so and the host is bare.
-fn install(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
+fn install_step(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
     let Some(facts) =
         obs.hosts.get(host).and_then(Fact::known).filter(|facts| is_installed_by(request, facts))
     else {
@@ -258,7 +265,7 @@ fn leaving_node(
     request: &Request,
     change: &Change,
 ) -> Result<Leaving, String> {
-    let address = need(&node.address, "address")?;
+    let address = require_known(&node.address, "address")?;
     // If a new node joins on the dead node's host, the host now belongs to the new node.
     let host = hosts.host_of(node).filter(|host| !change.add.contains(host));
     if node.stores.is_empty() {
@@ -271,42 +278,42 @@ fn leaving_node(
         address,
         started_at: match request.operation.is_gone() {
             // Gossip forgets a dead node, so `node.started_at` may be unknown.
-            true => need(&started_at(node), "start time")?,
-            false => need(&node.started_at, "start time")?,
+            true => require_known(&started_at(node), "start time")?,
+            false => require_known(&node.started_at, "start time")?,
         },
     })
 }
 
 /// The candidates for the `--join` lists of new nodes, at one point of the plan.
-struct Members<'a> {
+struct JoinCandidates<'a> {
     /// Addresses of the members that stay until the end of the plan.
     stay: Vec<Address>,
     /// Members that leave later in the plan, in the order of leaving.
-    pass: Vec<&'a Gateway>,
+    leave_later: Vec<&'a Gateway>,
 }
 
-impl<'a> Members<'a> {
+impl<'a> JoinCandidates<'a> {
     fn new(gateways: &'a [Gateway], change: &Change) -> Self {
-        let (mut pass, stay): (Vec<_>, Vec<_>) =
+        let (mut leave_later, stay): (Vec<_>, Vec<_>) =
             gateways.iter().partition(|gateway| change.remove.contains(&gateway.node));
-        pass.sort_by_key(|gateway| gateway.node);
-        Self { stay: stay.into_iter().map(|gateway| gateway.address.clone()).collect(), pass }
+        leave_later.sort_by_key(|gateway| gateway.node);
+        Self { stay: stay.into_iter().map(|gateway| gateway.address.clone()).collect(), leave_later }
     }
 
     fn leave(&mut self, nodes: &[NodeId]) {
-        self.pass.retain(|gateway| !nodes.contains(&gateway.node));
+        self.leave_later.retain(|gateway| !nodes.contains(&gateway.node));
     }
 
     /// Returns a `--join` list. It includes members that leave later only if there are too few others.
     fn join_list(&self) -> Vec<Address> {
-        let missing = FEW_TO_JOIN.saturating_sub(self.stay.len());
-        let pass = self.pass.iter().rev().take(missing).map(|gateway| &gateway.address);
-        self.stay.iter().take(JOIN_LIST).chain(pass).cloned().collect()
+        let missing = MIN_JOIN_LIST.saturating_sub(self.stay.len());
+        let leave_later = self.leave_later.iter().rev().take(missing).map(|gateway| &gateway.address);
+        self.stay.iter().take(MAX_JOIN_LIST).chain(leave_later).cloned().collect()
     }
 }
 
 /// Returns the steps that run a hook for each node, if the request has that hook.
-fn hooks<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -> Vec<Step> {
+fn hook_steps<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -> Vec<Step> {
     let is_set = request.operation.extra_options().hooks.contains(&hook);
     nodes.iter().filter(|_| is_set).map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
 }
@@ -314,19 +321,19 @@ fn hooks<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -
 /// Returns the steps that remove live nodes, from the mark to the stop.
 fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     let mut steps = vec![Step::Mark { nodes: nodes.to_vec() }, Step::AwaitEmpty { nodes: nodes.to_vec() }];
-    steps.extend(hooks(request, Hook::Leaving, nodes));
+    steps.extend(hook_steps(request, Hook::Leaving, nodes));
     let stops = request.options.finish == Finish::Stop;
     for node in nodes.iter().copied() {
         steps.extend(request.options.drain.then_some(Step::Drain { node }));
         steps.extend(stops.then_some(Step::Stop { node }));
     }
     if stops {
-        steps.extend(hooks(request, Hook::Removed, nodes));
+        steps.extend(hook_steps(request, Hook::Removed, nodes));
     }
     steps
 }
 
-fn steps(
+fn plan_steps(
     observation: &Observation,
     request: &Request,
     change: &Change,
@@ -353,11 +360,11 @@ fn steps(
     steps.extend(rates.iter().cloned().map(|(name, value)| Step::SetSetting { name, value }));
     let authority = match &observation.authority {
         _ if options.certificates.is_present() || change.add.is_empty() => None,
-        Some(facts) => Some(need(facts, "the CA that issues certificates")?.fingerprint),
+        Some(facts) => Some(require_known(facts, "the CA that issues certificates")?.fingerprint),
         None => return Err("the CA that issues certificates: it was not inspected".to_owned()),
     };
     let hosts = HostMap::new(observation, &request.inventory);
-    let mut members = Members::new(gateways, change);
+    let mut members = JoinCandidates::new(gateways, change);
     for Round { join, leave } in rounds(request, change) {
         members.leave(&leave);
         // The hooks of a dead node would disable a new node at the same address, so the new node's hook runs
@@ -365,8 +372,8 @@ fn steps(
         let mut successors = Vec::new();
         for host in join {
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;
-            steps.extend(clear_data(observation, request, &host)?);
-            steps.extend(install(observation, request, &host)?);
+            steps.extend(clear_data_step(observation, request, &host)?);
+            steps.extend(install_step(observation, request, &host)?);
             if let Some(authority) = &authority {
                 let method = options.certificates;
                 steps.push(Step::Certify { host: host.clone(), method, authority: authority.clone() });
@@ -376,7 +383,7 @@ fn steps(
             steps.extend(enables_unit(&hosts, &host).then(|| Step::Enable { host: host.clone() }));
             match leaving.iter().any(|node| node.address == entry.address) {
                 true => successors.push(host),
-                false => steps.extend(hooks(request, Hook::Joined, &[host])),
+                false => steps.extend(hook_steps(request, Hook::Joined, &[host])),
             }
             if request.operation.is_one_by_one() {
                 members.stay.push(entry.address.clone());
@@ -386,10 +393,10 @@ fn steps(
             [] => {}
             _ if is_gone => {
                 steps.push(Step::MarkGone { nodes: leave.clone() });
-                steps.extend(hooks(request, Hook::Leaving, &leave));
+                steps.extend(hook_steps(request, Hook::Leaving, &leave));
                 steps.push(Step::AwaitRepair { nodes: leave.clone() });
-                steps.extend(hooks(request, Hook::Removed, &leave));
-                steps.extend(hooks(request, Hook::Joined, &successors));
+                steps.extend(hook_steps(request, Hook::Removed, &leave));
+                steps.extend(hook_steps(request, Hook::Joined, &successors));
             }
             batch => steps.extend(leave_steps(batch, request)),
         }

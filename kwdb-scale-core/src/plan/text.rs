@@ -21,7 +21,7 @@ impl fmt::Display for Plan {
             writeln!(f, "steps")?;
         }
         for (i, step) in self.steps.iter().enumerate() {
-            writeln!(f, "  {}. {}", i + 1, Line { plan: self, step })?;
+            writeln!(f, "  {}. {}", i + 1, StepLine { plan: self, step })?;
             for line in self.details(i) {
                 writeln!(f, "     {line}")?;
             }
@@ -48,13 +48,13 @@ impl fmt::Display for Plan {
 impl Plan {
     /// Describes step `index` (from 0) in one line. Empty if there is no such step.
     pub fn describe(&self, index: usize) -> String {
-        self.steps.get(index).map(|step| Line { plan: self, step }.to_string()).unwrap_or_default()
+        self.steps.get(index).map(|step| StepLine { plan: self, step }.to_string()).unwrap_or_default()
     }
 
     /// Lists the files that step `index` (from 0) clears or installs. Empty for every other step.
     pub fn details(&self, index: usize) -> Vec<String> {
         match self.steps.get(index) {
-            Some(Step::ClearData { directories, .. }) => directories.iter().flat_map(listing).collect(),
+            Some(Step::ClearData { directories, .. }) => directories.iter().flat_map(list_entries).collect(),
             Some(Step::Install { host, installation }) => {
                 let join =
                     Vec::from_iter(self.join_list(host).unwrap_or_default().iter().map(|at| at.as_str()))
@@ -82,8 +82,8 @@ impl Plan {
     /// Describes the change in one clause, such as `take n5 (node 5) out of the cluster (5 → 4 members)`.
     /// `cluster` is the name to use for the cluster.
     pub fn purpose(&self, cluster: &str) -> String {
-        let leaving = all(self.change.remove.iter().map(|id| self.name_of(*id)));
-        let joining = all(self.change.add.iter().map(ToString::to_string));
+        let leaving = join_with_and(self.change.remove.iter().map(|id| self.name_of(*id)));
+        let joining = join_with_and(self.change.add.iter().map(ToString::to_string));
         let gone = match self.gone().as_slice() {
             [] => "",
             [_] => ", whose machine is gone,",
@@ -104,8 +104,9 @@ impl Plan {
             (before, after) if before == after => format!("{after} members"),
             (before, after) => format!("{before} → {after} members"),
         };
-        let cleared: Vec<String> = self.steps.iter().filter_map(cleared).collect();
-        let cleared = if cleared.is_empty() { String::new() } else { format!(", after {}", all(cleared)) };
+        let cleared: Vec<String> = self.steps.iter().filter_map(describe_clearing).collect();
+        let cleared =
+            if cleared.is_empty() { String::new() } else { format!(", after {}", join_with_and(cleared)) };
         format!("{what}{runs_on} ({members}){cleared}")
     }
 
@@ -129,23 +130,23 @@ impl Plan {
     }
 
     /// Returns the name of the node's host, or `node 6` if none is configured.
-    fn short(&self, node: NodeId) -> String {
+    fn short_name(&self, node: NodeId) -> String {
         self.host_of(node).map_or_else(|| node.to_string(), ToString::to_string)
     }
 }
 
 /// Describes what a step does with old data, if it clears any.
-fn cleared(step: &Step) -> Option<String> {
+fn describe_clearing(step: &Step) -> Option<String> {
     let Step::ClearData { host, directories, .. } = step else { return None };
     let each = directories.iter().map(|directory| match &directory.aside {
         Some(aside) => format!("{} is moved to {aside}", directory.path),
         None => format!("everything in {} is DELETED", directory.path),
     });
-    Some(format!("{} on {host}", all(each)))
+    Some(format!("{} on {host}", join_with_and(each)))
 }
 
 /// Joins items as in `a`, `a and b` or `a, b and c`.
-fn all(items: impl IntoIterator<Item = String>) -> String {
+fn join_with_and(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     match (items.pop(), items.is_empty()) {
         (None, _) => String::new(),
@@ -154,14 +155,14 @@ fn all(items: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-struct Line<'a> {
+struct StepLine<'a> {
     plan: &'a Plan,
     step: &'a Step,
 }
 
 /// Lists the entries of a directory. Numbered files with the same extension are summarized, because there may
 /// be thousands.
-fn listing(directory: &OldDirectory) -> Vec<String> {
+fn list_entries(directory: &OldDirectory) -> Vec<String> {
     let numbered = |name: &str| {
         let (number, kind) = name.rsplit_once('.')?;
         number.bytes().all(|b| b.is_ascii_digit()).then(|| kind.to_owned())
@@ -195,17 +196,17 @@ fn is_or_are(nodes: &[NodeId]) -> &'static str {
     if nodes.len() == 1 { "is" } else { "are" }
 }
 
-impl Line<'_> {
-    fn names(&self, nodes: &[NodeId]) -> String {
-        all(nodes.iter().map(|id| self.plan.name_of(*id)))
+impl StepLine<'_> {
+    fn full_names(&self, nodes: &[NodeId]) -> String {
+        join_with_and(nodes.iter().map(|id| self.plan.name_of(*id)))
     }
 
-    fn short(&self, nodes: &[NodeId]) -> String {
-        all(nodes.iter().map(|id| self.plan.short(*id)))
+    fn short_names(&self, nodes: &[NodeId]) -> String {
+        join_with_and(nodes.iter().map(|id| self.plan.short_name(*id)))
     }
 }
 
-impl fmt::Display for Line<'_> {
+impl fmt::Display for StepLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pace = match self.plan.request.options.pace {
             Pace::Server => ", at KWDB's own pace",
@@ -244,31 +245,37 @@ impl fmt::Display for Line<'_> {
             Step::Enable { host } => write!(f, "enable the unit on {host}, so that its node starts at boot"),
             Step::Hook { hook, node: NodeRef::Host(host) } => write!(f, "run the {hook} hook for {host}"),
             Step::Hook { hook, node: NodeRef::Id(node) } => {
-                write!(f, "run the {hook} hook for {}", self.short(&[*node]))
+                write!(f, "run the {hook} hook for {}", self.short_names(&[*node]))
             }
             Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving{pace}"),
             Step::Mark { nodes } if self.plan.request.operation.takes_over() => {
-                write!(f, "take over the decommission of {}", self.names(nodes))
+                write!(f, "take over the decommission of {}", self.full_names(nodes))
             }
-            Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.names(nodes)),
+            Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.full_names(nodes)),
             Step::AwaitEmpty { nodes } => {
                 let hold = if nodes.len() == 1 { "holds" } else { "hold" };
-                write!(f, "wait until {} {hold} no data{pace}", self.short(nodes))
+                write!(f, "wait until {} {hold} no data{pace}", self.short_names(nodes))
             }
-            Step::Drain { node } => write!(f, "drain {}: clients can no longer use it", self.short(&[*node])),
+            Step::Drain { node } => {
+                write!(f, "drain {}: clients can no longer use it", self.short_names(&[*node]))
+            }
             Step::Stop { node } => {
-                let name = self.short(&[*node]);
+                let name = self.short_names(&[*node]);
                 write!(f, "confirm that {name} is empty, stop it, and wait until it counts as removed")
             }
             Step::MarkGone { nodes } => write!(
                 f,
                 "check again that {} {} dead, then mark {} as decommissioning",
-                self.names(nodes),
+                self.full_names(nodes),
                 is_or_are(nodes),
                 if nodes.len() == 1 { "it" } else { "them" }
             ),
             Step::AwaitRepair { nodes } => {
-                write!(f, "wait until the other members have replaced every replica of {}", self.short(nodes))
+                write!(
+                    f,
+                    "wait until the other members have replaced every replica of {}",
+                    self.short_names(nodes)
+                )
             }
             Step::RestoreSetting { name } => write!(f, "restore {name}, if it still has our value"),
             Step::Verify { members, joined, left, finish } => {
@@ -279,7 +286,7 @@ impl fmt::Display for Line<'_> {
                         Finish::Stop => "removed",
                         Finish::LeaveDrained => "empty and still running",
                     };
-                    write!(f, ", {} {end}", self.short(left))?;
+                    write!(f, ", {} {end}", self.short_names(left))?;
                 }
                 write!(f, ", ranges healthy")
             }

@@ -13,112 +13,132 @@ use crate::request::{Finish, Goal, NodeRef};
 use crate::topology::{Address, HostName, NodeClass, NodeId, StartMode};
 
 pub(super) const RULES: &[Rule] = &[
-    rule("schema", FORMAT, schema, "the schema id is kwdb-scale.plan/v1"),
-    rule("content-id", FORMAT, content_id, "the id is the first 16 hex digits of the content's SHA-256"),
-    rule("no-refusal", "design: a plan never holds a refusal", no_refusal, "no check refused"),
+    rule("schema", FORMAT, check_schema, "the schema id is kwdb-scale.plan/v1"),
+    rule(
+        "content-id",
+        FORMAT,
+        check_content_id,
+        "the id is the first 16 hex digits of the content's SHA-256",
+    ),
+    rule("no-refusal", "design: a plan never holds a refusal", check_no_refusal, "no check refused"),
     rule(
         "policy-sane",
         "design: every wait has a deadline",
-        policy_sane,
+        check_policy_sane,
         "sample counts, waits and deadlines are valid",
     ),
-    rule("change-kind", FORMAT, change_kind, "the kind of the change matches the nodes that join and leave"),
-    rule("change-asked", FORMAT, change_asked, "only the requested nodes join or leave"),
-    rule("request-covered", FORMAT, request_covered, "the plan covers the whole request"),
+    rule(
+        "change-kind",
+        FORMAT,
+        check_change_kind,
+        "the kind of the change matches the nodes that join and leave",
+    ),
+    rule("change-asked", FORMAT, check_change_asked, "only the requested nodes join or leave"),
+    rule("request-covered", FORMAT, check_request_covered, "the plan covers the whole request"),
     rule(
         "leaving-as-changed",
         FORMAT,
-        leaving_as_changed,
+        check_leaving_as_changed,
         "the leaving nodes are those of the change, each once",
     ),
     rule(
         "empty-iff-nothing",
         FORMAT,
-        empty_iff_nothing,
+        check_empty_iff_nothing,
         "there are steps exactly if there is something to do",
     ),
     rule(
         "fingerprint-cluster",
         IDENTITY,
-        fingerprint_cluster,
+        check_fingerprint_cluster,
         "the recorded state belongs to the plan's cluster",
     ),
     rule(
         "start-mode-uniform",
         PAGE_OUT,
-        start_mode_uniform,
+        check_start_mode_uniform,
         "the cluster can grow and runs in one start mode",
     ),
     rule(
         "single-replica-stays",
         "KWDB page: scale-in of a single-replica cluster is not supported",
-        single_replica_stays,
+        check_single_replica_stays,
         "nothing leaves unless the cluster is multi-replica",
     ),
-    rule("known-ids", IDENTITY, known_ids, "known_ids hold every node that the plan names"),
+    rule("known-ids", IDENTITY, check_known_ids, "known_ids hold every node that the plan names"),
     rule(
         "leaving-stores",
         IDENTITY,
-        leaving_stores,
+        check_leaving_stores,
         "the stores of each leaving node are pinned and its own",
     ),
-    rule("leaving-identity", IDENTITY, leaving_identity, "leaving nodes were live members at planning time"),
-    rule("leaving-host", FORMAT, leaving_host, "a leaving node's host has the node's address"),
-    rule("gateways-distinct", FORMAT, gateways_distinct, "no gateway is named twice"),
-    rule("gateways-stay", "design: a leaving node is never the gateway", gateways_stay, "no gateway leaves"),
+    rule(
+        "leaving-identity",
+        IDENTITY,
+        check_leaving_identity,
+        "leaving nodes were live members at planning time",
+    ),
+    rule("leaving-host", FORMAT, check_leaving_host, "a leaving node's host has the node's address"),
+    rule("gateways-distinct", FORMAT, check_gateways_distinct, "no gateway is named twice"),
+    rule(
+        "gateways-stay",
+        "design: a leaving node is never the gateway",
+        check_gateways_stay,
+        "no gateway leaves",
+    ),
     rule(
         "gateways-enough",
         "design: emptiness is proven through two gateways",
-        gateways_enough,
+        check_gateways_enough,
         "there are enough gateways to prove the end state",
     ),
-    rule("gateways-members", IDENTITY, gateways_members, "gateways were live members at planning time"),
+    rule("gateways-members", IDENTITY, check_gateways_members, "gateways were live members at planning time"),
     rule(
         "members-before",
         FORMAT,
-        members_before,
+        check_members_before,
         "members_before counts the recorded nodes that are not decommissioning",
     ),
     rule(
         "members-after",
         FORMAT,
-        members_after,
+        check_members_after,
         "members_after is members_before plus joins minus the leaving nodes that were counted",
     ),
-    rule("members-minimum", PAGE_IN, members_minimum, "at least 3 live members remain when one leaves"),
+    rule("members-minimum", PAGE_IN, check_members_minimum, "at least 3 live members remain when one leaves"),
     rule(
         "zone-need",
         ALLOCATOR,
-        zone_need,
+        check_zone_need,
         "the members that remain can hold the replicas that each zone needs",
     ),
-    rule("all-alive", PAGE_IN, all_alive, "no node is down when one leaves"),
+    rule("all-alive", PAGE_IN, check_all_alive, "no node is down when one leaves"),
 ];
 
-fn schema(case: &Case<'_>, report: &mut Report) {
+fn check_schema(case: &Case<'_>, report: &mut Report) {
     if case.plan.schema != "kwdb-scale.plan/v1" {
-        report.whole(format!("the schema is '{}'", case.plan.schema));
+        report.in_plan(format!("the schema is '{}'", case.plan.schema));
     }
 }
 
-fn content_id(case: &Case<'_>, report: &mut Report) {
+fn check_content_id(case: &Case<'_>, report: &mut Report) {
     match case.plan.content_id() {
         Ok(actual) if actual == case.plan.id => {}
-        Ok(actual) => report.whole(format!("the id is '{}', the content gives {actual}", case.plan.id)),
-        Err(e) => report.whole(format!("the content has no id: {e}")),
+        Ok(actual) => report.in_plan(format!("the id is '{}', the content gives {actual}", case.plan.id)),
+        Err(e) => report.in_plan(format!("the content has no id: {e}")),
     }
 }
 
-fn no_refusal(case: &Case<'_>, report: &mut Report) {
+fn check_no_refusal(case: &Case<'_>, report: &mut Report) {
     for finding in case.plan.findings.iter().filter(|f| f.severity == Severity::Refuse) {
-        report.whole(format!("the check {} refused: {}", finding.check, finding.message));
+        report.in_plan(format!("the check {} refused: {}", finding.check, finding.message));
     }
     for check in &case.fingerprint().refused {
-        report.whole(format!("the fingerprint holds a refusal of the check {check}"));
+        report.in_plan(format!("the fingerprint holds a refusal of the check {check}"));
     }
 }
 
-fn policy_sane(case: &Case<'_>, report: &mut Report) {
+fn check_policy_sane(case: &Case<'_>, report: &mut Report) {
     let p = &case.plan.policy;
     for (name, value) in [
         ("start_deadline", p.start_deadline),
@@ -137,18 +157,18 @@ fn policy_sane(case: &Case<'_>, report: &mut Report) {
         ("max_clock_skew", p.max_clock_skew),
     ] {
         if value <= SignedDuration::ZERO {
-            report.whole(format!("{name} is {value:#}, which is not a duration"));
+            report.in_plan(format!("{name} is {value:#}, which is not a duration"));
         }
     }
     if p.samples < 2 {
-        report.whole(format!("{} sample proves nothing, it takes at least 2", p.samples));
+        report.in_plan(format!("{} sample proves nothing, it takes at least 2", p.samples));
     }
     if p.poll > p.stall_after {
-        report.whole(format!("stall_after {:#} is shorter than a poll of {:#}", p.stall_after, p.poll));
+        report.in_plan(format!("stall_after {:#} is shorter than a poll of {:#}", p.stall_after, p.poll));
     }
 }
 
-fn change_kind(case: &Case<'_>, report: &mut Report) {
+fn check_change_kind(case: &Case<'_>, report: &mut Report) {
     let change = &case.plan.change;
     let kind = match (change.add.is_empty(), change.remove.is_empty()) {
         (true, true) => OperationKind::Nothing,
@@ -157,7 +177,7 @@ fn change_kind(case: &Case<'_>, report: &mut Report) {
         (false, false) => OperationKind::Replace,
     };
     if change.kind != kind {
-        report.whole(format!(
+        report.in_plan(format!(
             "the kind is {}, yet hosts {} join and {} leave",
             change.kind,
             list(&change.add),
@@ -167,7 +187,7 @@ fn change_kind(case: &Case<'_>, report: &mut Report) {
 }
 
 /// Returns the nodes in the fingerprint, live or not, that have the address of `host`.
-fn members_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
+fn nodes_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
     let Some(entry) = case.inventory().hosts.get(host) else { return BTreeSet::new() };
     let nodes = case.fingerprint().nodes.iter().filter(|(_, n)| {
         matches!(n.class, NodeClass::Member | NodeClass::Dead | NodeClass::Leaving) && n.is_at(&entry.address)
@@ -176,17 +196,17 @@ fn members_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
 }
 
 /// Returns the hosts that may join and the nodes that may leave according to the request.
-fn allowed(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
+fn requested_changes(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
     let named = |refs: &[NodeRef]| -> BTreeSet<NodeId> {
         refs.iter()
             .flat_map(|r| match r {
                 NodeRef::Id(id) => BTreeSet::from([*id]),
-                NodeRef::Host(host) => members_of_host(case, host),
+                NodeRef::Host(host) => nodes_of_host(case, host),
             })
             .collect()
     };
     match goal {
-        Goal::WithOptions { goal, .. } => allowed(case, goal),
+        Goal::WithOptions { goal, .. } => requested_changes(case, goal),
         Goal::ScaleOut { hosts } => (hosts.clone(), BTreeSet::new()),
         Goal::ScaleIn { nodes } => (Vec::new(), named(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
@@ -196,7 +216,7 @@ fn allowed(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
         Goal::ScaleInGone { nodes } => (Vec::new(), without_members(case, named(nodes))),
         Goal::ReplaceGone { nodes, hosts } => (hosts.clone(), without_members(case, named(nodes))),
         Goal::Reach { members } | Goal::ReachOneByOne { members } => {
-            let keep: BTreeSet<NodeId> = members.iter().flat_map(|h| members_of_host(case, h)).collect();
+            let keep: BTreeSet<NodeId> = members.iter().flat_map(|h| nodes_of_host(case, h)).collect();
             // A node that is already leaving, or was left drained, is not a member.
             let nodes = case.fingerprint().nodes.iter().filter(|(_, n)| n.class != NodeClass::Leaving);
             (members.clone(), nodes.map(|(id, _)| *id).filter(|id| !keep.contains(id)).collect())
@@ -209,22 +229,22 @@ fn without_members(case: &Case<'_>, mut nodes: BTreeSet<NodeId>) -> BTreeSet<Nod
     nodes
 }
 
-fn change_asked(case: &Case<'_>, report: &mut Report) {
-    let (hosts, nodes) = allowed(case, &case.plan.request.operation);
+fn check_change_asked(case: &Case<'_>, report: &mut Report) {
+    let (hosts, nodes) = requested_changes(case, &case.plan.request.operation);
     for host in case.plan.change.add.iter().filter(|h| !hosts.contains(h)) {
-        report.whole(format!("host {host} joins unasked"));
+        report.in_plan(format!("host {host} joins unasked"));
     }
     for node in case.plan.change.remove.iter().filter(|n| !nodes.contains(n)) {
-        report.whole(format!("node {} leaves unasked", node.0));
+        report.in_plan(format!("node {} leaves unasked", node.0));
     }
 }
 
-fn request_covered(case: &Case<'_>, report: &mut Report) {
+fn check_request_covered(case: &Case<'_>, report: &mut Report) {
     let change = &case.plan.change;
-    let (hosts, nodes) = allowed(case, &case.plan.request.operation);
+    let (hosts, nodes) = requested_changes(case, &case.plan.request.operation);
     for host in &hosts {
-        if !change.add.contains(host) && members_of_host(case, host).is_empty() {
-            report.whole(format!("host {host} was asked for, does not join and has no member"));
+        if !change.add.contains(host) && nodes_of_host(case, host).is_empty() {
+            report.in_plan(format!("host {host} was asked for, does not join and has no member"));
         }
     }
     let left_drained = |class: NodeClass| {
@@ -233,25 +253,25 @@ fn request_covered(case: &Case<'_>, report: &mut Report) {
     for node in &nodes {
         let gone = case.fingerprint().nodes.get(node).is_none_or(|n| left_drained(n.class));
         if !change.remove.contains(node) && !gone {
-            report.whole(format!("node {} was to leave and stays", node.0));
+            report.in_plan(format!("node {} was to leave and stays", node.0));
         }
     }
     // The fingerprint omits removed nodes, so only ids can be checked here. `observed-request` checks hosts.
     for reference in case.plan.request.operation.leaving() {
         if matches!(reference, NodeRef::Id(id) if !case.plan.known_ids.contains(id)) {
-            report.whole(format!("{reference} was to leave and was never there"));
+            report.in_plan(format!("{reference} was to leave and was never there"));
         }
     }
 }
 
-fn leaving_as_changed(case: &Case<'_>, report: &mut Report) {
+fn check_leaving_as_changed(case: &Case<'_>, report: &mut Report) {
     let leaving: Vec<NodeId> = case.plan.leaving.iter().map(|l| l.node).collect();
     for node in repeated(&leaving).into_iter().chain(repeated(&case.plan.change.remove)) {
-        report.whole(format!("node {} leaves twice", node.0));
+        report.in_plan(format!("node {} leaves twice", node.0));
     }
     let changed: BTreeSet<NodeId> = case.plan.change.remove.iter().copied().collect();
     if changed != case.leaving_ids() {
-        report.whole(format!(
+        report.in_plan(format!(
             "the leaving nodes are {}, by the change {} leave",
             list(leaving),
             list(&case.plan.change.remove)
@@ -259,48 +279,48 @@ fn leaving_as_changed(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-fn empty_iff_nothing(case: &Case<'_>, report: &mut Report) {
+fn check_empty_iff_nothing(case: &Case<'_>, report: &mut Report) {
     let nothing = case.plan.change.kind == OperationKind::Nothing;
     match (nothing, case.plan.steps.len()) {
         (true, 0) => {}
-        (true, n) => report.whole(format!("there is nothing to do, yet there are {n} steps")),
-        (false, 0) => report.whole(format!("a {} without any step", case.plan.change.kind)),
+        (true, n) => report.in_plan(format!("there is nothing to do, yet there are {n} steps")),
+        (false, 0) => report.in_plan(format!("a {} without any step", case.plan.change.kind)),
         (false, _) => {}
     }
 }
 
-fn fingerprint_cluster(case: &Case<'_>, report: &mut Report) {
+fn check_fingerprint_cluster(case: &Case<'_>, report: &mut Report) {
     let id = case.plan.cluster_id.as_str();
     match case.fingerprint().cluster_id.known() {
         Some(known) if known == id && !id.is_empty() => {}
-        _ => report.whole(format!(
+        _ => report.in_plan(format!(
             "the plan is for cluster '{id}', its fingerprint is of cluster {}",
             case.fingerprint().cluster_id
         )),
     }
 }
 
-fn start_mode_uniform(case: &Case<'_>, report: &mut Report) {
+fn check_start_mode_uniform(case: &Case<'_>, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
     let mode = &case.plan.start_mode;
     if !matches!(mode, StartMode::MultiReplica | StartMode::SingleReplica) {
-        report.whole(format!("a cluster that runs with '{mode}' cannot be scaled"));
+        report.in_plan(format!("a cluster that runs with '{mode}' cannot be scaled"));
     }
     for (id, node) in &case.fingerprint().nodes {
         match node.start_mode.known() {
             Some(known) if known == mode.as_str() => {}
             // Gossip drops a dead node's descriptor after two hours, so its start mode may be unknown.
             None if node.class == NodeClass::Dead => {}
-            _ => report.whole(format!("node {} runs with {}, the plan says {mode}", id.0, node.start_mode)),
+            _ => report.in_plan(format!("node {} runs with {}, the plan says {mode}", id.0, node.start_mode)),
         }
     }
 }
 
-fn single_replica_stays(case: &Case<'_>, report: &mut Report) {
+fn check_single_replica_stays(case: &Case<'_>, report: &mut Report) {
     if case.plan.start_mode != StartMode::MultiReplica && case.something_leaves() {
-        report.whole(format!(
+        report.in_plan(format!(
             "{} leave a cluster that runs with '{}'",
             list(case.leaving_ids()),
             case.plan.start_mode
@@ -308,7 +328,7 @@ fn single_replica_stays(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-fn known_ids(case: &Case<'_>, report: &mut Report) {
+fn check_known_ids(case: &Case<'_>, report: &mut Report) {
     let plan = case.plan;
     let named: BTreeSet<NodeId> = plan
         .leaving
@@ -318,35 +338,35 @@ fn known_ids(case: &Case<'_>, report: &mut Report) {
         .chain(plan.fingerprint.nodes.keys().copied())
         .collect();
     for node in named.difference(&plan.known_ids) {
-        report.whole(format!("node {} is not among the known ids, so it could pass for a new one", node.0));
+        report.in_plan(format!("node {} is not among the known ids, so it could pass for a new one", node.0));
     }
 }
 
-fn leaving_stores(case: &Case<'_>, report: &mut Report) {
+fn check_leaving_stores(case: &Case<'_>, report: &mut Report) {
     for leaving in case.plan.leaving.iter().filter(|l| l.stores.is_empty()) {
-        report.whole(format!("no store of node {} is pinned: emptiness could not be told", leaving.node.0));
+        report.in_plan(format!("no store of node {} is pinned: emptiness could not be told", leaving.node.0));
     }
     for store in repeated(case.plan.leaving.iter().flat_map(|l| &l.stores)) {
-        report.whole(format!("store {} is pinned for two leaving nodes", store.0));
+        report.in_plan(format!("store {} is pinned for two leaving nodes", store.0));
     }
 }
 
-fn leaving_identity(case: &Case<'_>, report: &mut Report) {
+fn check_leaving_identity(case: &Case<'_>, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let id = leaving.node.0;
         let Some(print) = case.fingerprint().nodes.get(&leaving.node) else {
-            report.whole(format!("leaving node {id} is not in the fingerprint"));
+            report.in_plan(format!("leaving node {id} is not in the fingerprint"));
             continue;
         };
         if !print.is_at(&leaving.address) {
-            report.whole(format!(
+            report.in_plan(format!(
                 "leaving node {id} is at {}, by the fingerprint at {}",
                 leaving.address, print.address
             ));
         }
         // `leaving-stores` reports an empty set.
         if print.stores != leaving.stores && !leaving.stores.is_empty() {
-            report.whole(format!(
+            report.in_plan(format!(
                 "stores {} are pinned for leaving node {id}, by the fingerprint it has {}",
                 list(&leaving.stores),
                 list(&print.stores)
@@ -355,46 +375,46 @@ fn leaving_identity(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-fn leaving_host(case: &Case<'_>, report: &mut Report) {
+fn check_leaving_host(case: &Case<'_>, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let Some(host) = &leaving.host else { continue };
         match case.inventory().hosts.get(host) {
             Some(entry) if entry.address == leaving.address => {}
-            Some(entry) => report.whole(format!(
+            Some(entry) => report.in_plan(format!(
                 "node {} at {} is said to run on host {host}, whose node is at {}",
                 leaving.node.0, leaving.address, entry.address
             )),
-            None => report.whole(format!("host {host} of node {} is not described", leaving.node.0)),
+            None => report.in_plan(format!("host {host} of node {} is not described", leaving.node.0)),
         }
     }
 }
 
-fn gateways_distinct(case: &Case<'_>, report: &mut Report) {
+fn check_gateways_distinct(case: &Case<'_>, report: &mut Report) {
     let gateways = &case.plan.gateways;
     for node in repeated(gateways.iter().map(|g| g.node)) {
-        report.whole(format!("node {} is a gateway twice", node.0));
+        report.in_plan(format!("node {} is a gateway twice", node.0));
     }
     let addresses = repeated(gateways.iter().map(|g| &g.address)).into_iter();
     for address in addresses.chain(repeated(gateways.iter().map(|g| &g.sql_address))) {
-        report.whole(format!("two gateways are at {address}"));
+        report.in_plan(format!("two gateways are at {address}"));
     }
 }
 
-fn gateways_stay(case: &Case<'_>, report: &mut Report) {
+fn check_gateways_stay(case: &Case<'_>, report: &mut Report) {
     // In a one-by-one replacement, nodes that leave in later rounds may serve as gateways until then.
-    let first = case.is_one_by_one().then(|| case.leaves_next(0));
+    let first = case.is_one_by_one().then(|| case.left_or_leaving_next(0));
     let leaves = |node: &NodeId| first.as_ref().is_none_or(|first| first.contains(node));
     for gateway in &case.plan.gateways {
         // A new machine may have taken over a dead node's address.
         let same = |a: &Address| !case.is_gone() && (*a == gateway.address || *a == gateway.sql_address);
         let mut leaving = case.plan.leaving.iter().filter(|l| leaves(&l.node));
         if leaving.any(|l| l.node == gateway.node || same(&l.address)) {
-            report.whole(format!("gateway {gateway} leaves"));
+            report.in_plan(format!("gateway {gateway} leaves"));
         }
     }
 }
 
-fn gateways_enough(case: &Case<'_>, report: &mut Report) {
+fn check_gateways_enough(case: &Case<'_>, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
@@ -402,84 +422,86 @@ fn gateways_enough(case: &Case<'_>, report: &mut Report) {
     let enough = if case.something_leaves() { 2 } else { 1 };
     let there = case.fewest_gateways();
     if there < enough {
-        report.whole(format!("there are {there} gateways where it takes {enough}"));
+        report.in_plan(format!("there are {there} gateways where it takes {enough}"));
     }
 }
 
-fn gateways_members(case: &Case<'_>, report: &mut Report) {
+fn check_gateways_members(case: &Case<'_>, report: &mut Report) {
     for gateway in &case.plan.gateways {
         let nodes = &case.fingerprint().nodes;
         let member = nodes
             .get(&gateway.node)
             .is_some_and(|n| n.class == NodeClass::Member && n.is_at(&gateway.address));
         if !member {
-            report.whole(format!("gateway {gateway} is no live member at that address by the fingerprint"));
+            report.in_plan(format!("gateway {gateway} is no live member at that address by the fingerprint"));
         }
     }
 }
 
-fn members_before(case: &Case<'_>, report: &mut Report) {
+fn check_members_before(case: &Case<'_>, report: &mut Report) {
     let nodes = &case.fingerprint().nodes;
     let count = |class: NodeClass| nodes.values().filter(|n| n.class == class).count();
     // A node of unknown class may or may not be marked.
-    let least = count(NodeClass::Member) + count(NodeClass::Dead) + case.adopted();
+    let least = count(NodeClass::Member) + count(NodeClass::Dead) + case.adopted_count();
     let most = least + count(NodeClass::Unknown);
     if !(least..=most).contains(&case.plan.members_before) {
-        report.whole(format!(
+        report.in_plan(format!(
             "{} members before, by the fingerprint {least} nodes are without the decommissioning bit",
             case.plan.members_before
         ));
     }
 }
 
-fn members_after(case: &Case<'_>, report: &mut Report) {
+fn check_members_after(case: &Case<'_>, report: &mut Report) {
     let (before, after) = (case.plan.members_before, case.plan.members_after);
     // A node that was left drained is not in `members_before`, so do not subtract it.
     let drained =
         |node: &NodeId| case.fingerprint().nodes.get(node).is_some_and(|n| n.class == NodeClass::Leaving);
-    let leaving = case.plan.leaving.iter().filter(|l| !drained(&l.node)).count() + case.adopted();
+    let leaving = case.plan.leaving.iter().filter(|l| !drained(&l.node)).count() + case.adopted_count();
     let joins = case.joins().count();
     if (before + joins).checked_sub(leaving) != Some(after) {
-        report.whole(format!("{before} members before, {joins} join and {leaving} leave, yet {after} after"));
+        report
+            .in_plan(format!("{before} members before, {joins} join and {leaving} leave, yet {after} after"));
     }
 }
 
-fn members_minimum(case: &Case<'_>, report: &mut Report) {
+fn check_members_minimum(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
     let live = case.survivors().len() + case.joins().count();
     let after = live.min(case.plan.members_after);
     if after < FEWEST_MEMBERS {
-        report.whole(format!("{after} live members remain where {FEWEST_MEMBERS} are the least"));
+        report.in_plan(format!("{after} live members remain where {FEWEST_MEMBERS} are the least"));
     }
 }
 
-fn zone_need(case: &Case<'_>, report: &mut Report) {
+fn check_zone_need(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
     let zones = &case.fingerprint().zones;
     if zones.is_empty() {
-        report.whole("no zone configuration is known, so what ranges need is not either");
+        report.in_plan("no zone configuration is known, so what ranges need is not either");
     }
     let after = case.plan.members_after;
     for (target, zone) in zones {
         match zone.num_replicas.known() {
             Some(0) | None => {
-                report.whole(format!("{target} wants {} replicas: its need is not known", zone.num_replicas));
+                report
+                    .in_plan(format!("{target} wants {} replicas: its need is not known", zone.num_replicas));
             }
             Some(factor) => {
                 let need = needed_replicas(*factor, after);
                 if need > after {
-                    report.whole(format!("{target} needs {need} replicas, {after} members remain"));
+                    report.in_plan(format!("{target} needs {need} replicas, {after} members remain"));
                 }
             }
         }
     }
 }
 
-fn all_alive(case: &Case<'_>, report: &mut Report) {
+fn check_all_alive(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
@@ -490,6 +512,6 @@ fn all_alive(case: &Case<'_>, report: &mut Report) {
     let gone = |id: &NodeId| case.is_gone() && leaving.contains(id);
     let others = case.fingerprint().nodes.iter().filter(|(id, _)| !gone(id));
     for (id, node) in others.filter(|(_, n)| at_fault(n.class)) {
-        report.whole(format!("node {} is {} while a node leaves", id.0, node.class));
+        report.in_plan(format!("node {} is {} while a node leaves", id.0, node.class));
     }
 }

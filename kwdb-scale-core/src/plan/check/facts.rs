@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    ALLOCATOR, Case, FEWEST_MEMBERS, IDENTITY, Judge, PAGE_IN, PAGE_OUT, Report, Rule, list, needed_replicas,
+    ALLOCATOR, Case, Checker, FEWEST_MEMBERS, IDENTITY, PAGE_IN, PAGE_OUT, Report, Rule, list,
+    needed_replicas,
 };
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
@@ -16,82 +17,107 @@ use crate::topology::{Locality, NodeClass, NodeId, StoreId};
 const fn rule(
     name: &'static str,
     source: &'static str,
-    judge: fn(&Case<'_>, &Observation, &mut Report),
+    checker: fn(&Case<'_>, &Observation, &mut Report),
     says: &'static str,
 ) -> Rule {
-    Rule { name, says, source, judge: Judge::Facts(judge) }
+    Rule { name, says, source, checker: Checker::Facts(checker) }
 }
 
 pub(super) const RULES: &[Rule] = &[
     rule(
         "observed-cluster",
         IDENTITY,
-        cluster,
+        check_observed_cluster,
         "the observation belongs to the plan's cluster and lists its members",
     ),
-    rule("observed-request", IDENTITY, request, "a host whose node is to leave has, or had, one"),
-    rule("observed-known-ids", IDENTITY, known_ids, "known_ids hold every node that ever joined"),
-    rule("observed-start-mode", PAGE_OUT, start_mode, "the members run in the plan's start mode"),
+    rule(
+        "observed-request",
+        IDENTITY,
+        check_observed_request,
+        "a host whose node is to leave has, or had, one",
+    ),
+    rule(
+        "observed-known-ids",
+        IDENTITY,
+        check_observed_known_ids,
+        "known_ids hold every node that ever joined",
+    ),
+    rule(
+        "observed-start-mode",
+        PAGE_OUT,
+        check_observed_start_mode,
+        "the members run in the plan's start mode",
+    ),
     rule(
         "observed-members-before",
         ALLOCATOR,
-        before,
+        check_observed_members_before,
         "members_before counts the nodes that are not decommissioning",
     ),
     rule(
         "observed-leaving",
         IDENTITY,
-        leaving,
+        check_observed_leaving,
         "leaving nodes are live members, were left drained or are taken over: same address, stores, incarnation",
     ),
     rule(
         "observed-gateways",
         "design: everything is asked and proven through live members that stay",
-        gateways,
+        check_observed_gateways,
         "gateways are live members at the addresses given",
     ),
     rule(
         "observed-several",
         "design: joining is proven through two gateways; --join names several members",
-        several,
+        check_observed_several,
         "if two live members remain, the plan has two gateways and two join addresses",
     ),
     rule(
         "observed-alive",
         PAGE_IN,
-        alive,
+        check_observed_alive,
         "before a node leaves, all nodes are live, and none is draining, upgrading or decommissioning",
     ),
-    rule("observed-minimum", PAGE_IN, minimum, "at least 3 live members remain when one leaves"),
+    rule(
+        "observed-minimum",
+        PAGE_IN,
+        check_observed_minimum,
+        "at least 3 live members remain when one leaves",
+    ),
     rule(
         "observed-zone-need",
         ALLOCATOR,
-        zone_need,
+        check_observed_zone_need,
         "the live members that remain can hold what each zone needs",
     ),
     rule(
         "observed-constraints",
         "KWDB page, \"Scale-In Operations\", replica constraints",
-        constraints,
+        check_observed_constraints,
         "enough members that remain satisfy the constraints that a leaving node satisfies",
     ),
     rule(
         "observed-ranges",
         PAGE_IN,
-        ranges,
+        check_observed_ranges,
         "before a node leaves, no range is unavailable or known to be under-replicated",
     ),
-    rule("observed-address-free", IDENTITY, address_free, "no node uses the address of one that joins"),
+    rule(
+        "observed-address-free",
+        IDENTITY,
+        check_observed_address_free,
+        "no node uses the address of one that joins",
+    ),
     rule(
         "observed-cleared",
         "design: a node is wiped only after it is proven removed",
-        cleared,
+        check_observed_cleared,
         "a node whose data is cleared is removed, had the host's address, and has no replicas",
     ),
     rule(
         "observed-store-free",
         "KWDB page: a decommissioned node's data directory is cleared before it rejoins",
-        store_free,
+        check_observed_store_free,
         "the stores of a new node contain no files of another node",
     ),
 ];
@@ -119,55 +145,56 @@ fn was_left_drained(node: &Node) -> bool {
 }
 
 /// Returns the nodes that are not removed.
-fn present(observation: &Observation) -> impl Iterator<Item = &Node> {
+fn unremoved_nodes(observation: &Observation) -> impl Iterator<Item = &Node> {
     observation.nodes.values().filter(|n| n.class != NodeClass::Removed)
 }
 
 /// Returns the live members that do not leave.
-fn staying<'a>(case: &Case<'_>, observation: &'a Observation) -> Vec<&'a Node> {
+fn remaining_members<'a>(case: &Case<'_>, observation: &'a Observation) -> Vec<&'a Node> {
     let leaving = case.leaving_ids();
-    present(observation).filter(|n| is_live_member(n) && !leaving.contains(&n.id)).collect()
+    unremoved_nodes(observation).filter(|n| is_live_member(n) && !leaving.contains(&n.id)).collect()
 }
 
-fn cluster(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_cluster(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if observation.cluster_id.known() != Some(&case.plan.cluster_id) {
-        report.whole(format!(
+        report.in_plan(format!(
             "the plan is for cluster {}, observed is cluster {}",
             case.plan.cluster_id, observation.cluster_id
         ));
     }
     if let Some(why) = observation.membership.why_unknown() {
-        report.whole(format!("who is a member is not known: {why}"));
+        report.in_plan(format!("who is a member is not known: {why}"));
     }
 }
 
-fn request(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_request(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for reference in case.plan.request.operation.leaving() {
         let NodeRef::Host(host) = reference else { continue };
         let address = case.inventory().hosts.get(host).map(|h| &h.address);
         // Include removed nodes: the request is then already fulfilled.
         let known = observation.nodes.values().any(|n| address.is_some() && n.address.known() == address);
         if !known {
-            report
-                .whole(format!("the node of host {host} was to leave, and no node is or was at its address"));
+            report.in_plan(format!(
+                "the node of host {host} was to leave, and no node is or was at its address"
+            ));
         }
     }
 }
 
-fn known_ids(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_known_ids(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for node in observation.nodes.keys().filter(|id| !case.plan.known_ids.contains(id)) {
-        report.whole(format!("node {} joined once and is not among the known ids", node.0));
+        report.in_plan(format!("node {} joined once and is not among the known ids", node.0));
     }
 }
 
-fn start_mode(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
     // Skip dead nodes, because gossip drops their descriptors.
-    for node in present(observation).filter(|n| n.class != NodeClass::Dead) {
+    for node in unremoved_nodes(observation).filter(|n| n.class != NodeClass::Dead) {
         if node.start_mode.known() != Some(&case.plan.start_mode) {
-            report.whole(format!(
+            report.in_plan(format!(
                 "node {} runs with {}, the plan says {}",
                 node.id.0, node.start_mode, case.plan.start_mode
             ));
@@ -175,42 +202,45 @@ fn start_mode(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     }
 }
 
-fn before(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_members_before(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     let count = |bit: Option<bool>| {
         observation.nodes.values().filter(|n| n.decommissioning.known().copied() == bit).count()
     };
-    let (least, open) = (count(Some(false)) + case.adopted(), count(None));
+    let (least, open) = (count(Some(false)) + case.adopted_count(), count(None));
     if !(least..=least + open).contains(&case.plan.members_before) {
-        report.whole(format!(
+        report.in_plan(format!(
             "{} members before, observed are {least} without the decommissioning bit",
             case.plan.members_before
         ));
     }
 }
 
-fn leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let id = leaving.node.0;
         let Some(node) = observation.nodes.get(&leaving.node) else {
-            report.whole(format!("leaving node {id} is not there"));
+            report.in_plan(format!("leaving node {id} is not there"));
             continue;
         };
         // It may be marked already if it was left drained, or if its mark is taken over.
-        let may_be_marked = was_left_drained(node) || case.adopted() > 0 && node.class == NodeClass::Leaving;
+        let may_be_marked =
+            was_left_drained(node) || case.adopted_count() > 0 && node.class == NodeClass::Leaving;
         let is_marked_and_up = may_be_marked && node.is_healthy() == Fact::Known(true);
         if case.is_gone() {
             if !has_expired(node, observation) {
-                report.whole(format!("leaving node {id} ({}) is not proven to be dead", node.class));
+                report.in_plan(format!("leaving node {id} ({}) is not proven to be dead", node.class));
             }
         } else if !is_live_member(node) && !is_marked_and_up {
-            report.whole(format!("leaving node {id} ({}) is not proven to be a live member", node.class));
+            report.in_plan(format!("leaving node {id} ({}) is not proven to be a live member", node.class));
         }
         if node.address.known() != Some(&leaving.address) {
-            report
-                .whole(format!("leaving node {id} is at {}, observed at {}", leaving.address, node.address));
+            report.in_plan(format!(
+                "leaving node {id} is at {}, observed at {}",
+                leaving.address, node.address
+            ));
         }
         if !node.stores.keys().eq(&leaving.stores) {
-            report.whole(format!(
+            report.in_plan(format!(
                 "stores {} are pinned for leaving node {id}, observed are {}",
                 list(&leaving.stores),
                 list(node.stores.keys())
@@ -219,7 +249,7 @@ fn leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
         // Gossip forgets a dead node, so its start time may be unknown.
         let forgotten = case.is_gone() && node.started_at.known().is_none();
         if node.started_at.known() != Some(&leaving.started_at) && !forgotten {
-            report.whole(format!(
+            report.in_plan(format!(
                 "leaving node {id} started at {}, observed {}: another incarnation",
                 leaving.started_at, node.started_at
             ));
@@ -227,20 +257,20 @@ fn leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     }
 }
 
-fn gateways(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_gateways(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
     for gateway in &case.plan.gateways {
         let Some(node) = observation.nodes.get(&gateway.node).filter(|n| is_live_member(n)) else {
-            report.whole(format!("gateway {gateway} is not proven to be a live member"));
+            report.in_plan(format!("gateway {gateway} is not proven to be a live member"));
             continue;
         };
         if node.address.known() != Some(&gateway.address) {
-            report.whole(format!("gateway {gateway} is observed at {}", node.address));
+            report.in_plan(format!("gateway {gateway} is observed at {}", node.address));
         }
         if node.sql_address.known().is_some_and(|a| *a != gateway.sql_address) {
-            report.whole(format!(
+            report.in_plan(format!(
                 "gateway {gateway} answers SQL at {}, observed at {}",
                 gateway.sql_address, node.sql_address
             ));
@@ -248,77 +278,80 @@ fn gateways(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     }
 }
 
-fn several(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_several(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
     let reachable = |n: &&Node| n.address.known().is_some();
-    let several = staying(case, observation).into_iter().filter(reachable).count().min(2);
+    let several = remaining_members(case, observation).into_iter().filter(reachable).count().min(2);
     // `gateways-enough` and `join-list` report an empty list.
     if (1..several).contains(&case.plan.gateways.len()) {
-        report.whole(format!("there is one gateway where {several} members could be"));
+        report.in_plan(format!("there is one gateway where {several} members could be"));
     }
     for join in case.joins().filter(|j| (1..several).contains(&j.join.len())) {
-        report.at(join.index, "the join list has one address where two members stay");
+        report.in_step(join.index, "the join list has one address where two members stay");
     }
 }
 
-fn alive(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_alive(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
     // Leaving nodes and gateways have their own rules.
-    let mut told = case.leaving_ids();
-    told.extend(case.plan.gateways.iter().map(|g| g.node));
+    let mut checked_elsewhere = case.leaving_ids();
+    checked_elsewhere.extend(case.plan.gateways.iter().map(|g| g.node));
     // A node that was deliberately left drained may still be running.
-    let at_fault = |n: &&Node| !told.contains(&n.id) && !is_live_member(n) && !was_left_drained(n);
-    for node in present(observation).filter(at_fault) {
-        report.whole(format!(
+    let at_fault =
+        |n: &&Node| !checked_elsewhere.contains(&n.id) && !is_live_member(n) && !was_left_drained(n);
+    for node in unremoved_nodes(observation).filter(at_fault) {
+        report.in_plan(format!(
             "node {} is {} (available {}, live {}, draining {}, upgrading {}) while a node leaves",
             node.id.0, node.class, node.is_available, node.is_live, node.draining, node.upgrading
         ));
     }
 }
 
-fn minimum(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_minimum(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
-    let after = staying(case, observation).len() + case.joins().count();
+    let after = remaining_members(case, observation).len() + case.joins().count();
     if after < FEWEST_MEMBERS {
-        report.whole(format!("{after} live members remain where {FEWEST_MEMBERS} are the least"));
+        report.in_plan(format!("{after} live members remain where {FEWEST_MEMBERS} are the least"));
     }
 }
 
 /// Parses the replication factor from a zone's full configuration. Returns `None` if it is missing.
-fn factor(zone: &ZoneRow) -> Option<u32> {
+fn replication_factor(zone: &ZoneRow) -> Option<u32> {
     let (_, rest) = zone.full_config_sql.as_deref()?.split_once("num_replicas = ")?;
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().ok().filter(|f| *f > 0)
 }
 
-fn target(zone: &ZoneRow) -> &str {
+fn zone_name(zone: &ZoneRow) -> &str {
     zone.target.as_deref().unwrap_or("a zone without a target")
 }
 
-fn zone_need(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_zone_need(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
     let zones = match &observation.zones {
         Fact::Known(zones) if !zones.is_empty() => zones,
-        Fact::Known(_) => return report.whole("there is no zone configuration, not even RANGE default"),
-        Fact::Unknown(why) => return report.whole(format!("the zone configurations are not known: {why}")),
+        Fact::Known(_) => return report.in_plan("there is no zone configuration, not even RANGE default"),
+        Fact::Unknown(why) => return report.in_plan(format!("the zone configurations are not known: {why}")),
     };
-    let live = staying(case, observation).len() + case.joins().count();
+    let live = remaining_members(case, observation).len() + case.joins().count();
     for zone in zones.iter().filter(|zone| !zone.is_dropped()) {
-        match factor(zone) {
-            None => report.whole(format!("the replication factor of {} is not known", target(zone))),
+        match replication_factor(zone) {
+            None => report.in_plan(format!("the replication factor of {} is not known", zone_name(zone))),
             Some(factor) => {
                 let need = needed_replicas(factor, case.plan.members_after);
                 if need > live {
-                    report
-                        .whole(format!("{} needs {need} replicas, {live} live members remain", target(zone)));
+                    report.in_plan(format!(
+                        "{} needs {need} replicas, {live} live members remain",
+                        zone_name(zone)
+                    ));
                 }
             }
         }
@@ -378,7 +411,7 @@ fn has_replicas_to_move(case: &Case<'_>, observation: &Observation, zone: &ZoneR
 
 /// Returns `true` if KWDB ignores the zone's constraints when no store meets them. It does that for
 /// time-series partitions from V3.0.0 on (allocator.go).
-fn gives_way(observation: &Observation, zone: &ZoneRow) -> bool {
+fn ignores_unmet_constraints(observation: &Observation, zone: &ZoneRow) -> bool {
     let is_partition = zone.partition.as_deref().is_some_and(|name| !name.is_empty());
     let mut ranges = observation.ranges.known().into_iter().flatten();
     is_partition
@@ -386,28 +419,30 @@ fn gives_way(observation: &Observation, zone: &ZoneRow) -> bool {
         && ranges.any(|r| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.zone_id))
 }
 
-fn constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) {
-    let staying = staying(case, observation);
+fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+    let staying = remaining_members(case, observation);
     let joins = case.joins().count();
     let zones = observation.zones.known().into_iter().flatten();
-    let binds =
-        |zone: &&ZoneRow| has_replicas_to_move(case, observation, zone) && !gives_way(observation, zone);
+    let binds = |zone: &&ZoneRow| {
+        has_replicas_to_move(case, observation, zone) && !ignores_unmet_constraints(observation, zone)
+    };
     for zone in zones.filter(binds) {
         for (terms, count) in constraint_groups(zone) {
             let able = |node: &Node| node.locality.known().is_some_and(|l| satisfies(l, &terms));
             let leaver = case.plan.leaving.iter().find(|l| observation.nodes.get(&l.node).is_some_and(able));
             let Some(leaver) = leaver else { continue };
             // `observed-zone-need` reports an unknown factor.
-            let need = count.or_else(|| Some(needed_replicas(factor(zone)?, case.plan.members_after)));
+            let need =
+                count.or_else(|| Some(needed_replicas(replication_factor(zone)?, case.plan.members_after)));
             // Replicas for which there is already no matching node are placed elsewhere, and stay there.
-            let before = present(observation).filter(|n| able(n)).count();
+            let before = unremoved_nodes(observation).filter(|n| able(n)).count();
             let need = need.map(|need| need.min(before));
             let left = staying.iter().filter(|n| able(n)).count() + joins;
             if need.is_some_and(|need| left < need) {
-                report.whole(format!(
+                report.in_plan(format!(
                     "{left} members remain for the {} replicas that the constraints of {} allow on leaving node {}",
                     need.unwrap_or_default(),
-                    target(zone),
+                    zone_name(zone),
                     leaver.node.0
                 ));
             }
@@ -415,13 +450,13 @@ fn constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) 
     }
 }
 
-fn ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
     let ranges = match &observation.ranges {
         Fact::Known(ranges) => ranges,
-        Fact::Unknown(why) => return report.whole(format!("the ranges are not known: {why}")),
+        Fact::Unknown(why) => return report.in_plan(format!("the ranges are not known: {why}")),
     };
     let owner: BTreeMap<StoreId, &Node> =
         observation.nodes.values().flat_map(|n| n.stores.keys().map(move |s| (*s, n))).collect();
@@ -432,8 +467,8 @@ fn ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
         .into_iter()
         .flatten()
         // KWDB no longer reports the factor of a dropped table.
-        .filter_map(|zone| if zone.is_dropped() { Some(1) } else { factor(zone) })
-        .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted())))
+        .filter_map(|zone| if zone.is_dropped() { Some(1) } else { replication_factor(zone) })
+        .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted_count())))
         .min()
         .unwrap_or(1);
     for range in ranges {
@@ -455,25 +490,25 @@ fn ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
             false => 0,
         };
         if live * 2 <= voters {
-            report.whole(format!("{} has {live} live replicas of {voters}: unavailable", range.range_id));
+            report.in_plan(format!("{} has {live} live replicas of {voters}: unavailable", range.range_id));
         } else if live + on_dead < least {
-            report.whole(format!("{} has {live} live replicas where {least} are wanted", range.range_id));
+            report.in_plan(format!("{} has {live} live replicas where {least} are wanted", range.range_id));
         }
     }
 }
 
-fn address_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_address_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for join in case.joins() {
         let gone = |n: &&Node| case.is_gone() && case.plan.leaving.iter().any(|l| l.node == n.id);
-        for node in present(observation).filter(|n| !gone(n)) {
+        for node in unremoved_nodes(observation).filter(|n| !gone(n)) {
             if node.address.known() == Some(join.address) || node.sql_address.known() == Some(join.address) {
-                report.at(join.index, format!("node {} is at {} already", node.id.0, join.address));
+                report.in_step(join.index, format!("node {} is at {} already", node.id.0, join.address));
             }
         }
     }
 }
 
-fn cleared(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_cleared(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::ClearData { host, nodes, stores, directories } = step else { continue };
         let facts = observation.hosts.get(host).and_then(Fact::known);
@@ -485,23 +520,23 @@ fn cleared(case: &Case<'_>, observation: &Observation, report: &mut Report) {
                 _ => BTreeSet::new(),
             };
             if names != directory.entries.iter().map(|e| &e.name).collect() {
-                report.at(index, format!("{} on host {host} holds something else", directory.path));
+                report.in_step(index, format!("{} on host {host} holds something else", directory.path));
             }
         }
         let address = case.inventory().hosts.get(host).map(|h| &h.address);
         for id in nodes {
             let Some(node) = observation.nodes.get(id) else {
-                report.at(index, format!("node {} was not observed", id.0));
+                report.in_step(index, format!("node {} was not observed", id.0));
                 continue;
             };
             if node.class != NodeClass::Removed || node.replicas != Fact::Known(0) {
-                report.at(index, format!("node {} is not surely removed", id.0));
+                report.in_step(index, format!("node {} is not surely removed", id.0));
             }
             if node.address.known() != address {
-                report.at(index, format!("node {} did not have the address of host {host}", id.0));
+                report.in_step(index, format!("node {} did not have the address of host {host}", id.0));
             }
             if !node.stores.keys().all(|s| stores.contains(s)) {
-                report.at(index, format!("not every store of node {} is pinned", id.0));
+                report.in_step(index, format!("not every store of node {} is pinned", id.0));
             }
         }
         let mut ranges = observation.ranges.known().into_iter().flatten();
@@ -509,12 +544,12 @@ fn cleared(case: &Case<'_>, observation: &Observation, report: &mut Report) {
         if observation.ranges.known().is_none()
             || ranges.any(|r| r.replicas.iter().chain(&r.learners).any(names))
         {
-            report.at(index, format!("ranges name the stores of host {host}, or are not known"));
+            report.in_step(index, format!("ranges name the stores of host {host}, or are not known"));
         }
     }
 }
 
-fn store_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+fn check_observed_store_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for join in case.joins() {
         let Some(facts) = observation.hosts.get(join.host).and_then(Fact::known) else { continue };
         for store in &facts.stores {
@@ -525,7 +560,10 @@ fn store_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
                 continue;
             }
             if let Fact::Known(StoreContent::InUse(files)) = &store.content {
-                report.at(join.index, format!("{} on host {} holds {}", store.path, join.host, list(files)));
+                report.in_step(
+                    join.index,
+                    format!("{} on host {} holds {}", store.path, join.host, list(files)),
+                );
             }
         }
     }

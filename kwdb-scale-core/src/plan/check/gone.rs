@@ -16,82 +16,82 @@ pub(super) const RULES: &[Rule] = &[
     rule(
         "gone-as-stated",
         DEAD,
-        as_stated,
+        check_gone_as_stated,
         "nodes are removed as dead ones exactly if the request states that their machines are gone",
     ),
-    rule("gone-untouched", DEAD, untouched, "a dead node is neither drained nor stopped"),
-    rule("gone-dead", DEAD, dead, "no live member is removed as a dead node"),
+    rule("gone-untouched", DEAD, check_gone_untouched, "a dead node is neither drained nor stopped"),
+    rule("gone-dead", DEAD, check_gone_dead, "no live member is removed as a dead node"),
     rule(
         "gone-time-series",
         TIME_SERIES,
-        time_series,
+        check_gone_time_series,
         "the repair of time-series ranges is switched on before dead nodes are marked, and put back after they are emptied",
     ),
 ];
 
-fn as_stated(case: &Case<'_>, report: &mut Report) {
+fn check_gone_as_stated(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         match (step, case.is_gone()) {
             (Step::MarkGone { nodes } | Step::AwaitRepair { nodes }, false) => {
-                report.at(index, format!("{} are treated as dead unasked", list(nodes)));
+                report.in_step(index, format!("{} are treated as dead unasked", list(nodes)));
             }
             (Step::Mark { nodes } | Step::AwaitEmpty { nodes }, true) => {
-                report.at(index, format!("{} are dead and treated as live", list(nodes)));
+                report.in_step(index, format!("{} are dead and treated as live", list(nodes)));
             }
             _ => {}
         }
     }
 }
 
-fn untouched(case: &Case<'_>, report: &mut Report) {
+fn check_gone_untouched(case: &Case<'_>, report: &mut Report) {
     if case.is_gone() {
         for (index, node) in case.stops().chain(case.drains()) {
-            report.at(index, format!("node {} is dead, and is drained or stopped", node.0));
+            report.in_step(index, format!("node {} is dead, and is drained or stopped", node.0));
         }
     }
 }
 
-fn dead(case: &Case<'_>, report: &mut Report) {
+fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
     if !case.is_gone() {
         return;
     }
     let leaving = case.leaving_ids();
     let live = |class: NodeClass| class == NodeClass::Member;
     for (id, _) in case.fingerprint().nodes.iter().filter(|(id, n)| live(n.class) && leaving.contains(id)) {
-        report.whole(format!("node {} is a live member by the fingerprint", id.0));
+        report.in_plan(format!("node {} is a live member by the fingerprint", id.0));
     }
 }
 
-fn time_series(case: &Case<'_>, report: &mut Report) {
+fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
     if !case.is_gone() || case.plan.leaving.is_empty() {
         return;
     }
     let mark = case.marks().map(|(i, _)| i).min();
-    let repaired = case.waits().map(|(i, _)| i).max();
+    let repaired = case.empty_waits().map(|(i, _)| i).max();
     let (mut set, mut restored) = (0usize, 0usize);
     for (index, step) in case.steps() {
         match step {
             Step::SetSetting { name, value } if name == REPAIR => {
                 set += 1;
                 if value != "true" || mark.is_some_and(|mark| index > mark) {
-                    report.at(index, format!("{name} is set to '{value}', or after nodes were marked"));
+                    report.in_step(index, format!("{name} is set to '{value}', or after nodes were marked"));
                 }
             }
             Step::RestoreSetting { name } if name == REPAIR => {
                 restored += 1;
                 if repaired.is_none_or(|repaired| index < repaired) {
-                    report.at(index, format!("{name} is restored before the dead nodes are emptied"));
+                    report.in_step(index, format!("{name} is restored before the dead nodes are emptied"));
                 }
             }
             _ => {}
         }
     }
     if set > 1 || set != restored {
-        report.whole(format!("{REPAIR} is set {set} times and restored {restored} times"));
+        report.in_plan(format!("{REPAIR} is set {set} times and restored {restored} times"));
     }
     // A server without this setting always repairs time-series ranges.
     let value = case.fingerprint().settings.get(REPAIR).and_then(|v| v.known());
     if set == 0 && value.is_some_and(|v| v.eq_ignore_ascii_case("false")) {
-        report.whole(format!("{REPAIR} is false: time-series replicas would stay on the dead nodes"));
+        report.in_plan(format!("{REPAIR} is false: time-series replicas would stay on the dead nodes"));
     }
 }

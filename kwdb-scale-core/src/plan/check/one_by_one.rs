@@ -15,18 +15,18 @@ pub(super) const RULES: &[Rule] = &[
     rule(
         "one-by-one-size",
         SIZE,
-        size,
+        check_one_by_one_size,
         "one by one the members are never fewer than before or after, and never more by more than leave at a time",
     ),
     rule(
         "one-by-one-order",
         SIZE,
-        order,
+        check_one_by_one_order,
         "one by one a host joins after the nodes marked before it have left",
     ),
 ];
 
-fn size(case: &Case<'_>, report: &mut Report) {
+fn check_one_by_one_size(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;
     }
@@ -44,7 +44,7 @@ fn size(case: &Case<'_>, report: &mut Report) {
         }
         let members = (before + joined).saturating_sub(left);
         if members < before.min(after) || members > before.max(after) + spare {
-            report.at(
+            report.in_step(
                 index,
                 format!("{members} members, {before} before and {after} after, {spare} at a time"),
             );
@@ -52,7 +52,7 @@ fn size(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-fn order(case: &Case<'_>, report: &mut Report) {
+fn check_one_by_one_order(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;
     }
@@ -60,26 +60,26 @@ fn order(case: &Case<'_>, report: &mut Report) {
     for join in case.joins() {
         let marked = case.marks().filter(|(i, _)| *i < join.index).flat_map(|(_, nodes)| nodes);
         let has_left = |node: &&NodeId| {
-            let empty = case.waits().any(|(i, nodes)| i < join.index && nodes.contains(node));
+            let empty = case.empty_waits().any(|(i, nodes)| i < join.index && nodes.contains(node));
             empty && (!stops || case.stops().any(|(i, stopped)| i < join.index && stopped == **node))
         };
         let still: Vec<&NodeId> = marked.filter(|node| !has_left(node)).collect();
         if !still.is_empty() {
-            report.at(join.index, format!("host {} joins while {} leave", join.host, list(still)));
+            report.in_step(join.index, format!("host {} joins while {} leave", join.host, list(still)));
         }
     }
 }
 
 impl Case<'_> {
     /// Returns the nodes that are marked by the step at `index`, or before it.
-    pub(super) fn leaves_by(&self, index: usize) -> BTreeSet<NodeId> {
+    pub(super) fn marked_up_to(&self, index: usize) -> BTreeSet<NodeId> {
         self.marks().filter(|(i, _)| *i <= index).flat_map(|(_, nodes)| nodes.iter().copied()).collect()
     }
 
     /// Returns the nodes that have left when the step at `index` begins, or leave next.
-    pub(super) fn leaves_next(&self, index: usize) -> BTreeSet<NodeId> {
+    pub(super) fn left_or_leaving_next(&self, index: usize) -> BTreeSet<NodeId> {
         let next = self.marks().map(|(i, _)| i).find(|i| *i >= index);
-        self.leaves_by(next.unwrap_or(index))
+        self.marked_up_to(next.unwrap_or(index))
     }
 
     /// Returns the lowest number of gateways that any step has. A one-by-one replacement omits the nodes that
@@ -87,7 +87,7 @@ impl Case<'_> {
     pub(super) fn fewest_gateways(&self) -> usize {
         let all = &self.plan.gateways;
         let at = |index: usize| {
-            let left = self.leaves_next(index);
+            let left = self.left_or_leaving_next(index);
             let there = all.iter().filter(|gateway| !left.contains(&gateway.node)).count();
             there + self.joins().filter(|join| join.index < index).count()
         };
@@ -98,8 +98,8 @@ impl Case<'_> {
 
     /// Returns `true` if `address` may be in the join list at step `index` of a one-by-one replacement: it
     /// belongs to a node that joined earlier, or to a member that does not leave next.
-    pub(super) fn is_there_for(&self, index: usize, address: &Address) -> bool {
-        let left = self.leaves_next(index);
+    pub(super) fn may_join_through(&self, index: usize, address: &Address) -> bool {
+        let left = self.left_or_leaving_next(index);
         self.joins().any(|join| join.index < index && join.address == address)
             || self.members_at(address).any(|id| !left.contains(&id))
     }
