@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::assess::{Finding, Severity};
 use crate::fact::Fact;
-use crate::observation::Observation;
+use crate::observation::{Node, Observation};
 use crate::policy::{TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::topology::{Address, NodeClass, NodeId, StoreId};
-use crate::zone::{ConstraintGroup, ZoneSet};
+use crate::zone::{ConstraintGroup, Zone, ZoneSet};
 
 /// The settings that a plan relies on.
 const RELEVANT_SETTINGS: [&str; 2] = [TS_REBALANCE, TS_DEAD_REBALANCE];
@@ -48,6 +48,16 @@ pub struct NodePrint {
 }
 
 impl NodePrint {
+    fn new(node: &Node) -> Self {
+        Self {
+            class: node.class,
+            stores: node.stores.keys().copied().collect(),
+            address: node.address.clone().map(|address| address.to_string()),
+            start_mode: node.start_mode.clone().map(|mode| mode.to_string()),
+            build: node.build.clone(),
+        }
+    }
+
     /// Returns `true` if the node advertises this address, in any spelling.
     pub(crate) fn is_at(&self, address: &Address) -> bool {
         self.address.known().is_some_and(|text| Address::new(text.as_str()) == *address)
@@ -61,6 +71,17 @@ pub struct ZonePrint {
     pub num_replicas: Fact<u32>,
     /// Constraints in a canonical order.
     pub constraints: Fact<String>,
+}
+
+impl ZonePrint {
+    fn new(zone: &Zone) -> Self {
+        let constraints = zone.constraints.as_ref().map(|groups| {
+            let mut texts: Vec<String> = groups.iter().map(group_text).collect();
+            texts.sort();
+            texts.join(" ")
+        });
+        Self { num_replicas: zone.num_replicas.clone(), constraints }
+    }
 }
 
 /// One difference between two fingerprints.
@@ -84,55 +105,29 @@ impl fmt::Display for Drift {
 impl Fingerprint {
     /// Computes the fingerprint of an observation and of the findings of its checks.
     pub fn of(observation: &Observation, findings: &[Finding]) -> Self {
-        let nodes = observation
-            .nodes
-            .values()
-            .filter(|n| n.class != NodeClass::Removed)
-            .map(|n| {
-                let print = NodePrint {
-                    class: n.class,
-                    stores: n.stores.keys().copied().collect(),
-                    address: n.address.clone().map(|a| a.to_string()),
-                    start_mode: n.start_mode.clone().map(|m| m.to_string()),
-                    build: n.build.clone(),
-                };
-                (n.id, print)
-            })
-            .collect();
-        let zones = observation
-            .zones
-            .known()
-            .map(|rows| {
-                ZoneSet::build(rows)
-                    .iter()
-                    .map(|z| {
-                        let constraints = z.constraints.clone().map(|groups| {
-                            let mut texts: Vec<String> = groups.iter().map(group_text).collect();
-                            texts.sort();
-                            texts.join(" ")
-                        });
-                        (z.target.clone(), ZonePrint { num_replicas: z.num_replicas.clone(), constraints })
-                    })
-                    .collect()
-            })
-            .unwrap_or_default();
-        let settings = RELEVANT_SETTINGS
-            .iter()
-            .map(|name| {
-                let value = observation.setting(name).map(|v| v.unwrap_or("(no such setting)").to_owned());
-                ((*name).to_owned(), value)
-            })
-            .collect();
+        let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
+        let refusals = findings.iter().filter(|finding| finding.severity == Severity::Refuse);
+
+        let mut zones = BTreeMap::new();
+        if let Fact::Known(rows) = &observation.zones {
+            for zone in ZoneSet::build(rows).iter() {
+                zones.insert(zone.target.clone(), ZonePrint::new(zone));
+            }
+        }
+
+        let mut settings = BTreeMap::new();
+        for name in RELEVANT_SETTINGS {
+            let value =
+                observation.setting(name).map(|value| value.unwrap_or("(no such setting)").to_owned());
+            settings.insert(name.to_owned(), value);
+        }
+
         Self {
             cluster_id: observation.cluster_id.clone().map(|id| id.to_string()),
-            nodes,
+            nodes: nodes.map(|node| (node.id, NodePrint::new(node))).collect(),
             zones,
             settings,
-            refused: findings
-                .iter()
-                .filter(|f| f.severity == Severity::Refuse)
-                .map(|f| f.check.clone())
-                .collect(),
+            refused: refusals.map(|finding| finding.check.clone()).collect(),
         }
     }
 
@@ -140,47 +135,57 @@ impl Fingerprint {
     /// cluster.
     pub fn drift(&self, now: &Self) -> Vec<Drift> {
         let mut found = Vec::new();
-        let mut note = |what: String, was: String, is: String| {
+        let mut compare = |what: String, was: String, is: String| {
             if was != is {
                 found.push(Drift { what, was, now: is });
             }
         };
-        note("cluster id".into(), self.cluster_id.to_string(), now.cluster_id.to_string());
+        compare("cluster id".into(), self.cluster_id.to_string(), now.cluster_id.to_string());
+
         let ids: BTreeSet<NodeId> = self.nodes.keys().chain(now.nodes.keys()).copied().collect();
         for id in ids {
             let what = |part: &str| format!("node {}: {part}", id.0);
             match (self.nodes.get(&id), now.nodes.get(&id)) {
                 (Some(was), Some(is)) => {
-                    note(what("class"), was.class.to_string(), is.class.to_string());
-                    note(what("stores"), store_list(&was.stores), store_list(&is.stores));
-                    note(what("address"), was.address.to_string(), is.address.to_string());
-                    note(what("start mode"), was.start_mode.to_string(), is.start_mode.to_string());
-                    note(what("build"), was.build.to_string(), is.build.to_string());
+                    compare(what("class"), was.class.to_string(), is.class.to_string());
+                    compare(what("stores"), store_list(&was.stores), store_list(&is.stores));
+                    compare(what("address"), was.address.to_string(), is.address.to_string());
+                    compare(what("start mode"), was.start_mode.to_string(), is.start_mode.to_string());
+                    compare(what("build"), was.build.to_string(), is.build.to_string());
                 }
                 // The node was already leaving, so no plan depends on it.
                 (Some(was), None) if was.class == NodeClass::Leaving => {}
-                (Some(was), None) => note(what("class"), was.class.to_string(), "gone".into()),
-                (None, Some(is)) => note(what("class"), "not there".into(), is.class.to_string()),
+                (Some(was), None) => compare(what("class"), was.class.to_string(), "gone".into()),
+                (None, Some(is)) => compare(what("class"), "not there".into(), is.class.to_string()),
                 (None, None) => {}
             }
         }
+
         let targets: BTreeSet<&String> = self.zones.keys().chain(now.zones.keys()).collect();
         for target in targets {
-            let text = |zone: Option<&ZonePrint>| {
-                zone.map_or("no configuration".to_owned(), |z| {
-                    format!("num_replicas {} constraints [{}]", z.num_replicas, z.constraints)
-                })
-            };
-            note(format!("zone {target}"), text(self.zones.get(target)), text(now.zones.get(target)));
+            compare(
+                format!("zone {target}"),
+                zone_text(self.zones.get(target)),
+                zone_text(now.zones.get(target)),
+            );
         }
+
         for (name, was) in &self.settings {
             let is = now.settings.get(name).map_or("unknown".to_owned(), ToString::to_string);
-            note(format!("setting {name}"), was.to_string(), is);
+            compare(format!("setting {name}"), was.to_string(), is);
         }
+
         for check in now.refused.difference(&self.refused) {
-            note(format!("check {check}"), "passed".into(), "refuses".into());
+            compare(format!("check {check}"), "passed".into(), "refuses".into());
         }
         found
+    }
+}
+
+fn zone_text(zone: Option<&ZonePrint>) -> String {
+    match zone {
+        Some(zone) => format!("num_replicas {} constraints [{}]", zone.num_replicas, zone.constraints),
+        None => "no configuration".to_owned(),
     }
 }
 

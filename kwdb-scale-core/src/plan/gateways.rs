@@ -24,9 +24,11 @@ impl Plan {
         if !self.request.operation.is_one_by_one() {
             return self.gateways.clone();
         }
+
         let left = self.marked_until(self.end_of_round(index));
         let mut found: Vec<Gateway> =
             self.gateways.iter().filter(|gateway| !left.contains(&gateway.node)).cloned().collect();
+
         // If commands run on the control host, the plan's gateways have no host, and new ones must not get
         // one.
         let names_hosts = self.gateways.iter().any(|gateway| gateway.host.is_some());
@@ -48,7 +50,6 @@ impl Plan {
     /// next mark, because the nodes that leave next must not be gateways, or `index` itself while nodes are
     /// leaving.
     fn end_of_round(&self, index: usize) -> usize {
-        let is_mark = |step: &Step| matches!(step, Step::Mark { .. });
         let leaves = matches!(
             self.steps.get(index),
             Some(
@@ -58,12 +59,12 @@ impl Plan {
                     | Step::Hook { hook: Hook::Leaving | Hook::Removed, .. }
             )
         );
-        match leaves {
-            true => index,
-            false => {
-                self.steps.iter().skip(index).position(is_mark).map_or(self.steps.len(), |next| index + next)
-            }
+        if leaves {
+            return index;
         }
+
+        let to_next_mark = self.steps.iter().skip(index).position(|step| matches!(step, Step::Mark { .. }));
+        to_next_mark.map_or(self.steps.len(), |distance| index + distance)
     }
 
     fn marked_until(&self, index: usize) -> BTreeSet<NodeId> {

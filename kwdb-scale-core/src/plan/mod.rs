@@ -318,6 +318,7 @@ impl Plan {
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
         let shape = |reason| ReadError::Shape { schema: SCHEMA, reason };
         let plan: Self = schema::read(text, SCHEMA)?;
+
         // Hash the text, not the parsed plan, so that fields from a later minor version are included.
         let mut bare: serde_json::Value = serde_json::from_str(text).map_err(shape)?;
         if let Some(id) = bare.get_mut("id") {

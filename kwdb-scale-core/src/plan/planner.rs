@@ -48,11 +48,13 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let one = |r: &Finding| match &r.cure {
-            Some(cure) => format!("{} (cure: {cure})", r.message),
-            None => r.message.clone(),
-        };
-        let reasons: Vec<String> = self.reasons().map(one).collect();
+        let reasons: Vec<String> = self
+            .reasons()
+            .map(|reason| match &reason.cure {
+                Some(cure) => format!("{} (cure: {cure})", reason.message),
+                None => reason.message.clone(),
+            })
+            .collect();
         write!(f, "refused: {}", reasons.join("; "))
     }
 }
@@ -99,40 +101,29 @@ pub fn plan_assessed(
     if findings.iter().any(|f| f.severity == Severity::Refuse) {
         return Err(Refusal { findings });
     }
-    match build_plan(
-        observation,
-        &for_observation(request, observation),
-        policy,
-        change,
-        &findings,
-        time_budget,
-    ) {
-        Ok(mut plan) => {
-            plan.findings = findings;
-            match plan.content_id() {
-                Ok(id) => {
-                    plan.id = id;
-                    Ok(plan)
-                }
-                Err(e) => Err(internal(Vec::new(), &format!("the plan cannot be written: {e}"))),
-            }
-        }
+
+    let request = for_observation(request, observation);
+    let mut plan = match build_plan(observation, &request, policy, change, &findings, time_budget) {
+        Ok(plan) => plan,
         Err(why) => {
             findings.push(unknown_fact_finding(&why));
-            Err(Refusal { findings })
+            return Err(Refusal { findings });
         }
-    }
+    };
+
+    // The id covers the findings too.
+    plan.findings = findings;
+    plan.id = plan.content_id().map_err(|e| {
+        let finding = unknown_fact_finding(&format!("the plan cannot be written: {e}"));
+        Refusal { findings: vec![finding] }
+    })?;
+    Ok(plan)
 }
 
 fn unknown_fact_finding(what: &str) -> Finding {
     Finding::new("plan-facts", Severity::Refuse, format!("a fact that the plan needs is unknown: {what}"))
         .cure("try again when that can be read")
         .retry(Retry::WhenFactChanges(what.to_owned()))
-}
-
-fn internal(mut findings: Vec<Finding>, what: &str) -> Refusal {
-    findings.push(unknown_fact_finding(what));
-    Refusal { findings }
 }
 
 fn require_known<T: Clone>(fact: &Fact<T>, what: &str) -> Result<T, String> {
@@ -154,6 +145,7 @@ fn build_plan(
     let start_mode = require_known(&observation.start_mode(), "start mode")?;
     let removed: BTreeSet<NodeId> = change.remove.iter().copied().collect();
     let gateways = gateways(observation, request, &removed);
+
     let hosts = HostMap::new(observation, &request.inventory);
     let mut leaving = Vec::new();
     for id in &change.remove {
@@ -161,17 +153,16 @@ fn build_plan(
         leaving.push(leaving_node(node, &hosts, request, &change)?);
     }
     leaving.sort_by_key(|l| l.node);
-    // A node that was left drained is already not counted, so do not subtract it.
-    let counted =
-        |id: &&NodeId| observation.nodes.get(*id).is_some_and(|n| n.decommissioning == Fact::Known(false));
-    let members_after = (observation.counted_members() + change.add.len())
-        .saturating_sub(change.remove.iter().filter(counted).count());
-    let members_before =
-        observation.counted_members() + if request.operation.takes_over() { leaving.len() } else { 0 };
+
+    let adopted = if request.operation.takes_over() { leaving.len() } else { 0 };
+    let members_before = observation.counted_members() + adopted;
+    let members_after = count_members_after(observation, &change);
+
     let steps = match change.kind {
         OperationKind::Nothing => Vec::new(),
         _ => plan_steps(observation, request, &change, &start_mode, &gateways, &leaving, time_budget)?,
     };
+
     Ok(Plan {
         schema: SCHEMA.to_owned(),
         id: String::new(),
@@ -191,6 +182,13 @@ fn build_plan(
     })
 }
 
+fn count_members_after(observation: &Observation, change: &Change) -> usize {
+    // A node that was left drained is already not counted, so do not subtract it.
+    let leaving = change.remove.iter().filter_map(|id| observation.nodes.get(id));
+    let counted = leaving.filter(|node| node.decommissioning == Fact::Known(false)).count();
+    (observation.counted_members() + change.add.len()).saturating_sub(counted)
+}
+
 /// Returns the step that clears a removed node's data on `host`, if the request allows that and there is any.
 fn clear_data_step(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
     let Some(found) = OldDataOf::on(&HostMap::new(obs, &request.inventory), request, host) else {
@@ -199,25 +197,27 @@ fn clear_data_step(obs: &Observation, request: &Request, host: &HostName) -> Res
     if found.nodes.is_empty() {
         return Err(format!("whose data host {host} holds"));
     }
-    let entries = |store: &StoreFacts| match &store.content {
-        Fact::Known(StoreContent::InUse(names)) => {
-            let foreign = |name: &String| is_foreign(obs, host, &store.path, name);
-            let entry = |name: &String| OldEntry { name: name.clone(), foreign: foreign(name) };
-            names.iter().map(entry).collect()
-        }
-        _ => Vec::new(),
-    };
-    let directory = |store: &StoreFacts| OldDirectory {
-        entries: entries(store),
+
+    let moves_aside = request.options.old_data == OldData::MoveAside;
+    let directories = found.in_use.iter().map(|store| OldDirectory {
+        entries: old_entries(obs, host, store),
         path: store.path.clone(),
-        aside: found.aside(store).filter(|_| request.options.old_data == OldData::MoveAside),
-    };
+        aside: if moves_aside { found.aside(store) } else { None },
+    });
     Ok(Some(Step::ClearData {
         host: host.clone(),
         nodes: found.nodes.iter().map(|n| n.id).collect(),
         stores: found.nodes.iter().flat_map(|n| n.stores.keys().copied()).collect(),
-        directories: found.in_use.iter().copied().map(directory).collect(),
+        directories: directories.collect(),
     }))
+}
+
+fn old_entries(obs: &Observation, host: &HostName, store: &StoreFacts) -> Vec<OldEntry> {
+    let Fact::Known(StoreContent::InUse(names)) = &store.content else { return Vec::new() };
+    names
+        .iter()
+        .map(|name| OldEntry { name: name.clone(), foreign: is_foreign(obs, host, &store.path, name) })
+        .collect()
 }
 
 /// Returns the step that installs KWDB on `host`, if the request says so and the host is bare.
@@ -227,6 +227,7 @@ fn install_step(obs: &Observation, request: &Request, host: &HostName) -> Result
     else {
         return Ok(None);
     };
+
     let unread = || format!("what to install on host {host}: the observation was not made for this request");
     let installation = facts.setup.installation.clone().ok_or_else(unread)??;
     Ok(Some(Step::Install { host: host.clone(), installation }))
@@ -243,6 +244,7 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
     let can_mark = |host: &HostName| {
         observation.hosts.get(host).and_then(|f| f.known()).is_some_and(HostFacts::can_mark)
     };
+
     let mut found: Vec<(bool, Gateway)> = observation
         .of_class(NodeClass::Member)
         .filter(|n| !removed.contains(&n.id) && n.is_healthy() == Fact::Known(true))
@@ -251,12 +253,15 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
         .map(|gateway| (gateway.host.as_ref().is_some_and(can_mark), gateway))
         .collect();
     found.sort_by_key(|(usable, gateway)| (!*usable, gateway.node));
+
     // If only the control host can run commands, omit the gateways' hosts, so that commands run there. Also
     // prefer the control host in a one-by-one replacement, where all other hosts may leave.
     let others_fail = found.iter().all(|(usable, _)| !usable) || request.operation.is_one_by_one();
     let only_control = others_fail && request.inventory.control.as_ref().is_some_and(can_mark);
-    let named = |gateway: Gateway| if only_control { Gateway { host: None, ..gateway } } else { gateway };
-    found.into_iter().map(|(_, gateway)| named(gateway)).collect()
+    found
+        .into_iter()
+        .map(|(_, gateway)| if only_control { Gateway { host: None, ..gateway } } else { gateway })
+        .collect()
 }
 
 fn leaving_node(
@@ -271,16 +276,19 @@ fn leaving_node(
     if node.stores.is_empty() {
         return Err(format!("stores of node {}", node.id.0));
     }
+
+    let started_at = if request.operation.is_gone() {
+        // Gossip forgets a dead node, so `node.started_at` may be unknown.
+        require_known(&started_at(node), "start time")?
+    } else {
+        require_known(&node.started_at, "start time")?
+    };
     Ok(Leaving {
         node: node.id,
         stores: node.stores.keys().copied().collect(),
         host: host.cloned(),
         address,
-        started_at: match request.operation.is_gone() {
-            // Gossip forgets a dead node, so `node.started_at` may be unknown.
-            true => require_known(&started_at(node), "start time")?,
-            false => require_known(&node.started_at, "start time")?,
-        },
+        started_at,
     })
 }
 
@@ -314,18 +322,25 @@ impl<'a> JoinCandidates<'a> {
 
 /// Returns the steps that run a hook for each node, if the request has that hook.
 fn hook_steps<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -> Vec<Step> {
-    let is_set = request.operation.extra_options().hooks.contains(&hook);
-    nodes.iter().filter(|_| is_set).map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
+    if !request.operation.extra_options().hooks.contains(&hook) {
+        return Vec::new();
+    }
+    nodes.iter().map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
 }
 
 /// Returns the steps that remove live nodes, from the mark to the stop.
 fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     let mut steps = vec![Step::Mark { nodes: nodes.to_vec() }, Step::AwaitEmpty { nodes: nodes.to_vec() }];
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
+
     let stops = request.options.finish == Finish::Stop;
     for node in nodes.iter().copied() {
-        steps.extend(request.options.drain.then_some(Step::Drain { node }));
-        steps.extend(stops.then_some(Step::Stop { node }));
+        if request.options.drain {
+            steps.push(Step::Drain { node });
+        }
+        if stops {
+            steps.push(Step::Stop { node });
+        }
     }
     if stops {
         steps.extend(hook_steps(request, Hook::Removed, nodes));
@@ -333,6 +348,16 @@ fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     steps
 }
 
+/// Returns the steps that remove dead nodes, with their hooks.
+fn repair_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
+    let mut steps = vec![Step::MarkGone { nodes: nodes.to_vec() }];
+    steps.extend(hook_steps(request, Hook::Leaving, nodes));
+    steps.push(Step::AwaitRepair { nodes: nodes.to_vec() });
+    steps.extend(hook_steps(request, Hook::Removed, nodes));
+    steps
+}
+
+/// Returns all steps: change settings, add and remove nodes, wait for balance, restore settings, and verify.
 fn plan_steps(
     observation: &Observation,
     request: &Request,
@@ -342,84 +367,153 @@ fn plan_steps(
     leaving: &[Leaving],
     time_budget: Option<String>,
 ) -> Result<Vec<Step>, String> {
-    let options = &request.options;
+    let is_repair = request.operation.is_gone() && !leaving.is_empty();
+    let settings = setting_changes(observation, request, is_repair, time_budget)?;
+
     let mut steps = Vec::new();
-    let switch_off = switches_rebalance_off(observation, request)?;
-    if switch_off {
-        steps.push(Step::SetSetting { name: TS_REBALANCE.to_owned(), value: "false".to_owned() });
+    for setting in &settings {
+        steps.push(Step::SetSetting { name: setting.name.to_owned(), value: setting.value.clone() });
     }
-    let is_gone = request.operation.is_gone() && !leaving.is_empty();
-    let repairs = is_gone && switches_repair_on(observation, request)?;
-    if repairs {
-        steps.push(Step::SetSetting { name: TS_DEAD_REBALANCE.to_owned(), value: "true".to_owned() });
+
+    steps.extend(membership_steps(observation, request, change, mode, gateways, leaving, is_repair)?);
+    // In single-replica mode the replicate queue is off: there is nothing to wait for.
+    if request.options.await_balance && !change.add.is_empty() && *mode == StartMode::MultiReplica {
+        steps.push(Step::AwaitBalance);
     }
+
+    for setting in settings.iter().rev().filter(|setting| setting.is_temporary) {
+        steps.push(Step::RestoreSetting { name: setting.name.to_owned() });
+    }
+
+    let left: Vec<NodeId> = leaving.iter().map(|leaving| leaving.node).collect();
+    let members = observation.of_class(NodeClass::Member).map(|node| node.id);
+    steps.push(Step::Verify {
+        members: members.filter(|id| !left.contains(id)).collect(),
+        joined: change.add.clone(),
+        left,
+        finish: if is_repair { Finish::Stop } else { request.options.finish },
+    });
+    Ok(steps)
+}
+
+/// A cluster setting that a plan changes before any node joins or leaves.
+struct SettingChange {
+    name: &'static str,
+    value: String,
+    /// The plan restores the old value at its end.
+    is_temporary: bool,
+}
+
+fn setting_changes(
+    observation: &Observation,
+    request: &Request,
+    is_repair: bool,
+    time_budget: Option<String>,
+) -> Result<Vec<SettingChange>, String> {
+    let mut changes = Vec::new();
+    if switches_rebalance_off(observation, request)? {
+        let is_temporary = request.options.redistribution == Redistribution::OffDuring;
+        changes.push(SettingChange { name: TS_REBALANCE, value: "false".to_owned(), is_temporary });
+    }
+    if is_repair && switches_repair_on(observation, request)? {
+        changes.push(SettingChange { name: TS_DEAD_REBALANCE, value: "true".to_owned(), is_temporary: true });
+    }
+
     let rate = request.operation.extra_options().rate.map(String::from);
-    let values = RATE_SETTINGS.into_iter().zip([time_budget, rate.clone(), rate]);
-    let rates: Vec<(String, String)> =
-        values.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    steps.extend(rates.iter().cloned().map(|(name, value)| Step::SetSetting { name, value }));
-    let authority = match &observation.authority {
-        _ if options.certificates.is_present() || change.add.is_empty() => None,
-        Some(facts) => Some(require_known(facts, "the CA that issues certificates")?.fingerprint),
-        None => return Err("the CA that issues certificates: it was not inspected".to_owned()),
-    };
+    for (name, value) in RATE_SETTINGS.into_iter().zip([time_budget, rate.clone(), rate]) {
+        if let Some(value) = value {
+            changes.push(SettingChange { name, value, is_temporary: true });
+        }
+    }
+    Ok(changes)
+}
+
+/// Returns the steps that add and remove nodes. In each round, the joins come first.
+fn membership_steps(
+    observation: &Observation,
+    request: &Request,
+    change: &Change,
+    mode: &StartMode,
+    gateways: &[Gateway],
+    leaving: &[Leaving],
+    is_repair: bool,
+) -> Result<Vec<Step>, String> {
+    let authority = issuer_fingerprint(observation, request, change)?;
     let hosts = HostMap::new(observation, &request.inventory);
-    let mut members = JoinCandidates::new(gateways, change);
+    let mut candidates = JoinCandidates::new(gateways, change);
+
+    let mut steps = Vec::new();
     for Round { join, leave } in rounds(request, change) {
-        members.leave(&leave);
-        // The hooks of a dead node would disable a new node at the same address, so the new node's hook runs
-        // after them.
+        candidates.leave(&leave);
+
         let mut successors = Vec::new();
         for host in join {
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;
-            steps.extend(clear_data_step(observation, request, &host)?);
-            steps.extend(install_step(observation, request, &host)?);
-            if let Some(authority) = &authority {
-                let method = options.certificates;
-                steps.push(Step::Certify { host: host.clone(), method, authority: authority.clone() });
+            steps.extend(preparation_steps(observation, request, &host, authority.as_deref())?);
+            steps.push(Step::Join {
+                host: host.clone(),
+                address: entry.address.clone(),
+                mode: mode.clone(),
+                join: candidates.join_list(),
+            });
+            if enables_unit(&hosts, &host) {
+                steps.push(Step::Enable { host: host.clone() });
             }
-            let (address, mode) = (entry.address.clone(), mode.clone());
-            steps.push(Step::Join { host: host.clone(), address, mode, join: members.join_list() });
-            steps.extend(enables_unit(&hosts, &host).then(|| Step::Enable { host: host.clone() }));
-            match leaving.iter().any(|node| node.address == entry.address) {
-                true => successors.push(host),
-                false => steps.extend(hook_steps(request, Hook::Joined, &[host])),
+
+            // The hooks of a dead node would disable a new node at the same address, so the new node's hook
+            // runs after them.
+            if leaving.iter().any(|node| node.address == entry.address) {
+                successors.push(host);
+            } else {
+                steps.extend(hook_steps(request, Hook::Joined, &[host]));
             }
+
             if request.operation.is_one_by_one() {
-                members.stay.push(entry.address.clone());
+                candidates.stay.push(entry.address.clone());
             }
         }
-        match leave.as_slice() {
-            [] => {}
-            _ if is_gone => {
-                steps.push(Step::MarkGone { nodes: leave.clone() });
-                steps.extend(hook_steps(request, Hook::Leaving, &leave));
-                steps.push(Step::AwaitRepair { nodes: leave.clone() });
-                steps.extend(hook_steps(request, Hook::Removed, &leave));
-                steps.extend(hook_steps(request, Hook::Joined, &successors));
-            }
-            batch => steps.extend(leave_steps(batch, request)),
+
+        if leave.is_empty() {
+            continue;
+        }
+        if is_repair {
+            steps.extend(repair_steps(&leave, request));
+            steps.extend(hook_steps(request, Hook::Joined, &successors));
+        } else {
+            steps.extend(leave_steps(&leave, request));
         }
     }
-    let nodes: Vec<NodeId> = leaving.iter().map(|l| l.node).collect();
-    // In single-replica mode the replicate queue is off: there is nothing to wait for.
-    if options.await_balance && !change.add.is_empty() && *mode == StartMode::MultiReplica {
-        steps.push(Step::AwaitBalance);
+    Ok(steps)
+}
+
+/// Returns the fingerprint of the CA, or `None` if the plan makes no certificates.
+fn issuer_fingerprint(
+    observation: &Observation,
+    request: &Request,
+    change: &Change,
+) -> Result<Option<String>, String> {
+    if request.options.certificates.is_present() || change.add.is_empty() {
+        return Ok(None);
     }
-    steps.extend(rates.into_iter().rev().map(|(name, _)| Step::RestoreSetting { name }));
-    if repairs {
-        steps.push(Step::RestoreSetting { name: TS_DEAD_REBALANCE.to_owned() });
+    match &observation.authority {
+        Some(facts) => Ok(Some(require_known(facts, "the CA that issues certificates")?.fingerprint)),
+        None => Err("the CA that issues certificates: it was not inspected".to_owned()),
     }
-    if switch_off && options.redistribution == Redistribution::OffDuring {
-        steps.push(Step::RestoreSetting { name: TS_REBALANCE.to_owned() });
+}
+
+/// Returns the steps that a host needs before its node can start.
+fn preparation_steps(
+    observation: &Observation,
+    request: &Request,
+    host: &HostName,
+    authority: Option<&str>,
+) -> Result<Vec<Step>, String> {
+    let mut steps = Vec::new();
+    steps.extend(clear_data_step(observation, request, host)?);
+    steps.extend(install_step(observation, request, host)?);
+    if let Some(authority) = authority {
+        let method = request.options.certificates;
+        steps.push(Step::Certify { host: host.clone(), method, authority: authority.to_owned() });
     }
-    let stay =
-        observation.of_class(NodeClass::Member).map(|n| n.id).filter(|id| !nodes.contains(id)).collect();
-    steps.push(Step::Verify {
-        members: stay,
-        joined: change.add.clone(),
-        left: nodes,
-        finish: if is_gone { Finish::Stop } else { options.finish },
-    });
     Ok(steps)
 }

@@ -20,6 +20,7 @@ impl fmt::Display for Plan {
             writeln!(f, "  {}", self.purpose("the cluster"))?;
             writeln!(f, "steps")?;
         }
+
         for (i, step) in self.steps.iter().enumerate() {
             writeln!(f, "  {}. {}", i + 1, StepLine { plan: self, step })?;
             for line in self.details(i) {
@@ -29,6 +30,13 @@ impl fmt::Display for Plan {
         if let Some(token) = self.consent() {
             writeln!(f, "old data is cleared only with the consent {token}")?;
         }
+
+        self.write_findings(f)
+    }
+}
+
+impl Plan {
+    fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (standing, findings): (Vec<&Finding>, Vec<&Finding>) =
             self.findings.iter().partition(|finding| finding.is_standing() && !f.alternate());
         if !findings.is_empty() {
@@ -37,15 +45,14 @@ impl fmt::Display for Plan {
         for finding in findings {
             writeln!(f, "  {}", finding.to_string().replace('\n', "\n  "))?;
         }
+
         match standing.len() {
             0 => Ok(()),
             1 => writeln!(f, "and 1 note that always applies"),
             many => writeln!(f, "and {many} notes that always apply"),
         }
     }
-}
 
-impl Plan {
     /// Describes step `index` (from 0) in one line. Empty if there is no such step.
     pub fn describe(&self, index: usize) -> String {
         self.steps.get(index).map(|step| StepLine { plan: self, step }.to_string()).unwrap_or_default()
@@ -56,14 +63,13 @@ impl Plan {
         match self.steps.get(index) {
             Some(Step::ClearData { directories, .. }) => directories.iter().flat_map(list_entries).collect(),
             Some(Step::Install { host, installation }) => {
-                let join =
-                    Vec::from_iter(self.join_list(host).unwrap_or_default().iter().map(|at| at.as_str()))
-                        .join(",");
-                let command = installation
-                    .command
-                    .as_ref()
-                    .map(|command| format!("start command: {command} --join={join}"));
-                installation.listing().into_iter().chain(command).collect()
+                let mut lines = installation.listing();
+                if let Some(command) = &installation.command {
+                    let members = self.join_list(host).unwrap_or_default();
+                    let join: Vec<&str> = members.iter().map(Address::as_str).collect();
+                    lines.push(format!("start command: {command} --join={}", join.join(",")));
+                }
+                lines
             }
             _ => Vec::new(),
         }
@@ -95,6 +101,7 @@ impl Plan {
             OperationKind::In => format!("take {leaving}{gone} out of {cluster}"),
             OperationKind::Replace => format!("replace {leaving}{gone} by {joining} in {cluster}"),
         };
+
         let runs_on = match (self.request.options.finish, self.change.remove.len()) {
             (Finish::Stop, _) | (Finish::LeaveDrained, 0) => "",
             (Finish::LeaveDrained, 1) => " and leave it running",
@@ -104,6 +111,7 @@ impl Plan {
             (before, after) if before == after => format!("{after} members"),
             (before, after) => format!("{before} → {after} members"),
         };
+
         let cleared: Vec<String> = self.steps.iter().filter_map(describe_clearing).collect();
         let cleared =
             if cleared.is_empty() { String::new() } else { format!(", after {}", join_with_and(cleared)) };
@@ -112,10 +120,18 @@ impl Plan {
 
     /// Returns the configured host of a node that the plan knows.
     pub fn host_of(&self, node: NodeId) -> Option<&HostName> {
-        let leaving = self.leaving(node).and_then(|leaving| leaving.host.as_ref());
-        let address =
-            self.address_of(node).filter(|address| self.member_at(address).is_none_or(|id| id == node));
-        leaving.or_else(|| self.request.inventory.host_at(&address?))
+        if let Some(leaving) = self.leaving(node)
+            && let Some(host) = &leaving.host
+        {
+            return Some(host);
+        }
+
+        // If another member has taken over the address, the host is that member's.
+        let address = self.address_of(node)?;
+        if self.member_at(&address).is_some_and(|member| member != node) {
+            return None;
+        }
+        self.request.inventory.host_at(&address)
     }
 
     /// Returns the live member that had this address when the plan was made.
@@ -125,8 +141,10 @@ impl Plan {
     }
 
     fn address_of(&self, node: NodeId) -> Option<Address> {
-        let known = || self.fingerprint.nodes.get(&node)?.address.known().map(Address::new);
-        self.leaving(node).map(|leaving| leaving.address.clone()).or_else(known)
+        match self.leaving(node) {
+            Some(leaving) => Some(leaving.address.clone()),
+            None => self.fingerprint.nodes.get(&node)?.address.known().map(Address::new),
+        }
     }
 
     /// Returns the name of the node's host, or `node 6` if none is configured.
@@ -148,13 +166,11 @@ fn describe_clearing(step: &Step) -> Option<String> {
 /// Joins items as in `a`, `a and b` or `a, b and c`.
 fn join_with_and(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
-    match (items.pop(), items.is_empty()) {
-        (None, _) => String::new(),
-        (Some(last), true) => last,
-        (Some(last), false) => format!("{} and {last}", items.join(", ")),
-    }
+    let Some(last) = items.pop() else { return String::new() };
+    if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }
 }
 
+/// Displays a step in one line.
 struct StepLine<'a> {
     plan: &'a Plan,
     step: &'a Step,
@@ -163,20 +179,20 @@ struct StepLine<'a> {
 /// Lists the entries of a directory. Numbered files with the same extension are summarized, because there may
 /// be thousands.
 fn list_entries(directory: &OldDirectory) -> Vec<String> {
-    let numbered = |name: &str| {
-        let (number, kind) = name.rsplit_once('.')?;
-        number.bytes().all(|b| b.is_ascii_digit()).then(|| kind.to_owned())
-    };
-    let (mut names, mut foreign) = (Vec::new(), Vec::new());
-    let mut kinds: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut names = Vec::new();
+    let mut foreign = Vec::new();
+    let mut by_extension: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for entry in &directory.entries {
-        match numbered(&entry.name) {
-            _ if entry.foreign => foreign.push(entry.name.as_str()),
-            Some(kind) => kinds.entry(kind).or_default().push(&entry.name),
-            None => names.push(entry.name.clone()),
+        if entry.foreign {
+            foreign.push(entry.name.as_str());
+        } else if let Some(extension) = extension_if_numbered(&entry.name) {
+            by_extension.entry(extension).or_default().push(&entry.name);
+        } else {
+            names.push(entry.name.clone());
         }
     }
-    for mut files in kinds.into_values() {
+
+    for mut files in by_extension.into_values() {
         files.sort_unstable();
         match files.as_slice() {
             [first, .., last] if files.len() > 4 => {
@@ -185,11 +201,18 @@ fn list_entries(directory: &OldDirectory) -> Vec<String> {
             few => names.extend(few.iter().map(|name| (*name).to_owned())),
         }
     }
+
     let mut lines = vec![format!("{} holds {}", directory.path, names.join(", "))];
     if !foreign.is_empty() {
         lines.push(format!("and files that are not KWDB's: {}", foreign.join(", ")));
     }
     lines
+}
+
+/// Returns the extension of a file name such as `000123.sst`.
+fn extension_if_numbered(name: &str) -> Option<&str> {
+    let (stem, extension) = name.rsplit_once('.')?;
+    stem.bytes().all(|byte| byte.is_ascii_digit()).then_some(extension)
 }
 
 fn is_or_are(nodes: &[NodeId]) -> &'static str {
@@ -213,6 +236,7 @@ impl fmt::Display for StepLine<'_> {
             Pace::Tail => "",
             Pace::Full => ", asking KWDB to move ranges at once if the admin RPC is available",
         };
+
         match self.step {
             Step::SetSetting { name, value } => write!(f, "set {name} = {value}"),
             Step::ClearData { host, nodes, directories, .. } => {
