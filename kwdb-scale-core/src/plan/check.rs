@@ -143,6 +143,7 @@ pub fn check(plan: &Plan, observation: Option<&Observation>) -> Vec<Violation> {
             (Checker::Facts(checker), Some(observation)) => checker(&case, observation, &mut report),
             (Checker::Facts(_), None) => {}
         }
+
         violations.extend(report.found.into_iter().map(|(step, message)| Violation {
             rule: rule.name,
             step,
@@ -259,6 +260,16 @@ impl<'a> Case<'a> {
     /// Returns the number of nodes whose mark is taken over. They count as members before the plan.
     fn adopted_count(&self) -> usize {
         if self.plan.request.operation.extra_options().take_over { self.plan.leaving.len() } else { 0 }
+    }
+
+    /// Returns `true` if the plan removes this node as a dead one.
+    fn removes_as_dead(&self, node: NodeId) -> bool {
+        self.is_gone() && self.plan.leaving.iter().any(|leaving| leaving.node == node)
+    }
+
+    /// Returns `true` if the node was already leaving when the plan was made.
+    fn was_leaving(&self, node: NodeId) -> bool {
+        self.fingerprint().nodes.get(&node).is_some_and(|node| node.class == NodeClass::Leaving)
     }
 
     fn leaving_ids(&self) -> BTreeSet<NodeId> {

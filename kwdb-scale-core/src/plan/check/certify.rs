@@ -9,7 +9,8 @@ use crate::request::Certificates;
 pub(super) const RULES: &[Rule] = &[
     Rule {
         name: "certify-as-asked",
-        says: "certificates are made exactly if asked for, by the method asked for, just before each host's join",
+        says: "certificates are made exactly if asked for, by the method asked for, just before each \
+               host's join",
         source: REQUEST,
         checker: Checker::Plan(check_certify_as_asked),
     },
@@ -39,12 +40,14 @@ fn check_certify_as_asked(case: &Case<'_>, report: &mut Report) {
                 format!("certificates of host {host} are made by '{method}', asked was '{asked}'"),
             );
         }
+
         match case.plan.steps.get(index.saturating_add(1)) {
             Some(Step::Join { host: joins, .. }) if joins == host => {}
             _ => report
                 .in_step(index, format!("certificates are made for host {host}, which does not join next")),
         }
     }
+
     if asked == Certificates::Present {
         return;
     }
@@ -66,11 +69,14 @@ fn authorities<'a>(case: &Case<'a>) -> impl Iterator<Item = (usize, &'a str)> {
     })
 }
 
+fn is_sha256_hex(text: &str) -> bool {
+    text.len() == 64 && text.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
+}
+
 fn check_certify_authority(case: &Case<'_>, report: &mut Report) {
     let mut first: Option<&str> = None;
     for (index, authority) in authorities(case) {
-        let digits = |c: char| c.is_ascii_digit() || ('a'..='f').contains(&c);
-        if authority.len() != 64 || !authority.chars().all(digits) {
+        if !is_sha256_hex(authority) {
             report.in_step(index, format!("'{authority}' is no SHA-256 of a certificate"));
         }
         if *first.get_or_insert(authority) != authority {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::assess::{OperationKind, Severity};
 use crate::request::{Finish, Goal, NodeRef};
-use crate::topology::{Address, HostName, NodeClass, NodeId, StartMode};
+use crate::topology::{HostName, NodeClass, NodeId, StartMode};
 
 pub(super) const RULES: &[Rule] = &[
     rule("schema", FORMAT, check_schema, "the schema id is kwdb-scale.plan/v1"),
@@ -139,32 +139,36 @@ fn check_no_refusal(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_policy_sane(case: &Case<'_>, report: &mut Report) {
-    let p = &case.plan.policy;
+    let policy = &case.plan.policy;
     for (name, value) in [
-        ("start_deadline", p.start_deadline),
-        ("join_deadline", p.join_deadline),
-        ("act_deadline", p.act_deadline),
-        ("stop_deadline", p.stop_deadline),
-        ("empty_deadline", p.empty_deadline),
-        ("stall_after", p.stall_after),
-        ("removed_deadline", p.removed_deadline),
-        ("stays_down", p.stays_down),
-        ("balance_deadline", p.balance_deadline),
-        ("settled_after", p.settled_after),
-        ("poll", p.poll),
-        ("sample_spacing", p.sample_spacing),
-        ("max_status_age", p.max_status_age),
-        ("max_clock_skew", p.max_clock_skew),
+        ("start_deadline", policy.start_deadline),
+        ("join_deadline", policy.join_deadline),
+        ("act_deadline", policy.act_deadline),
+        ("stop_deadline", policy.stop_deadline),
+        ("empty_deadline", policy.empty_deadline),
+        ("stall_after", policy.stall_after),
+        ("removed_deadline", policy.removed_deadline),
+        ("stays_down", policy.stays_down),
+        ("balance_deadline", policy.balance_deadline),
+        ("settled_after", policy.settled_after),
+        ("poll", policy.poll),
+        ("sample_spacing", policy.sample_spacing),
+        ("max_status_age", policy.max_status_age),
+        ("max_clock_skew", policy.max_clock_skew),
     ] {
         if value <= SignedDuration::ZERO {
             report.in_plan(format!("{name} is {value:#}, which is not a duration"));
         }
     }
-    if p.samples < 2 {
-        report.in_plan(format!("{} sample proves nothing, it takes at least 2", p.samples));
+
+    if policy.samples < 2 {
+        report.in_plan(format!("{} sample proves nothing, it takes at least 2", policy.samples));
     }
-    if p.poll > p.stall_after {
-        report.in_plan(format!("stall_after {:#} is shorter than a poll of {:#}", p.stall_after, p.poll));
+    if policy.poll > policy.stall_after {
+        report.in_plan(format!(
+            "stall_after {:#} is shorter than a poll of {:#}",
+            policy.stall_after, policy.poll
+        ));
     }
 }
 
@@ -176,6 +180,7 @@ fn check_change_kind(case: &Case<'_>, report: &mut Report) {
         (true, false) => OperationKind::In,
         (false, false) => OperationKind::Replace,
     };
+
     if change.kind != kind {
         report.in_plan(format!(
             "the kind is {}, yet hosts {} join and {} leave",
@@ -197,24 +202,18 @@ fn nodes_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
 
 /// Returns the hosts that may join and the nodes that may leave according to the request.
 fn requested_changes(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
-    let named = |refs: &[NodeRef]| -> BTreeSet<NodeId> {
-        refs.iter()
-            .flat_map(|r| match r {
-                NodeRef::Id(id) => BTreeSet::from([*id]),
-                NodeRef::Host(host) => nodes_of_host(case, host),
-            })
-            .collect()
-    };
     match goal {
         Goal::WithOptions { goal, .. } => requested_changes(case, goal),
         Goal::ScaleOut { hosts } => (hosts.clone(), BTreeSet::new()),
-        Goal::ScaleIn { nodes } => (Vec::new(), named(nodes)),
+        Goal::ScaleIn { nodes } => (Vec::new(), resolve_nodes(case, nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
-            (hosts.clone(), named(nodes))
+            (hosts.clone(), resolve_nodes(case, nodes))
         }
         // A live member may have taken over a dead node's address, and must not be removed with it.
-        Goal::ScaleInGone { nodes } => (Vec::new(), without_members(case, named(nodes))),
-        Goal::ReplaceGone { nodes, hosts } => (hosts.clone(), without_members(case, named(nodes))),
+        Goal::ScaleInGone { nodes } => (Vec::new(), without_members(case, resolve_nodes(case, nodes))),
+        Goal::ReplaceGone { nodes, hosts } => {
+            (hosts.clone(), without_members(case, resolve_nodes(case, nodes)))
+        }
         Goal::Reach { members } | Goal::ReachOneByOne { members } => {
             let keep: BTreeSet<NodeId> = members.iter().flat_map(|h| nodes_of_host(case, h)).collect();
             // A node that is already leaving, or was left drained, is not a member.
@@ -222,6 +221,16 @@ fn requested_changes(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<N
             (members.clone(), nodes.map(|(id, _)| *id).filter(|id| !keep.contains(id)).collect())
         }
     }
+}
+
+fn resolve_nodes(case: &Case<'_>, references: &[NodeRef]) -> BTreeSet<NodeId> {
+    references
+        .iter()
+        .flat_map(|reference| match reference {
+            NodeRef::Id(id) => BTreeSet::from([*id]),
+            NodeRef::Host(host) => nodes_of_host(case, host),
+        })
+        .collect()
 }
 
 fn without_members(case: &Case<'_>, mut nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
@@ -247,15 +256,16 @@ fn check_request_covered(case: &Case<'_>, report: &mut Report) {
             report.in_plan(format!("host {host} was asked for, does not join and has no member"));
         }
     }
-    let left_drained = |class: NodeClass| {
-        class == NodeClass::Leaving && case.plan.request.options.finish == Finish::LeaveDrained
-    };
+
+    let leaves_drained = case.plan.request.options.finish == Finish::LeaveDrained;
     for node in &nodes {
-        let gone = case.fingerprint().nodes.get(node).is_none_or(|n| left_drained(n.class));
-        if !change.remove.contains(node) && !gone {
+        let is_removed = !case.fingerprint().nodes.contains_key(node);
+        let has_left = is_removed || (leaves_drained && case.was_leaving(*node));
+        if !change.remove.contains(node) && !has_left {
             report.in_plan(format!("node {} was to leave and stays", node.0));
         }
     }
+
     // The fingerprint omits removed nodes, so only ids can be checked here. `observed-request` checks hosts.
     for reference in case.plan.request.operation.leaving() {
         if matches!(reference, NodeRef::Id(id) if !case.plan.known_ids.contains(id)) {
@@ -269,6 +279,7 @@ fn check_leaving_as_changed(case: &Case<'_>, report: &mut Report) {
     for node in repeated(&leaving).into_iter().chain(repeated(&case.plan.change.remove)) {
         report.in_plan(format!("node {} leaves twice", node.0));
     }
+
     let changed: BTreeSet<NodeId> = case.plan.change.remove.iter().copied().collect();
     if changed != case.leaving_ids() {
         report.in_plan(format!(
@@ -280,12 +291,13 @@ fn check_leaving_as_changed(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_empty_iff_nothing(case: &Case<'_>, report: &mut Report) {
-    let nothing = case.plan.change.kind == OperationKind::Nothing;
-    match (nothing, case.plan.steps.len()) {
-        (true, 0) => {}
-        (true, n) => report.in_plan(format!("there is nothing to do, yet there are {n} steps")),
-        (false, 0) => report.in_plan(format!("a {} without any step", case.plan.change.kind)),
-        (false, _) => {}
+    match (case.plan.change.kind, case.plan.steps.len()) {
+        (OperationKind::Nothing, 0) => {}
+        (OperationKind::Nothing, steps) => {
+            report.in_plan(format!("there is nothing to do, yet there are {steps} steps"))
+        }
+        (kind, 0) => report.in_plan(format!("a {kind} without any step")),
+        _ => {}
     }
 }
 
@@ -304,10 +316,12 @@ fn check_start_mode_uniform(case: &Case<'_>, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
+
     let mode = &case.plan.start_mode;
     if !matches!(mode, StartMode::MultiReplica | StartMode::SingleReplica) {
         report.in_plan(format!("a cluster that runs with '{mode}' cannot be scaled"));
     }
+
     for (id, node) in &case.fingerprint().nodes {
         match node.start_mode.known() {
             Some(known) if known == mode.as_str() => {}
@@ -358,12 +372,14 @@ fn check_leaving_identity(case: &Case<'_>, report: &mut Report) {
             report.in_plan(format!("leaving node {id} is not in the fingerprint"));
             continue;
         };
+
         if !print.is_at(&leaving.address) {
             report.in_plan(format!(
                 "leaving node {id} is at {}, by the fingerprint at {}",
                 leaving.address, print.address
             ));
         }
+
         // `leaving-stores` reports an empty set.
         if print.stores != leaving.stores && !leaving.stores.is_empty() {
             report.in_plan(format!(
@@ -402,13 +418,16 @@ fn check_gateways_distinct(case: &Case<'_>, report: &mut Report) {
 
 fn check_gateways_stay(case: &Case<'_>, report: &mut Report) {
     // In a one-by-one replacement, nodes that leave in later rounds may serve as gateways until then.
-    let first = case.is_one_by_one().then(|| case.left_or_leaving_next(0));
-    let leaves = |node: &NodeId| first.as_ref().is_none_or(|first| first.contains(node));
+    let ruled_out = if case.is_one_by_one() { case.left_or_leaving_next(0) } else { case.leaving_ids() };
+
     for gateway in &case.plan.gateways {
-        // A new machine may have taken over a dead node's address.
-        let same = |a: &Address| !case.is_gone() && (*a == gateway.address || *a == gateway.sql_address);
-        let mut leaving = case.plan.leaving.iter().filter(|l| leaves(&l.node));
-        if leaving.any(|l| l.node == gateway.node || same(&l.address)) {
+        let mut leaving = case.plan.leaving.iter().filter(|leaving| ruled_out.contains(&leaving.node));
+        let leaves = leaving.any(|leaving| {
+            let shares_address = leaving.address == gateway.address || leaving.address == gateway.sql_address;
+            // A new machine may have taken over a dead node's address.
+            leaving.node == gateway.node || (shares_address && !case.is_gone())
+        });
+        if leaves {
             report.in_plan(format!("gateway {gateway} leaves"));
         }
     }
@@ -453,12 +472,13 @@ fn check_members_before(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_members_after(case: &Case<'_>, report: &mut Report) {
-    let (before, after) = (case.plan.members_before, case.plan.members_after);
+    let before = case.plan.members_before;
+    let after = case.plan.members_after;
     // A node that was left drained is not in `members_before`, so do not subtract it.
-    let drained =
-        |node: &NodeId| case.fingerprint().nodes.get(node).is_some_and(|n| n.class == NodeClass::Leaving);
-    let leaving = case.plan.leaving.iter().filter(|l| !drained(&l.node)).count() + case.adopted_count();
+    let leaving = case.plan.leaving.iter().filter(|leaving| !case.was_leaving(leaving.node)).count()
+        + case.adopted_count();
     let joins = case.joins().count();
+
     if (before + joins).checked_sub(leaving) != Some(after) {
         report
             .in_plan(format!("{before} members before, {joins} join and {leaving} leave, yet {after} after"));
@@ -480,10 +500,12 @@ fn check_zone_need(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
+
     let zones = &case.fingerprint().zones;
     if zones.is_empty() {
         report.in_plan("no zone configuration is known, so what ranges need is not either");
     }
+
     let after = case.plan.members_after;
     for (target, zone) in zones {
         match zone.num_replicas.known() {
@@ -505,13 +527,13 @@ fn check_all_alive(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
-    // A node that was deliberately left drained may still be running. `observed-alive` checks that it is
-    // empty.
-    let at_fault = |class: NodeClass| !matches!(class, NodeClass::Member | NodeClass::Leaving);
-    let leaving = case.leaving_ids();
-    let gone = |id: &NodeId| case.is_gone() && leaving.contains(id);
-    let others = case.fingerprint().nodes.iter().filter(|(id, _)| !gone(id));
-    for (id, node) in others.filter(|(_, n)| at_fault(n.class)) {
-        report.in_plan(format!("node {} is {} while a node leaves", id.0, node.class));
+
+    for (id, node) in &case.fingerprint().nodes {
+        // A node that was deliberately left drained may still be running. `observed-alive` checks that it is
+        // empty.
+        let is_up = matches!(node.class, NodeClass::Member | NodeClass::Leaving);
+        if !is_up && !case.removes_as_dead(*id) {
+            report.in_plan(format!("node {} is {} while a node leaves", id.0, node.class));
+        }
     }
 }

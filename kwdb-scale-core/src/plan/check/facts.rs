@@ -9,10 +9,10 @@ use super::{
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
 use crate::observation::{Node, Observation};
-use crate::plan::Step;
+use crate::plan::{Leaving, OldDirectory, Step};
 use crate::request::NodeRef;
 use crate::rows::{RangeKind, ZoneRow};
-use crate::topology::{Locality, NodeClass, NodeId, StoreId};
+use crate::topology::{HostName, Locality, NodeClass, NodeId, StoreId};
 
 const fn rule(
     name: &'static str,
@@ -58,7 +58,8 @@ pub(super) const RULES: &[Rule] = &[
         "observed-leaving",
         IDENTITY,
         check_observed_leaving,
-        "leaving nodes are live members, were left drained or are taken over: same address, stores, incarnation",
+        "leaving nodes are live members, were left drained or are taken over: same address, stores, \
+         incarnation",
     ),
     rule(
         "observed-gateways",
@@ -206,8 +207,11 @@ fn check_observed_members_before(case: &Case<'_>, observation: &Observation, rep
     let count = |bit: Option<bool>| {
         observation.nodes.values().filter(|n| n.decommissioning.known().copied() == bit).count()
     };
-    let (least, open) = (count(Some(false)) + case.adopted_count(), count(None));
-    if !(least..=least + open).contains(&case.plan.members_before) {
+    let least = count(Some(false)) + case.adopted_count();
+    // A node whose bit is unknown may or may not be marked.
+    let most = least + count(None);
+
+    if !(least..=most).contains(&case.plan.members_before) {
         report.in_plan(format!(
             "{} members before, observed are {least} without the decommissioning bit",
             case.plan.members_before
@@ -222,9 +226,10 @@ fn check_observed_leaving(case: &Case<'_>, observation: &Observation, report: &m
             report.in_plan(format!("leaving node {id} is not there"));
             continue;
         };
+
         // It may be marked already if it was left drained, or if its mark is taken over.
         let may_be_marked =
-            was_left_drained(node) || case.adopted_count() > 0 && node.class == NodeClass::Leaving;
+            was_left_drained(node) || (case.adopted_count() > 0 && node.class == NodeClass::Leaving);
         let is_marked_and_up = may_be_marked && node.is_healthy() == Fact::Known(true);
         if case.is_gone() {
             if !has_expired(node, observation) {
@@ -233,27 +238,33 @@ fn check_observed_leaving(case: &Case<'_>, observation: &Observation, report: &m
         } else if !is_live_member(node) && !is_marked_and_up {
             report.in_plan(format!("leaving node {id} ({}) is not proven to be a live member", node.class));
         }
-        if node.address.known() != Some(&leaving.address) {
-            report.in_plan(format!(
-                "leaving node {id} is at {}, observed at {}",
-                leaving.address, node.address
-            ));
-        }
-        if !node.stores.keys().eq(&leaving.stores) {
-            report.in_plan(format!(
-                "stores {} are pinned for leaving node {id}, observed are {}",
-                list(&leaving.stores),
-                list(node.stores.keys())
-            ));
-        }
-        // Gossip forgets a dead node, so its start time may be unknown.
-        let forgotten = case.is_gone() && node.started_at.known().is_none();
-        if node.started_at.known() != Some(&leaving.started_at) && !forgotten {
-            report.in_plan(format!(
-                "leaving node {id} started at {}, observed {}: another incarnation",
-                leaving.started_at, node.started_at
-            ));
-        }
+
+        check_same_incarnation(case, leaving, node, report);
+    }
+}
+
+/// Compares the address, the stores and the start time of a leaving node with those that the plan pins.
+fn check_same_incarnation(case: &Case<'_>, leaving: &Leaving, node: &Node, report: &mut Report) {
+    let id = leaving.node.0;
+    if node.address.known() != Some(&leaving.address) {
+        report.in_plan(format!("leaving node {id} is at {}, observed at {}", leaving.address, node.address));
+    }
+
+    if !node.stores.keys().eq(&leaving.stores) {
+        report.in_plan(format!(
+            "stores {} are pinned for leaving node {id}, observed are {}",
+            list(&leaving.stores),
+            list(node.stores.keys())
+        ));
+    }
+
+    // Gossip forgets a dead node, so its start time may be unknown.
+    let forgotten = case.is_gone() && node.started_at.known().is_none();
+    if node.started_at.known() != Some(&leaving.started_at) && !forgotten {
+        report.in_plan(format!(
+            "leaving node {id} started at {}, observed {}: another incarnation",
+            leaving.started_at, node.started_at
+        ));
     }
 }
 
@@ -261,11 +272,13 @@ fn check_observed_gateways(case: &Case<'_>, observation: &Observation, report: &
     if case.plan.steps.is_empty() {
         return;
     }
+
     for gateway in &case.plan.gateways {
         let Some(node) = observation.nodes.get(&gateway.node).filter(|n| is_live_member(n)) else {
             report.in_plan(format!("gateway {gateway} is not proven to be a live member"));
             continue;
         };
+
         if node.address.known() != Some(&gateway.address) {
             report.in_plan(format!("gateway {gateway} is observed at {}", node.address));
         }
@@ -282,8 +295,10 @@ fn check_observed_several(case: &Case<'_>, observation: &Observation, report: &m
     if case.plan.steps.is_empty() {
         return;
     }
-    let reachable = |n: &&Node| n.address.known().is_some();
-    let several = remaining_members(case, observation).into_iter().filter(reachable).count().min(2);
+
+    let remaining = remaining_members(case, observation);
+    let several = remaining.iter().filter(|node| node.address.known().is_some()).count().min(2);
+
     // `gateways-enough` and `join-list` report an empty list.
     if (1..several).contains(&case.plan.gateways.len()) {
         report.in_plan(format!("there is one gateway where {several} members could be"));
@@ -297,13 +312,16 @@ fn check_observed_alive(case: &Case<'_>, observation: &Observation, report: &mut
     if !case.something_leaves() {
         return;
     }
+
     // Leaving nodes and gateways have their own rules.
     let mut checked_elsewhere = case.leaving_ids();
     checked_elsewhere.extend(case.plan.gateways.iter().map(|g| g.node));
-    // A node that was deliberately left drained may still be running.
-    let at_fault =
-        |n: &&Node| !checked_elsewhere.contains(&n.id) && !is_live_member(n) && !was_left_drained(n);
-    for node in unremoved_nodes(observation).filter(at_fault) {
+
+    for node in unremoved_nodes(observation) {
+        // A node that was deliberately left drained may still be running.
+        if checked_elsewhere.contains(&node.id) || is_live_member(node) || was_left_drained(node) {
+            continue;
+        }
         report.in_plan(format!(
             "node {} is {} (available {}, live {}, draining {}, upgrading {}) while a node leaves",
             node.id.0, node.class, node.is_available, node.is_live, node.draining, node.upgrading
@@ -341,6 +359,7 @@ fn check_observed_zone_need(case: &Case<'_>, observation: &Observation, report: 
         Fact::Known(_) => return report.in_plan("there is no zone configuration, not even RANGE default"),
         Fact::Unknown(why) => return report.in_plan(format!("the zone configurations are not known: {why}")),
     };
+
     let live = remaining_members(case, observation).len() + case.joins().count();
     for zone in zones.iter().filter(|zone| !zone.is_dropped()) {
         match replication_factor(zone) {
@@ -358,8 +377,20 @@ fn check_observed_zone_need(case: &Case<'_>, observation: &Observation, report: 
     }
 }
 
-/// `+key=value` or `-key=value`.
-type Term = (bool, String, String);
+/// One constraint on a locality: `+key=value` requires a tier, and `-key=value` prohibits it.
+struct Term {
+    is_required: bool,
+    key: String,
+    value: String,
+}
+
+impl Term {
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '\\'));
+        let (key, value) = text.strip_prefix(['+', '-'])?.split_once('=')?;
+        Some(Self { is_required: text.starts_with('+'), key: key.to_owned(), value: value.to_owned() })
+    }
+}
 
 /// Parses a zone's own constraints into groups, each with its number of replicas, or `None` if it applies to
 /// all replicas. Ignores terms on store attributes, which do not concern localities.
@@ -369,15 +400,8 @@ fn constraint_groups(zone: &ZoneRow) -> Vec<(Vec<Term>, Option<usize>)> {
     let Some(open) = rest.find(['[', '{']) else { return Vec::new() };
     let inner = rest.get(open + 1..).unwrap_or_default();
     let inner = inner.split([']', '}']).next().unwrap_or_default();
-    let term = |text: &str| -> Option<Term> {
-        let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '\\'));
-        let (positive, rest) = match text.strip_prefix('+') {
-            Some(rest) => (true, rest),
-            None => (false, text.strip_prefix('-')?),
-        };
-        let (key, value) = rest.split_once('=')?;
-        Some((positive, key.to_owned(), value.to_owned()))
-    };
+
+    // A count ends a group, as in `{"+a=b,+c=d": 1, "+e=f": 2}`.
     let mut groups = Vec::new();
     let mut terms = Vec::new();
     for piece in inner.split(',') {
@@ -385,18 +409,23 @@ fn constraint_groups(zone: &ZoneRow) -> Vec<(Vec<Term>, Option<usize>)> {
             Some((text, count)) => (text, count.trim().parse::<usize>().ok()),
             None => (piece, None),
         };
-        terms.extend(term(text));
+        terms.extend(Term::parse(text));
         if count.is_some() {
             groups.push((std::mem::take(&mut terms), count));
         }
     }
+
     groups.push((terms, None));
     groups.retain(|(terms, _)| !terms.is_empty());
     groups
 }
 
 fn satisfies(locality: &Locality, terms: &[Term]) -> bool {
-    terms.iter().all(|(positive, key, value)| locality.has(key, value) == *positive)
+    terms.iter().all(|term| locality.has(&term.key, &term.value) == term.is_required)
+}
+
+fn is_leaving_store(case: &Case<'_>, store: &StoreId) -> bool {
+    case.plan.leaving.iter().any(|leaving| leaving.stores.contains(store))
 }
 
 /// Returns `true` if a range of the zone's table has a replica on a leaving node.
@@ -404,9 +433,8 @@ fn has_replicas_to_move(case: &Case<'_>, observation: &Observation, zone: &ZoneR
     let table = format!("/Table/{}", zone.zone_id);
     let of_table =
         |key: &str| key.strip_prefix(&table).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    let leaves = |store: &StoreId| case.plan.leaving.iter().any(|l| l.stores.contains(store));
     let mut ranges = observation.ranges.known().into_iter().flatten();
-    ranges.any(|r| of_table(&r.start_key) && r.replicas.iter().any(leaves))
+    ranges.any(|r| of_table(&r.start_key) && r.replicas.iter().any(|store| is_leaving_store(case, store)))
 }
 
 /// Returns `true` if KWDB ignores the zone's constraints when no store meets them. It does that for
@@ -422,32 +450,51 @@ fn ignores_unmet_constraints(observation: &Observation, zone: &ZoneRow) -> bool 
 fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     let staying = remaining_members(case, observation);
     let joins = case.joins().count();
-    let zones = observation.zones.known().into_iter().flatten();
-    let binds = |zone: &&ZoneRow| {
-        has_replicas_to_move(case, observation, zone) && !ignores_unmet_constraints(observation, zone)
-    };
-    for zone in zones.filter(binds) {
+
+    for zone in observation.zones.known().into_iter().flatten() {
+        if !has_replicas_to_move(case, observation, zone) || ignores_unmet_constraints(observation, zone) {
+            continue;
+        }
+
         for (terms, count) in constraint_groups(zone) {
-            let able = |node: &Node| node.locality.known().is_some_and(|l| satisfies(l, &terms));
-            let leaver = case.plan.leaving.iter().find(|l| observation.nodes.get(&l.node).is_some_and(able));
+            let matches_terms = |node: &Node| node.locality.known().is_some_and(|l| satisfies(l, &terms));
+            let leaver =
+                case.plan.leaving.iter().find(|l| observation.nodes.get(&l.node).is_some_and(matches_terms));
             let Some(leaver) = leaver else { continue };
+
             // `observed-zone-need` reports an unknown factor.
             let need =
                 count.or_else(|| Some(needed_replicas(replication_factor(zone)?, case.plan.members_after)));
+            let Some(need) = need else { continue };
             // Replicas for which there is already no matching node are placed elsewhere, and stay there.
-            let before = unremoved_nodes(observation).filter(|n| able(n)).count();
-            let need = need.map(|need| need.min(before));
-            let left = staying.iter().filter(|n| able(n)).count() + joins;
-            if need.is_some_and(|need| left < need) {
+            let before = unremoved_nodes(observation).filter(|n| matches_terms(n)).count();
+            let need = need.min(before);
+
+            let left = staying.iter().filter(|n| matches_terms(n)).count() + joins;
+            if left < need {
                 report.in_plan(format!(
-                    "{left} members remain for the {} replicas that the constraints of {} allow on leaving node {}",
-                    need.unwrap_or_default(),
+                    "{left} members remain for the {need} replicas that the constraints of {} allow on \
+                     leaving node {}",
                     zone_name(zone),
                     leaver.node.0
                 ));
             }
         }
     }
+}
+
+/// Returns the number of replicas that the least demanding zone needs. Every range needs at least as many.
+fn fewest_replicas_needed(case: &Case<'_>, observation: &Observation) -> usize {
+    observation
+        .zones
+        .known()
+        .into_iter()
+        .flatten()
+        // KWDB no longer reports the factor of a dropped table.
+        .filter_map(|zone| if zone.is_dropped() { Some(1) } else { replication_factor(zone) })
+        .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted_count())))
+        .min()
+        .unwrap_or(1)
 }
 
 fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
@@ -458,19 +505,11 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
         Fact::Known(ranges) => ranges,
         Fact::Unknown(why) => return report.in_plan(format!("the ranges are not known: {why}")),
     };
+
     let owner: BTreeMap<StoreId, &Node> =
         observation.nodes.values().flat_map(|n| n.stores.keys().map(move |s| (*s, n))).collect();
-    // Every range needs at least as many replicas as the least demanding zone.
-    let least = observation
-        .zones
-        .known()
-        .into_iter()
-        .flatten()
-        // KWDB no longer reports the factor of a dropped table.
-        .filter_map(|zone| if zone.is_dropped() { Some(1) } else { replication_factor(zone) })
-        .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted_count())))
-        .min()
-        .unwrap_or(1);
+    let least = fewest_replicas_needed(case, observation);
+
     for range in ranges {
         let holders: BTreeSet<NodeId> = range
             .replicas
@@ -479,16 +518,16 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
             .filter(|n| n.is_healthy() == Fact::Known(true))
             .map(|n| n.id)
             .collect();
-        let (live, voters) = (holders.len(), range.replicas.len());
+        let live = holders.len();
+        let voters = range.replicas.len();
+
         // Removing dead nodes repairs the replicas that were on them, so these do not count as missing.
-        let on_dead = match case.is_gone() {
-            true => range
-                .replicas
-                .iter()
-                .filter(|s| case.plan.leaving.iter().any(|l| l.stores.contains(s)))
-                .count(),
-            false => 0,
+        let on_dead = if case.is_gone() {
+            range.replicas.iter().filter(|store| is_leaving_store(case, store)).count()
+        } else {
+            0
         };
+
         if live * 2 <= voters {
             report.in_plan(format!("{} has {live} live replicas of {voters}: unavailable", range.range_id));
         } else if live + on_dead < least {
@@ -499,8 +538,7 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
 
 fn check_observed_address_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for join in case.joins() {
-        let gone = |n: &&Node| case.is_gone() && case.plan.leaving.iter().any(|l| l.node == n.id);
-        for node in unremoved_nodes(observation).filter(|n| !gone(n)) {
+        for node in unremoved_nodes(observation).filter(|node| !case.removes_as_dead(node.id)) {
             if node.address.known() == Some(join.address) || node.sql_address.known() == Some(join.address) {
                 report.in_step(join.index, format!("node {} is at {} already", node.id.0, join.address));
             }
@@ -511,18 +549,13 @@ fn check_observed_address_free(case: &Case<'_>, observation: &Observation, repor
 fn check_observed_cleared(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::ClearData { host, nodes, stores, directories } = step else { continue };
-        let facts = observation.hosts.get(host).and_then(Fact::known);
+
         for directory in directories {
-            let found = facts.and_then(|f| f.stores.iter().find(|s| s.path == directory.path));
-            let Some(found) = found else { continue };
-            let names: BTreeSet<&String> = match &found.content {
-                Fact::Known(StoreContent::InUse(names)) => names.iter().collect(),
-                _ => BTreeSet::new(),
-            };
-            if names != directory.entries.iter().map(|e| &e.name).collect() {
+            if has_other_entries(observation, host, directory) {
                 report.in_step(index, format!("{} on host {host} holds something else", directory.path));
             }
         }
+
         let address = case.inventory().hosts.get(host).map(|h| &h.address);
         for id in nodes {
             let Some(node) = observation.nodes.get(id) else {
@@ -539,14 +572,32 @@ fn check_observed_cleared(case: &Case<'_>, observation: &Observation, report: &m
                 report.in_step(index, format!("not every store of node {} is pinned", id.0));
             }
         }
-        let mut ranges = observation.ranges.known().into_iter().flatten();
-        let names = |s: &StoreId| stores.contains(s);
-        if observation.ranges.known().is_none()
-            || ranges.any(|r| r.replicas.iter().chain(&r.learners).any(names))
-        {
+
+        if may_hold_replicas(observation, stores) {
             report.in_step(index, format!("ranges name the stores of host {host}, or are not known"));
         }
     }
+}
+
+/// Returns `true` if a directory was inspected, and its entries differ from those that the plan lists.
+fn has_other_entries(observation: &Observation, host: &HostName, directory: &OldDirectory) -> bool {
+    let Some(Fact::Known(facts)) = observation.hosts.get(host) else { return false };
+    let Some(store) = facts.stores.iter().find(|store| store.path == directory.path) else { return false };
+
+    let observed: BTreeSet<&String> = match &store.content {
+        Fact::Known(StoreContent::InUse(names)) => names.iter().collect(),
+        _ => BTreeSet::new(),
+    };
+    observed != directory.entries.iter().map(|entry| &entry.name).collect()
+}
+
+/// Returns `true` if a range names one of `stores`, or if the ranges are unknown.
+fn may_hold_replicas(observation: &Observation, stores: &BTreeSet<StoreId>) -> bool {
+    let Fact::Known(ranges) = &observation.ranges else { return true };
+    ranges
+        .iter()
+        .flat_map(|range| range.replicas.iter().chain(&range.learners))
+        .any(|store| stores.contains(store))
 }
 
 fn check_observed_store_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {

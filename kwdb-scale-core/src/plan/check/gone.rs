@@ -25,7 +25,8 @@ pub(super) const RULES: &[Rule] = &[
         "gone-time-series",
         TIME_SERIES,
         check_gone_time_series,
-        "the repair of time-series ranges is switched on before dead nodes are marked, and put back after they are emptied",
+        "the repair of time-series ranges is switched on before dead nodes are marked, and put back \
+         after they are emptied",
     ),
 ];
 
@@ -56,8 +57,9 @@ fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
         return;
     }
     let leaving = case.leaving_ids();
-    let live = |class: NodeClass| class == NodeClass::Member;
-    for (id, _) in case.fingerprint().nodes.iter().filter(|(id, n)| live(n.class) && leaving.contains(id)) {
+    for (id, _) in
+        case.fingerprint().nodes.iter().filter(|(id, n)| n.class == NodeClass::Member && leaving.contains(id))
+    {
         report.in_plan(format!("node {} is a live member by the fingerprint", id.0));
     }
 }
@@ -66,9 +68,12 @@ fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
     if !case.is_gone() || case.plan.leaving.is_empty() {
         return;
     }
+
     let mark = case.marks().map(|(i, _)| i).min();
     let repaired = case.empty_waits().map(|(i, _)| i).max();
-    let (mut set, mut restored) = (0usize, 0usize);
+
+    let mut set = 0_usize;
+    let mut restored = 0_usize;
     for (index, step) in case.steps() {
         match step {
             Step::SetSetting { name, value } if name == REPAIR => {
@@ -86,9 +91,11 @@ fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
             _ => {}
         }
     }
+
     if set > 1 || set != restored {
         report.in_plan(format!("{REPAIR} is set {set} times and restored {restored} times"));
     }
+
     // A server without this setting always repairs time-series ranges.
     let value = case.fingerprint().settings.get(REPAIR).and_then(|v| v.known());
     if set == 0 && value.is_some_and(|v| v.eq_ignore_ascii_case("false")) {

@@ -1,5 +1,7 @@
 //! Rules on the steps that run hooks.
 
+use std::ops::Range;
+
 use super::{Case, REQUEST, Report, Rule, rule};
 use crate::hook::Hook;
 use crate::plan::Step;
@@ -9,34 +11,63 @@ pub(super) const RULES: &[Rule] = &[rule(
     "hooks-as-asked",
     REQUEST,
     check_hooks_as_asked,
-    "each requested hook runs once for each node: `joined` after the join, `leaving` before the drain and the stop, `removed` after the removal",
+    "each requested hook runs once for each node: `joined` after the join, `leaving` before the drain and \
+     the stop, `removed` after the removal",
 )];
 
 fn check_hooks_as_asked(case: &Case<'_>, report: &mut Report) {
-    // Each hook that is due, with the steps between which it must run.
+    let mut due = due_hooks(case);
+    for (index, step) in case.steps() {
+        let Step::Hook { hook, node } = step else { continue };
+        let found =
+            due.iter().position(|due| due.hook == *hook && due.node == *node && due.steps.contains(&index));
+        if let Some(found) = found {
+            due.remove(found);
+        } else {
+            report.in_step(index, format!("the {hook} hook for {node} is not due here"));
+        }
+    }
+
+    for DueHook { hook, node, .. } in due {
+        report.in_plan(format!("the {hook} hook for {node} does not run when it is due"));
+    }
+}
+
+/// A hook that must run once for a node.
+struct DueHook {
+    hook: Hook,
+    node: NodeRef,
+    /// The indices at which its step may be.
+    steps: Range<usize>,
+}
+
+fn due_hooks(case: &Case<'_>) -> Vec<DueHook> {
     let end = case.plan.steps.len();
-    let mut due =
-        Vec::from_iter(case.joins().map(|join| (Hook::Joined, NodeRef::from(join.host), join.index..end)));
+    let mut due = Vec::new();
+    for join in case.joins() {
+        due.push(DueHook { hook: Hook::Joined, node: join.host.into(), steps: join.index..end });
+    }
+
     for node in case.leaving_ids() {
         let marked = case.marks().find(|(_, nodes)| nodes.contains(&node)).map(|(index, _)| index);
         let empty = case.empty_waits().find(|(_, nodes)| nodes.contains(&node)).map(|(index, _)| index);
         let stopped = case.stops().find(|(_, stopped)| *stopped == node).map(|(index, _)| index);
-        let touched =
+        let shutdown =
             case.drains().chain(case.stops()).filter(|(_, it)| *it == node).map(|(index, _)| index).min();
-        let (leaves, removed) = if case.is_gone() { (marked, empty) } else { (empty, stopped) };
-        due.extend(leaves.map(|after| (Hook::Leaving, node.into(), after..touched.unwrap_or(end))));
-        due.extend(removed.map(|after| (Hook::Removed, node.into(), after..end)));
-    }
-    let asked = case.plan.request.operation.extra_options().hooks;
-    due.retain(|(hook, ..)| asked.contains(hook));
-    for (index, step) in case.steps() {
-        let Step::Hook { hook, node } = step else { continue };
-        match due.iter().position(|due| (&due.0, &due.1) == (hook, node) && due.2.contains(&index)) {
-            Some(found) => drop(due.remove(found)),
-            None => report.in_step(index, format!("the {hook} hook for {node} is not due here")),
+
+        let leaving_from = if case.is_gone() { marked } else { empty };
+        if let Some(from) = leaving_from {
+            let until = shutdown.unwrap_or(end);
+            due.push(DueHook { hook: Hook::Leaving, node: node.into(), steps: from..until });
+        }
+
+        let removed_from = if case.is_gone() { empty } else { stopped };
+        if let Some(from) = removed_from {
+            due.push(DueHook { hook: Hook::Removed, node: node.into(), steps: from..end });
         }
     }
-    for (hook, node, _) in due {
-        report.in_plan(format!("the {hook} hook for {node} does not run when it is due"));
-    }
+
+    let requested = case.plan.request.operation.extra_options().hooks;
+    due.retain(|due| requested.contains(&due.hook));
+    due
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Case, Report, Rule, list, rule};
 use crate::plan::Step;
 use crate::request::Finish;
-use crate::topology::{Address, NodeClass, NodeId};
+use crate::topology::{Address, NodeId};
 
 /// Cited by the rules that keep the cluster from shrinking during the replacement.
 const SIZE: &str =
@@ -16,7 +16,8 @@ pub(super) const RULES: &[Rule] = &[
         "one-by-one-size",
         SIZE,
         check_one_by_one_size,
-        "one by one the members are never fewer than before or after, and never more by more than leave at a time",
+        "one by one the members are never fewer than before or after, and never more by more than \
+         leave at a time",
     ),
     rule(
         "one-by-one-order",
@@ -30,18 +31,21 @@ fn check_one_by_one_size(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;
     }
-    let (before, after) = (case.plan.members_before, case.plan.members_after);
+
+    let before = case.plan.members_before;
+    let after = case.plan.members_after;
     let spare = case.plan.request.at_a_time(case.plan.leaving.len());
-    // A node that was left drained is not in `members_before`, so do not subtract it.
-    let counts =
-        |id: &&NodeId| case.fingerprint().nodes.get(id).is_none_or(|node| node.class != NodeClass::Leaving);
-    let (mut joined, mut left) = (0, 0);
+
+    let mut joined = 0;
+    let mut left = 0;
     for (index, step) in case.steps() {
         match step {
             Step::Join { .. } => joined += 1,
-            Step::Mark { nodes } => left += nodes.iter().filter(counts).count(),
+            // A node that was left drained is not in `members_before`, so do not subtract it.
+            Step::Mark { nodes } => left += nodes.iter().filter(|node| !case.was_leaving(**node)).count(),
             _ => continue,
         }
+
         let members = (before + joined).saturating_sub(left);
         if members < before.min(after) || members > before.max(after) + spare {
             report.in_step(
@@ -56,18 +60,21 @@ fn check_one_by_one_order(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;
     }
-    let stops = case.plan.request.options.finish == Finish::Stop;
+
     for join in case.joins() {
         let marked = case.marks().filter(|(i, _)| *i < join.index).flat_map(|(_, nodes)| nodes);
-        let has_left = |node: &&NodeId| {
-            let empty = case.empty_waits().any(|(i, nodes)| i < join.index && nodes.contains(node));
-            empty && (!stops || case.stops().any(|(i, stopped)| i < join.index && stopped == **node))
-        };
-        let still: Vec<&NodeId> = marked.filter(|node| !has_left(node)).collect();
+        let still: Vec<&NodeId> = marked.filter(|node| !has_left_before(case, **node, join.index)).collect();
         if !still.is_empty() {
             report.in_step(join.index, format!("host {} joins while {} leave", join.host, list(still)));
         }
     }
+}
+
+/// Returns `true` if the steps before `index` empty a node and, if that is requested, stop it.
+fn has_left_before(case: &Case<'_>, node: NodeId, index: usize) -> bool {
+    let is_empty = case.empty_waits().any(|(wait, nodes)| wait < index && nodes.contains(&node));
+    let must_stop = case.plan.request.options.finish == Finish::Stop;
+    is_empty && (!must_stop || case.stops().any(|(stop, stopped)| stop < index && stopped == node))
 }
 
 impl Case<'_> {
@@ -85,15 +92,21 @@ impl Case<'_> {
     /// Returns the lowest number of gateways that any step has. A one-by-one replacement omits the nodes that
     /// leave next, and adds the new nodes.
     pub(super) fn fewest_gateways(&self) -> usize {
-        let all = &self.plan.gateways;
-        let at = |index: usize| {
-            let left = self.left_or_leaving_next(index);
-            let there = all.iter().filter(|gateway| !left.contains(&gateway.node)).count();
-            there + self.joins().filter(|join| join.index < index).count()
-        };
-        let steps = self.joins().map(|join| join.index).chain(self.marks().map(|(index, _)| index));
-        let fewest = steps.filter(|_| self.is_one_by_one()).map(at).min();
-        fewest.unwrap_or(all.len()).min(all.len())
+        let planned = self.plan.gateways.len();
+        if !self.is_one_by_one() {
+            return planned;
+        }
+
+        let joins = self.joins().map(|join| join.index);
+        let marks = self.marks().map(|(index, _)| index);
+        joins.chain(marks).map(|index| self.count_gateways_at(index)).fold(planned, usize::min)
+    }
+
+    fn count_gateways_at(&self, index: usize) -> usize {
+        let left = self.left_or_leaving_next(index);
+        let remaining = self.plan.gateways.iter().filter(|gateway| !left.contains(&gateway.node)).count();
+        let joined = self.joins().filter(|join| join.index < index).count();
+        remaining + joined
     }
 
     /// Returns `true` if `address` may be in the join list at step `index` of a one-by-one replacement: it

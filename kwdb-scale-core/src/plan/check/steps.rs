@@ -203,8 +203,8 @@ fn check_join_address_free(case: &Case<'_>, report: &mut Report) {
         if !seen.insert(join.address) {
             report.in_step(join.index, format!("two nodes join at {}", join.address));
         }
-        let stays = |id: &NodeId| !(case.is_gone() && case.plan.leaving.iter().any(|l| l.node == *id));
-        let nodes = case.fingerprint().nodes.iter().filter(|(id, _)| stays(id));
+
+        let nodes = case.fingerprint().nodes.iter().filter(|(id, _)| !case.removes_as_dead(**id));
         for (id, _) in nodes.filter(|(_, n)| n.is_at(join.address)) {
             report.in_step(join.index, format!("node {} is at {} already", id.0, join.address));
         }
@@ -238,6 +238,7 @@ fn check_clear_as_asked(case: &Case<'_>, report: &mut Report) {
         if directories.is_empty() {
             report.in_step(index, "no directory is named");
         }
+
         for directory in directories {
             let fits = match asked {
                 OldData::Refuse => false,
@@ -263,6 +264,7 @@ fn check_clear_removed_only(case: &Case<'_>, report: &mut Report) {
         if nodes.is_empty() || stores.is_empty() {
             report.in_step(index, "nobody is named whose data it is, or no store of theirs");
         }
+
         for node in nodes {
             if case.fingerprint().nodes.contains_key(node) {
                 report.in_step(index, format!("node {} is not removed", node.0));
@@ -271,6 +273,7 @@ fn check_clear_removed_only(case: &Case<'_>, report: &mut Report) {
                 report.in_step(index, format!("node {} is none that ever joined", node.0));
             }
         }
+
         for (id, other) in &case.fingerprint().nodes {
             for store in other.stores.intersection(stores) {
                 report.in_step(index, format!("store {} is node {}'s", store.0, id.0));
@@ -286,13 +289,12 @@ fn check_clear_own_directories(case: &Case<'_>, report: &mut Report) {
         }
         for directory in directories {
             let path = directory.path.as_str();
-            let parts: Vec<&str> = path.split('/').skip(1).collect();
-            let odd = parts.iter().any(|p| matches!(*p, "." | ".."));
-            if !path.starts_with('/') || odd || parts.iter().filter(|p| !p.is_empty()).count() < 2 {
+            if !is_safe_to_clear(path) {
                 report.in_step(index, format!("{path} is no directory of a node's own"));
             }
-            let parent = |p: &str| p.trim_end_matches('/').rsplit_once('/').map(|(dir, _)| dir.to_owned());
-            if directory.aside.as_deref().is_some_and(|a| parent(a) != parent(path) || a == path) {
+            if let Some(aside) = &directory.aside
+                && (parent_directory(aside) != parent_directory(path) || aside == path)
+            {
                 report.in_step(
                     index,
                     format!("{path} would be moved out of its parent directory, or onto itself"),
@@ -300,6 +302,17 @@ fn check_clear_own_directories(case: &Case<'_>, report: &mut Report) {
             }
         }
     }
+}
+
+/// Returns `true` for an absolute path at least two levels deep, without `.` or `..`.
+fn is_safe_to_clear(path: &str) -> bool {
+    let components: Vec<&str> = path.split('/').filter(|component| !component.is_empty()).collect();
+    let has_dots = components.iter().any(|component| matches!(*component, "." | ".."));
+    path.starts_with('/') && !has_dots && components.len() >= 2
+}
+
+fn parent_directory(path: &str) -> Option<&str> {
+    path.trim_end_matches('/').rsplit_once('/').map(|(parent, _)| parent)
 }
 
 fn check_install_as_asked(case: &Case<'_>, report: &mut Report) {
@@ -335,6 +348,7 @@ fn check_join_list(case: &Case<'_>, report: &mut Report) {
         for address in repeated(join.join) {
             report.in_step(join.index, format!("{address} is twice in the join list"));
         }
+
         for address in join.join {
             if address == join.address {
                 report.in_step(join.index, format!("the node is to join itself at {address}"));
@@ -347,10 +361,12 @@ fn check_join_list(case: &Case<'_>, report: &mut Report) {
             if case.members_at(address).any(|id| survivors.contains(&id)) {
                 continue;
             }
+
             let is_leaving = case.plan.leaving.iter().any(|l| l.address == *address);
             let whose = if is_leaving { "a leaving node's" } else { "no live member's" };
             report.in_step(join.index, format!("{address} in the join list is {whose}"));
         }
+
         if join.join.is_empty() {
             report.in_step(join.index, "the join list is empty: the node would wait for an init for ever");
         }
@@ -366,6 +382,7 @@ fn check_balance_placed(case: &Case<'_>, report: &mut Report) {
     let last_join = case.joins().map(|j| j.index).max();
     let mark = case.marks().map(|(i, _)| i).min();
     let last_wait = case.empty_waits().map(|(i, _)| i).max();
+
     for (n, index) in balance_steps(case).enumerate() {
         if n > 0 {
             report.in_step(index, "balance is awaited a second time");
@@ -406,10 +423,9 @@ fn check_balance_as_asked(case: &Case<'_>, report: &mut Report) {
 
 fn check_mark_once(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
-    let at_a_time = match case.is_gone() {
-        true => leaving.len().max(1),
-        false => case.plan.request.at_a_time(leaving.len()),
-    };
+    let at_a_time =
+        if case.is_gone() { leaving.len().max(1) } else { case.plan.request.at_a_time(leaving.len()) };
+
     let mut marked = BTreeSet::new();
     for (index, nodes) in case.marks() {
         if nodes.is_empty() {
@@ -423,12 +439,15 @@ fn check_mark_once(case: &Case<'_>, report: &mut Report) {
                 report.in_step(index, format!("node {} is marked and does not leave", node.0));
             }
         }
+
+        // Only the last batch may be smaller.
         let left = leaving.len().saturating_sub(marked.len());
         if nodes.len() > at_a_time || (nodes.len() < at_a_time && left > 0) {
             let asked = format!("{} nodes are marked, {at_a_time} at a time were asked for", nodes.len());
             report.in_step(index, asked);
         }
     }
+
     for node in leaving.difference(&marked) {
         report.in_plan(format!("node {} leaves and is never marked", node.0));
     }
@@ -483,6 +502,7 @@ fn check_empty_covers(case: &Case<'_>, report: &mut Report) {
             awaited.insert(*node);
         }
     }
+
     for node in leaving.difference(&awaited) {
         report.in_plan(format!("node {} leaves and is never awaited empty", node.0));
     }
@@ -560,31 +580,31 @@ fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
 }
 
 fn has_own_rule(case: &Case<'_>, setting: &str) -> bool {
-    case.is_gone() && setting == super::gone::REPAIR || RATE_SETTINGS.contains(&setting)
+    (case.is_gone() && setting == super::gone::REPAIR) || RATE_SETTINGS.contains(&setting)
+}
+
+/// Returns `true` for every step except those that change settings, and the verification.
+fn is_work(step: &Step) -> bool {
+    !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. } | Step::Verify { .. })
 }
 
 fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
-    let rate = case
-        .plan
-        .request
-        .operation
-        .extra_options()
-        .rate
-        .filter(|_| !case.plan.steps.is_empty())
-        .map(String::from);
-    let is_work = |(_, step): &(usize, &Step)| {
-        !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. } | Step::Verify { .. })
-    };
-    let work: Vec<usize> = case.steps().filter(is_work).map(|(index, _)| index).collect();
+    let requested = case.plan.request.operation.extra_options().rate;
+    let rate = if case.plan.steps.is_empty() { None } else { requested.map(String::from) };
+    let work: Vec<usize> = case.steps().filter(|(_, step)| is_work(step)).map(|(index, _)| index).collect();
+
     for setting in RATE_SETTINGS {
-        let (mut set, mut restored) = (0, 0);
+        // The time budget may accompany a rate, with any value. The other settings must equal the rate.
+        let is_budget = setting == TIME_BUDGET;
+        let mut set = 0;
+        let mut restored = 0;
         for (index, step) in case.steps() {
             match step {
                 Step::SetSetting { name, value } if name == setting => {
                     set += 1;
-                    if rate.as_ref().is_none_or(|rate| name != TIME_BUDGET && value != rate)
-                        || work.first() < Some(&index)
-                    {
+                    let is_requested = rate.as_ref().is_some_and(|rate| is_budget || value == rate);
+                    let precedes_work = work.first().is_some_and(|first| index < *first);
+                    if !is_requested || !precedes_work {
                         report.in_step(
                             index,
                             format!("{name} is set to '{value}' unasked, or after the work has begun"),
@@ -593,14 +613,16 @@ fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
                 }
                 Step::RestoreSetting { name } if name == setting => {
                     restored += 1;
-                    if work.last() > Some(&index) {
+                    if work.last().is_some_and(|last| index < *last) {
                         report.in_step(index, format!("{name} is restored before the work has ended"));
                     }
                 }
                 _ => {}
             }
         }
-        if set > 1 || set != restored || set == 0 && rate.is_some() && setting != TIME_BUDGET {
+
+        let is_missing = set == 0 && rate.is_some() && !is_budget;
+        if set > 1 || set != restored || is_missing {
             report.in_plan(format!("{setting} is set {set} times and restored {restored} times"));
         }
     }
@@ -609,6 +631,7 @@ fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
 fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
     let asked =
         case.plan.request.options.redistribution != Redistribution::Leave && !case.plan.steps.is_empty();
+
     let mut set = false;
     for (index, step) in case.steps() {
         let Step::SetSetting { name, value } = step else { continue };
@@ -629,6 +652,7 @@ fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
         }
         set = true;
     }
+
     // The step may be omitted if the setting is already off. The fingerprint holds the value, so a later
     // change is detected as drift.
     let value = case.fingerprint().settings.get(REDISTRIBUTION).and_then(|v| v.known());
@@ -644,12 +668,14 @@ fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
         .filter(|name| !has_own_rule(case, name))
         .collect();
     let asked = case.plan.request.options.redistribution == Redistribution::OffDuring;
+
     let mut restored = Vec::new();
     for (index, step) in case.steps() {
         let Step::RestoreSetting { name } = step else { continue };
         if has_own_rule(case, name) {
             continue;
         }
+
         if !asked {
             report.in_step(index, format!("{name} is restored unasked"));
         }
@@ -660,13 +686,14 @@ fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
             report.in_step(index, format!("{name} is restored twice"));
         }
         restored.push(name);
-        let follows = case.steps().filter(|(i, _)| *i > index);
-        for (later, step) in
-            follows.filter(|(_, s)| !matches!(s, Step::Verify { .. } | Step::RestoreSetting { .. }))
-        {
-            report.in_step(later, format!("{} comes after {name} was restored", step.name()));
+
+        for (later, step) in case.steps().skip(index + 1) {
+            if !matches!(step, Step::Verify { .. } | Step::RestoreSetting { .. }) {
+                report.in_step(later, format!("{} comes after {name} was restored", step.name()));
+            }
         }
     }
+
     if asked {
         for name in set.iter().filter(|name| !restored.contains(name)) {
             report.in_plan(format!("{name} was to be restored and is not"));
@@ -692,11 +719,12 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
     else {
         return;
     };
-    let nodes = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
+
+    let as_set = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
     for twice in repeated(members).into_iter().chain(repeated(left)) {
         report.in_step(index, format!("node {} is verified twice", twice.0));
     }
-    if nodes(members) != case.survivors() {
+    if as_set(members) != case.survivors() {
         report.in_step(
             index,
             format!(
@@ -706,12 +734,13 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
             ),
         );
     }
-    if nodes(left) != case.leaving_ids() {
+    if as_set(left) != case.leaving_ids() {
         report.in_step(
             index,
             format!("{} are verified as gone, {} leave", list(left), list(case.leaving_ids())),
         );
     }
+
     let hosts: BTreeSet<&HostName> = case.plan.change.add.iter().collect();
     if joined.iter().collect::<BTreeSet<_>>() != hosts || !repeated(joined).is_empty() {
         report.in_step(
@@ -719,6 +748,7 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
             format!("new nodes of hosts {} are verified, {} join", list(joined), list(&case.plan.change.add)),
         );
     }
+
     let expected = if case.is_gone() { Finish::Stop } else { case.plan.request.options.finish };
     if *finish != expected {
         report.in_step(index, "the verification expects another finish than was asked for");
