@@ -20,7 +20,8 @@ use crate::host_facts::{AuthorityFacts, HostFacts};
 use crate::policy::{DEDUP_RULE, LOAD_BASED, READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET};
 use crate::request::Inventory;
 use crate::rows::{
-    Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StoreRow, ZoneRow,
+    Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StatementsRow,
+    StoreRow, ZoneRow,
 };
 use crate::schema::{self, ReadError};
 use crate::topology::{
@@ -193,10 +194,9 @@ impl Node {
     /// Returns `true` if the node is dead, or is leaving and its liveness record has expired. Gossip may no
     /// longer have its descriptor.
     pub(crate) fn is_silent(&self) -> bool {
-        self.class == NodeClass::Dead
-            || self.class == NodeClass::Leaving
-                && self.is_available == Fact::Known(false)
-                && self.upgrading == Fact::Known(false)
+        // A node that is not upgrading is unavailable only if its record has expired.
+        let has_expired = self.is_available == Fact::Known(false) && self.upgrading == Fact::Known(false);
+        self.class == NodeClass::Dead || (self.class == NodeClass::Leaving && has_expired)
     }
 
     /// Returns `true` if both `is_available` and `is_live` are true.
@@ -234,41 +234,47 @@ pub fn view_survey() -> Vec<Query> {
     vec![Query::Cluster, Query::Liveness]
 }
 
+/// The rows of an answer, with the server's clock when it answered.
 struct TimedFact<'a, T> {
     value: Fact<&'a T>,
     time: Fact<Timestamp>,
 }
 
-fn find<'a, T>(
+/// Returns a gateway's first usable answer to a query, or else the reason for its last failure.
+fn find_answer<'a, T>(
     replies: &'a [Reply],
     gateway: &Address,
-    what: &str,
-    pick: impl Fn(&'a Rows) -> Option<&'a T>,
-    asks: impl Fn(&Query) -> bool,
+    query_name: &str,
+    pick_rows: impl Fn(&'a Rows) -> Option<&'a T>,
+    is_query: impl Fn(&Query) -> bool,
 ) -> TimedFact<'a, T> {
-    let mut why = format!("{what} was not asked of {gateway}");
-    for reply in replies.iter().filter(|r| r.gateway == *gateway && asks(&r.query)) {
+    let mut why = format!("{query_name} was not asked of {gateway}");
+    for reply in replies.iter().filter(|reply| reply.gateway == *gateway && is_query(&reply.query)) {
         match &reply.result {
-            Ok(answer) => match pick(&answer.rows) {
-                Some(value) => {
-                    return TimedFact { value: Fact::Known(value), time: Fact::Known(answer.server_time) };
+            Ok(answer) => {
+                if let Some(rows) = pick_rows(&answer.rows) {
+                    return TimedFact { value: Fact::Known(rows), time: Fact::Known(answer.server_time) };
                 }
-                None => why = format!("{gateway} answered {what} with other rows"),
-            },
-            Err(e) => why = e.clone(),
+                why = format!("{gateway} answered {query_name} with other rows");
+            }
+            Err(error) => why = error.clone(),
         }
     }
+
     TimedFact { value: Fact::Unknown(why.clone()), time: Fact::Unknown(why) }
 }
 
-macro_rules! find {
+/// Finds the answer for a variant that has the same name in [`Query`] and [`Rows`].
+macro_rules! find_answer {
     ($replies:expr, $gateway:expr, $variant:ident) => {
-        find($replies, $gateway, stringify!($variant), |r| if let Rows::$variant(v) = r { Some(v) } else { None }, |q| {
-            matches!(q, find!(@query $variant))
-        })
+        find_answer(
+            $replies,
+            $gateway,
+            stringify!($variant),
+            |rows| if let Rows::$variant(rows) = rows { Some(rows) } else { None },
+            |query| matches!(query, Query::$variant { .. }),
+        )
     };
-    (@query Settings) => { Query::Settings(_) };
-    (@query $variant:ident) => { Query::$variant };
 }
 
 impl Observation {
@@ -284,55 +290,55 @@ impl Observation {
     /// facts come from the gateway `primary`, and the replies of other gateways become
     /// [`other_views`](Self::other_views). `hosts` contains the results of inspecting hosts.
     pub fn build(primary: &Address, replies: &[Reply], hosts: BTreeMap<HostName, Fact<HostFacts>>) -> Self {
-        let cluster = find!(replies, primary, Cluster).value;
-        let liveness = find!(replies, primary, Liveness);
-        let nodes = find!(replies, primary, Nodes).value;
-        let stores = find!(replies, primary, Stores).value;
-        let ranges = find!(replies, primary, Ranges).value;
-        let zones = find!(replies, primary, Zones).value;
-        let jobs = find!(replies, primary, Jobs).value;
-        let settings = find!(replies, primary, Settings).value;
-        let counts = ranges.as_ref().map(|r| count_replicas(r));
+        let cluster = find_answer!(replies, primary, Cluster).value;
+        let liveness = find_answer!(replies, primary, Liveness);
+        let gossip = find_answer!(replies, primary, Nodes).value;
+        let stores = find_answer!(replies, primary, Stores).value;
+        let ranges = find_answer!(replies, primary, Ranges).value;
+        let zones = find_answer!(replies, primary, Zones).value;
+        let jobs = find_answer!(replies, primary, Jobs).value;
+        let settings = find_answer!(replies, primary, Settings).value;
+        let statements = find_answer!(replies, primary, Statements).value;
 
-        let node_table = match (&liveness.value, &liveness.time) {
-            (Fact::Known(rows), Fact::Known(now)) => build_nodes(
-                rows,
-                *now,
-                nodes.as_ref().map(|n| n.as_slice()),
-                stores.as_ref().map(|s| s.as_slice()),
-                counts.as_ref(),
-            ),
+        let counts = ranges.as_ref().map(|ranges| count_replicas_by_store(ranges));
+        let nodes = match (&liveness.value, &liveness.time) {
+            (Fact::Known(rows), Fact::Known(now)) => {
+                let sources =
+                    NodeSources::new(*now, gossip.map(Vec::as_slice), stores.map(Vec::as_slice), counts);
+                rows.iter().map(|row| (row.node_id, sources.build_node(row))).collect()
+            }
             _ => BTreeMap::new(),
         };
-        // The gateway lists at least this query itself, so an empty answer is incomplete.
-        let runs_no_export = find!(replies, primary, Statements).value.known().is_some_and(|rows| {
-            let is_removed = |id| node_table.get(id).is_some_and(|node| node.class == NodeClass::Removed);
-            !rows.is_empty()
-                && rows.iter().all(|row| row.runs_export == Some(false) || is_removed(&row.node_id))
-        });
-        let mut others: Vec<Address> = Vec::new();
-        for reply in replies {
-            if reply.gateway != *primary && !others.contains(&reply.gateway) {
-                others.push(reply.gateway.clone());
-            }
+
+        // KWDB lists an interrupted export as running for ever.
+        let mut jobs = jobs.map(Clone::clone);
+        if let Fact::Known(jobs) = &mut jobs
+            && let Fact::Known(statements) = statements
+            && no_node_runs_export(statements, &nodes)
+        {
+            jobs.retain(|job| !job.is_export());
         }
+
+        let is_admin = match &cluster {
+            Fact::Known(row) => Fact::from_option(row.is_admin, "is_admin is NULL"),
+            Fact::Unknown(why) => Fact::Unknown(why.clone()),
+        };
+
         Self {
             schema: SCHEMA.to_owned(),
             gateway: primary.clone(),
             gateway_node: cluster.clone().map(|c: &ClusterRow| c.gateway_node),
             server_time: liveness.time,
-            cluster_id: cluster.clone().map(|c: &ClusterRow| c.cluster_id.clone()),
-            is_admin: flatten(cluster, "is_admin", |c| c.is_admin),
+            cluster_id: cluster.map(|c: &ClusterRow| c.cluster_id.clone()),
+            is_admin,
             membership: liveness.value.map(|_| ()),
-            nodes: node_table,
+            nodes,
             ranges: ranges.map(Clone::clone),
             zones: zones.map(Clone::clone),
             settings: settings
                 .map(|rows| rows.iter().map(|row| (row.name.clone(), row.value.clone())).collect()),
-            jobs: jobs.map(|rows| {
-                rows.iter().filter(|job| !(job.is_export() && runs_no_export)).cloned().collect()
-            }),
-            other_views: others.into_iter().map(|gateway| build_view(primary, gateway, replies)).collect(),
+            jobs,
+            other_views: build_other_views(primary, replies),
             hosts,
             reach: Vec::new(),
             authority: None,
@@ -409,11 +415,15 @@ impl Observation {
 
     /// Returns the value of a rate setting in bytes a second, or the release's default if it was not read.
     pub(crate) fn rate(&self, name: &str) -> u64 {
-        let read =
-            self.setting(name).known().copied().flatten().and_then(parse_size).filter(|rate| *rate > 0);
-        read.unwrap_or_else(|| {
-            u64::from(Capabilities::of(self.version().known().copied()).snapshot_mib_per_s) << 20
-        })
+        if let Fact::Known(Some(text)) = self.setting(name)
+            && let Some(rate) = parse_size(text)
+            && rate > 0
+        {
+            return rate;
+        }
+
+        let release = Capabilities::of(self.version().known().copied());
+        u64::from(release.snapshot_mib_per_s) << 20
     }
 
     /// Returns the value of [`SYNC_PERIOD`] if it makes KWDB acknowledge time-series rows before another replica has them
@@ -425,7 +435,8 @@ impl Observation {
         if !may_be_newer && !releases.any(|release| Capabilities::of(Some(release)).async_consensus) {
             return Fact::Known(None);
         }
-        self.setting(SYNC_PERIOD).map(|period| period.filter(|p| p.chars().any(|c| matches!(c, '1'..='9'))))
+
+        self.setting(SYNC_PERIOD).map(|period| period.filter(|text| has_nonzero_digit(text)))
     }
 
     /// Returns `true` if the cluster is known to have time-series ranges.
@@ -447,14 +458,24 @@ impl Observation {
     }
 }
 
-fn flatten<T>(row: Fact<&T>, what: &str, get: impl Fn(&T) -> Option<bool>) -> Fact<bool> {
-    match row {
-        Fact::Known(row) => Fact::from_option(get(row), format!("{what} is NULL")),
-        Fact::Unknown(why) => Fact::Unknown(why),
-    }
+fn has_nonzero_digit(text: &str) -> bool {
+    text.chars().any(|c| matches!(c, '1'..='9'))
 }
 
-fn count_replicas(ranges: &[RangeRow]) -> BTreeMap<StoreId, u64> {
+/// Returns `true` if every listed node that is not removed reports that it runs no export.
+fn no_node_runs_export(statements: &[StatementsRow], nodes: &BTreeMap<NodeId, Node>) -> bool {
+    // The gateway lists at least this query itself, so an empty answer is incomplete.
+    if statements.is_empty() {
+        return false;
+    }
+
+    statements.iter().all(|row| {
+        row.runs_export == Some(false)
+            || nodes.get(&row.node_id).is_some_and(|node| node.class == NodeClass::Removed)
+    })
+}
+
+fn count_replicas_by_store(ranges: &[RangeRow]) -> BTreeMap<StoreId, u64> {
     let mut counts = BTreeMap::new();
     for range in ranges {
         let stores: BTreeSet<_> = range.replicas.iter().chain(&range.learners).copied().collect();
@@ -465,123 +486,150 @@ fn count_replicas(ranges: &[RangeRow]) -> BTreeMap<StoreId, u64> {
     counts
 }
 
+/// Builds a view for each gateway but `primary`, in the order in which they were first queried.
+fn build_other_views(primary: &Address, replies: &[Reply]) -> Vec<View> {
+    let mut views: Vec<View> = Vec::new();
+    for Reply { gateway, .. } in replies {
+        if gateway != primary && !views.iter().any(|view| view.gateway == *gateway) {
+            views.push(build_view(primary, gateway.clone(), replies));
+        }
+    }
+    views
+}
+
 fn build_view(primary: &Address, gateway: Address, replies: &[Reply]) -> View {
-    let cluster = find!(replies, &gateway, Cluster).value;
-    let liveness = find!(replies, &gateway, Liveness);
+    let cluster = find_answer!(replies, &gateway, Cluster).value;
+    let liveness = find_answer!(replies, &gateway, Liveness);
     View {
         node: cluster.clone().map(|c: &ClusterRow| c.gateway_node),
         cluster_id: cluster.map(|c| c.cluster_id.clone()),
         server_time: liveness.time,
         liveness: liveness.value.map(Clone::clone),
-        skew: skew(primary, &gateway, replies),
+        skew: clock_skew(primary, &gateway, replies),
         gateway,
     }
 }
 
 /// Computes [`View::skew`]. Assumes that the queries ran one after another, in the order of `replies`.
-fn skew(primary: &Address, gateway: &Address, replies: &[Reply]) -> Fact<SignedDuration> {
+fn clock_skew(primary: &Address, gateway: &Address, replies: &[Reply]) -> Fact<SignedDuration> {
     let why = "the first gateway did not answer before and after";
-    let time = |r: &Reply| r.result.as_ref().ok().map(|a| a.server_time);
-    let asked = |r: &Reply| r.gateway == *gateway && r.query == Query::Liveness;
-    let Some(at) = replies.iter().position(asked) else { return Fact::unknown(why) };
-    let (before, after) = replies.split_at(at);
-    let first = before.iter().rev().filter(|r| r.gateway == *primary).find_map(time);
-    let last = after.iter().filter(|r| r.gateway == *primary).find_map(time);
-    match (after.first().and_then(time), first, last) {
-        (Some(theirs), Some(first), _) if theirs < first => Fact::Known(theirs.duration_since(first)),
-        (Some(theirs), _, Some(last)) if theirs > last => Fact::Known(theirs.duration_since(last)),
-        (Some(_), Some(_), Some(_)) => Fact::Known(SignedDuration::ZERO),
+    let position =
+        replies.iter().position(|reply| reply.gateway == *gateway && reply.query == Query::Liveness);
+    let Some(position) = position else { return Fact::unknown(why) };
+    let (before, after) = replies.split_at(position);
+    let Some(time) = after.first().and_then(server_time_of) else { return Fact::unknown(why) };
+
+    // If the clocks agree, `time` lies between the primary's previous answer and its next one.
+    let earliest = before.iter().rev().filter(|reply| reply.gateway == *primary).find_map(server_time_of);
+    let latest = after.iter().filter(|reply| reply.gateway == *primary).find_map(server_time_of);
+    match (earliest, latest) {
+        (Some(earliest), _) if time < earliest => Fact::Known(time.duration_since(earliest)),
+        (_, Some(latest)) if time > latest => Fact::Known(time.duration_since(latest)),
+        (Some(_), Some(_)) => Fact::Known(SignedDuration::ZERO),
         _ => Fact::unknown(why),
     }
 }
 
-fn build_nodes(
-    liveness: &[LivenessRow],
+fn server_time_of(reply: &Reply) -> Option<Timestamp> {
+    reply.result.as_ref().ok().map(|answer| answer.server_time)
+}
+
+/// The answers that complete a liveness record to a [`Node`].
+struct NodeSources<'a> {
     now: Timestamp,
-    nodes: Fact<&[NodeRow]>,
-    stores: Fact<&[StoreRow]>,
-    counts: Fact<&BTreeMap<StoreId, u64>>,
-) -> BTreeMap<NodeId, Node> {
-    let owned: BTreeSet<StoreId> =
-        stores.known().into_iter().flat_map(|rows| rows.iter().map(|s| s.store_id)).collect();
-    let mut table = BTreeMap::new();
-    for row in liveness {
-        let id = row.node_id;
-        let detail = nodes.known().and_then(|rows| rows.iter().find(|n| n.node_id == id));
-        let no_detail = nodes
-            .why_unknown()
-            .map_or_else(|| format!("the gateway's gossip has no descriptor of {id}"), str::to_owned);
-        let text = |what: &str| match detail {
-            Some(_) => format!("{what} of {id} is NULL"),
-            None => no_detail.clone(),
+    gossip: Fact<&'a [NodeRow]>,
+    stores: Fact<&'a [StoreRow]>,
+    /// The ids of `stores`.
+    reported_stores: BTreeSet<StoreId>,
+    replica_counts: Fact<BTreeMap<StoreId, u64>>,
+}
+
+impl<'a> NodeSources<'a> {
+    fn new(
+        now: Timestamp,
+        gossip: Fact<&'a [NodeRow]>,
+        stores: Fact<&'a [StoreRow]>,
+        replica_counts: Fact<BTreeMap<StoreId, u64>>,
+    ) -> Self {
+        let store_rows = stores.known().copied().unwrap_or_default();
+        let reported_stores = store_rows.iter().map(|row| row.store_id).collect();
+        Self { now, gossip, stores, reported_stores, replica_counts }
+    }
+
+    fn build_node(&self, liveness: &LivenessRow) -> Node {
+        let id = liveness.node_id;
+        let descriptor = self.gossip.known().and_then(|rows| rows.iter().find(|row| row.node_id == id));
+        let store_rows = self.stores.known().copied().unwrap_or_default();
+        let own_stores: Vec<&StoreRow> = store_rows.iter().filter(|row| row.node_id == id).collect();
+
+        let why_null = |column: &str| format!("{column} of {id} is NULL");
+        let why_missing = |column: &str| match (descriptor, self.gossip.why_unknown()) {
+            (Some(_), _) => why_null(column),
+            (None, Some(why)) => why.to_owned(),
+            (None, None) => format!("the gateway's gossip has no descriptor of {id}"),
         };
-        let own_stores: Vec<&StoreRow> =
-            stores.known().into_iter().flat_map(|rows| rows.iter().filter(|s| s.node_id == id)).collect();
+
         // Gossip drops a node two hours after it stops, or when all other nodes restart. Its status row
         // remains.
-        let gossiped = detail.and_then(|d| d.address.clone());
-        let address = gossiped.or_else(|| own_stores.iter().find_map(|s| s.node_address.clone()));
-        let replicas = node_replicas(id, &own_stores, &stores, &owned, &counts);
-        let expired = row.expiration.map(|e| e <= now);
-        let upgrading = Fact::from_option(row.upgrading, format!("upgrading of {id} is NULL"));
-        let is_available = match (expired, row.upgrading) {
+        let gossiped = descriptor.and_then(|d| d.address.clone());
+        let address = gossiped.or_else(|| own_stores.iter().find_map(|row| row.node_address.clone()));
+
+        let replicas = self.count_node_replicas(id, &own_stores);
+        let expired = liveness.expiration.map(|expiration| expiration <= self.now);
+        let is_available = match (expired, liveness.upgrading) {
             (Some(true), _) => Fact::Known(false),
             (Some(false), Some(upgrading)) => Fact::Known(!upgrading),
-            _ => Fact::unknown(format!("expiration of {id} is NULL")),
+            _ => Fact::unknown(why_null("expiration")),
         };
-        let node = Node {
-            id,
-            class: classify(row.decommissioning, expired, &replicas),
-            is_available,
-            is_live: Fact::from_option(detail.and_then(|d| d.is_live), text("is_live")),
-            decommissioning: Fact::from_option(
-                row.decommissioning,
-                format!("decommissioning of {id} is NULL"),
-            ),
-            draining: Fact::from_option(row.draining, format!("draining of {id} is NULL")),
-            upgrading,
-            expiration: Fact::from_option(row.expiration, format!("expiration of {id} is NULL")),
-            address: Fact::from_option(address, text("address")),
-            sql_address: Fact::from_option(detail.and_then(|d| d.sql_address.clone()), text("sql_address")),
-            locality: Fact::from_option(detail.and_then(|d| d.locality.clone()), text("locality")),
-            start_mode: Fact::from_option(detail.and_then(|d| d.start_mode.clone()), text("start_mode")),
-            build: Fact::from_option(detail.and_then(|d| d.build.clone()), text("build")),
-            started_at: Fact::from_option(detail.and_then(|d| d.started_at), text("started_at")),
-            stores: own_stores
-                .into_iter()
-                .map(|status| {
-                    let replicas = counts.clone().map(|c| c.get(&status.store_id).copied().unwrap_or(0));
-                    (status.store_id, Store { id: status.store_id, status: status.clone(), replicas })
-                })
-                .collect(),
-            replicas,
-        };
-        table.insert(id, node);
-    }
-    table
-}
 
-/// Counts a node's replicas in the range descriptors. For a node without a status row, the count is zero only
-/// if every store in the descriptors is known to belong to another node. Otherwise it is unknown.
-fn node_replicas(
-    id: NodeId,
-    own: &[&StoreRow],
-    stores: &Fact<&[StoreRow]>,
-    owned: &BTreeSet<StoreId>,
-    counts: &Fact<&BTreeMap<StoreId, u64>>,
-) -> Fact<u64> {
-    match (stores, counts) {
-        (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => Fact::Unknown(why.clone()),
-        (Fact::Known(_), Fact::Known(counts)) => {
-            if own.is_empty() && counts.keys().any(|s| !owned.contains(s)) {
-                return Fact::unknown(format!("no store of {id} is known"));
-            }
-            Fact::Known(own.iter().map(|s| counts.get(&s.store_id).copied().unwrap_or(0)).sum())
+        Node {
+            id,
+            class: classify_node(liveness.decommissioning, expired, &replicas),
+            is_available,
+            is_live: Fact::from_option(descriptor.and_then(|d| d.is_live), why_missing("is_live")),
+            decommissioning: Fact::from_option(liveness.decommissioning, why_null("decommissioning")),
+            draining: Fact::from_option(liveness.draining, why_null("draining")),
+            upgrading: Fact::from_option(liveness.upgrading, why_null("upgrading")),
+            expiration: Fact::from_option(liveness.expiration, why_null("expiration")),
+            address: Fact::from_option(address, why_missing("address")),
+            sql_address: Fact::from_option(
+                descriptor.and_then(|d| d.sql_address.clone()),
+                why_missing("sql_address"),
+            ),
+            locality: Fact::from_option(descriptor.and_then(|d| d.locality.clone()), why_missing("locality")),
+            start_mode: Fact::from_option(
+                descriptor.and_then(|d| d.start_mode.clone()),
+                why_missing("start_mode"),
+            ),
+            build: Fact::from_option(descriptor.and_then(|d| d.build.clone()), why_missing("build")),
+            started_at: Fact::from_option(descriptor.and_then(|d| d.started_at), why_missing("started_at")),
+            stores: own_stores.into_iter().map(|row| (row.store_id, self.build_store(row))).collect(),
+            replicas,
         }
     }
+
+    fn build_store(&self, status: &StoreRow) -> Store {
+        let id = status.store_id;
+        let replicas = self.replica_counts.as_ref().map(|counts| counts.get(&id).copied().unwrap_or(0));
+        Store { id, status: status.clone(), replicas }
+    }
+
+    /// Counts a node's replicas in the range descriptors. For a node without a status row, the count is zero
+    /// only if every store in the descriptors is known to belong to another node. Otherwise it is unknown.
+    fn count_node_replicas(&self, id: NodeId, own_stores: &[&StoreRow]) -> Fact<u64> {
+        let counts = match (&self.stores, &self.replica_counts) {
+            (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => return Fact::Unknown(why.clone()),
+            (Fact::Known(_), Fact::Known(counts)) => counts,
+        };
+
+        if own_stores.is_empty() && counts.keys().any(|store| !self.reported_stores.contains(store)) {
+            return Fact::unknown(format!("no store of {id} is known"));
+        }
+        Fact::Known(own_stores.iter().filter_map(|row| counts.get(&row.store_id)).sum())
+    }
 }
 
-fn classify(decommissioning: Option<bool>, expired: Option<bool>, replicas: &Fact<u64>) -> NodeClass {
+fn classify_node(decommissioning: Option<bool>, expired: Option<bool>, replicas: &Fact<u64>) -> NodeClass {
     match (decommissioning, expired) {
         (Some(false), Some(false)) => NodeClass::Member,
         (Some(false), Some(true)) => NodeClass::Dead,

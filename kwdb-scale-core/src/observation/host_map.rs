@@ -23,6 +23,7 @@ impl<'a> HostMap<'a> {
     pub fn new(observation: &'a Observation, inventory: &'a Inventory) -> Self {
         // If two hosts have the same address, the first one wins.
         let hosts = inventory.hosts.iter().rev().map(|(name, host)| (&host.address, name)).collect();
+
         let mut nodes: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for node in observation.nodes.values() {
             if let Some(address) = node.address.known() {
@@ -37,19 +38,22 @@ impl<'a> HostMap<'a> {
     /// A dead node whose address a live member uses has no host: the host belongs to that member.
     pub fn host_of(&self, node: &Node) -> Option<&'a HostName> {
         let address = node.address.known()?;
-        let mut there = self.nodes.get(address).into_iter().flatten();
-        let is_taken = node.is_silent() && there.any(|other| other.class == NodeClass::Member);
-        self.hosts.get(address).copied().filter(|_| !is_taken)
+        let mut at_address = self.nodes.get(address).into_iter().flatten();
+        if node.is_silent() && at_address.any(|other| other.class == NodeClass::Member) {
+            return None;
+        }
+
+        self.hosts.get(address).copied()
     }
 
     /// Returns the nodes of a host that are not removed, by id. More than one is a conflict.
     pub fn nodes_on(&self, host: &HostName) -> Vec<&'a Node> {
-        self.all_on(host).filter(|node| node.class != NodeClass::Removed).collect()
+        self.all_nodes_on(host).filter(|node| node.class != NodeClass::Removed).collect()
     }
 
     /// Returns the removed nodes of a host, by id.
     pub fn removed_from(&self, host: &HostName) -> Vec<&'a Node> {
-        self.all_on(host).filter(|node| node.class == NodeClass::Removed).collect()
+        self.all_nodes_on(host).filter(|node| node.class == NodeClass::Removed).collect()
     }
 
     /// Returns the hosts that have no node, or only removed ones.
@@ -57,7 +61,7 @@ impl<'a> HostMap<'a> {
         self.inventory.hosts.keys().filter(|host| self.nodes_on(host).is_empty())
     }
 
-    fn all_on(&self, host: &HostName) -> impl Iterator<Item = &'a Node> {
+    fn all_nodes_on(&self, host: &HostName) -> impl Iterator<Item = &'a Node> {
         let nodes = self.inventory.hosts.get(host).and_then(|host| self.nodes.get(&host.address));
         nodes.into_iter().flatten().copied()
     }
