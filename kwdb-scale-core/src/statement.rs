@@ -18,8 +18,6 @@
 mod cell;
 mod row;
 
-use std::fmt::Write as _;
-
 use jiff::Timestamp;
 
 use crate::port_error::{PortError, PortErrorKind};
@@ -77,7 +75,8 @@ pub enum StatementError {
     },
     /// The user lacks the admin role, so KWDB silently omits rows from this answer.
     #[error(
-        "{query}: the user does not have the admin role, so rows are left out (cure: GRANT admin TO the user)"
+        "{query}: the user does not have the admin role, so rows are left out \
+         (cure: GRANT admin TO the user)"
     )]
     NotAdmin {
         /// [`name`] of the query.
@@ -219,184 +218,206 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
 
 /// Returns the read-only statement for a query, without a trailing semicolon.
 pub fn sql(query: &Query) -> String {
-    let (rows, order) = match query {
-        Query::Cluster => (
-            "SELECT true AS present, kwdb_internal.cluster_id() AS cluster_id, max(node_id) AS gateway_node, \
-             max(CASE WHEN field = 'Version' THEN value END) AS build, kwdb_internal.is_admin() AS is_admin \
-             FROM kwdb_internal.node_build_info"
-                .to_owned(),
-            "r.gateway_node",
-        ),
-        Query::Liveness => (
-            "SELECT true AS present, node_id, epoch, expiration, draining, decommissioning, upgrading, updated_at \
-             FROM kwdb_internal.gossip_liveness"
-                .to_owned(),
-            "r.node_id",
-        ),
-        Query::Nodes => (
-            "SELECT true AS present, node_id, advertise_address AS address, advertise_sql_address AS sql_address, \
-             locality, start_mode, build_tag, started_at, is_live, ranges, leases FROM kwdb_internal.gossip_nodes"
-                .to_owned(),
-            "r.node_id",
-        ),
-        Query::Stores => (
-            "SELECT true AS present, s.node_id, s.store_id, s.capacity, s.available, s.used, s.range_count, \
-             s.lease_count, (s.metrics->>'ranges.unavailable')::DECIMAL::INT8 AS ranges_unavailable, \
-             (s.metrics->>'ranges.underreplicated')::DECIMAL::INT8 AS ranges_underreplicated, \
-             (s.metrics->>'queue.replicate.purgatory')::DECIMAL::INT8 AS replicate_purgatory, \
-             (s.metrics->>'queue.replicate.pending')::DECIMAL::INT8 AS replicate_pending, n.updated_at, \
-             n.started_at, n.address AS node_address FROM kwdb_internal.kv_store_status AS s \
-             LEFT JOIN kwdb_internal.kv_node_status AS n ON n.node_id = s.node_id"
-                .to_owned(),
-            "r.store_id",
-        ),
-        Query::Ranges => (format!("SELECT {RANGE_COLUMNS} FROM kwdb_internal.ranges_no_leases"), "r.range_id"),
-        Query::ReplicaCounts(stores) => {
-            let list = ids(stores.iter().map(|s| s.0));
-            (
-                format!(
-                    "SELECT true AS present, a.store_id, COALESCE(c.replicas, 0) AS replicas \
-                     FROM (SELECT unnest({list}) AS store_id) AS a \
-                     LEFT JOIN (SELECT u.store_id, count(*) AS replicas \
-                     FROM (SELECT unnest(array_cat(replicas, learner_replicas)) AS store_id \
-                     FROM kwdb_internal.ranges_no_leases) AS u GROUP BY u.store_id) AS c \
-                     ON c.store_id = a.store_id"
-                ),
-                "r.store_id",
-            )
-        },
-        Query::RangesOn { stores, limit } => {
-            let list = ids(stores.iter().map(|s| s.0));
-            (
-                format!(
-                    "SELECT {RANGE_COLUMNS} FROM kwdb_internal.ranges_no_leases \
-                     WHERE array_cat(replicas, learner_replicas) && {list} ORDER BY {NO_LEARNER}, range_id LIMIT {limit}"
-                ),
-                "r.range_id",
-            )
-        },
-        Query::LeasesOn { stores, limit } => {
-            let list = ids(stores.iter().map(|s| s.0));
-            (
-                format!(
-                    "SELECT true AS present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store \
-                     FROM (SELECT range_id, start_key FROM kwdb_internal.ranges_no_leases \
-                     WHERE array_cat(replicas, learner_replicas) && {list} AND {QUEUEABLE} \
-                     ORDER BY range_id LIMIT {limit})"
-                ),
-                "r.range_id",
-            )
-        },
-        Query::LeasesOf(ranges) => {
-            let list = ids(ranges.iter().map(|r| r.0));
-            (
-                format!(
-                    "SELECT true AS present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store \
-                     FROM (SELECT range_id, start_key FROM kwdb_internal.ranges_no_leases \
-                     WHERE range_id = ANY ({list}) AND {QUEUEABLE})"
-                ),
-                "r.range_id",
-            )
-        }
-        Query::Moves { stores, ranges, limit } => {
-            let (stores, ranges) = (ids(stores.iter().map(|s| s.0)), ids(ranges.iter().map(|r| r.0)));
-            (
-                format!(
-                    "SELECT {RANGE_COLUMNS}, kwdb_internal.lease_holder(start_key) AS lease_store, \
-                     (stats->>'key_bytes')::INT8 + (stats->>'val_bytes')::INT8 AS bytes \
-                     FROM (SELECT *, kwdb_internal.range_stats(start_key) AS stats \
-                     FROM (SELECT {RANGE_COLUMNS}, start_key FROM kwdb_internal.ranges_no_leases \
-                     WHERE replicas && {stores} OR range_id = ANY ({ranges}) OR NOT {NO_LEARNER} \
-                     ORDER BY {NO_LEARNER}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}))"
-                ),
-                "r.range_id",
-            )
-        }
-        // The last condition excludes replaced replicas, which are logged with the same reason but are not
-        // the newest replica of their range. KWDB does not turn now() into an index constraint, so the LIMIT
-        // prevents a scan of the whole log. The limit is far above the number of events between two polls.
-        Query::Abandoned => (
-            "SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at \
-             FROM (SELECT \"rangeID\", timestamp, info FROM system.rangelog ORDER BY timestamp DESC LIMIT 2000) \
-             WHERE timestamp > timezone('UTC', now() - INTERVAL '1m') AND info LIKE '%abandoned learner%' \
-             AND (info::JSONB->'RemovedReplica'->>'replica_id')::INT8 + 1 = (info::JSONB->'UpdatedDesc'->>'next_replica_id')::INT8"
-                .to_owned(),
-            "r.range_id",
-        ),
-        // A node that does not answer has one row, without a query id (populateQueriesTable in sql/kwdb_internal.go).
-        Query::Statements => (
-            "SELECT true AS present, node_id, bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export \
-             FROM kwdb_internal.cluster_queries GROUP BY node_id"
-                .to_owned(),
-            "r.node_id",
-        ),
-        Query::Sizes => (
-            "SELECT true AS present, store_id, logical_bytes, (bytes_per_replica->>'PMax')::DECIMAL::INT8 AS largest_replica \
-             FROM kwdb_internal.kv_store_status"
-                .to_owned(),
-            "r.store_id",
-        ),
-        Query::Blocks(database) => (
-            format!(
-                "SELECT true AS present, node_id, block_size AS bytes, \
-                 (block_size * compression_ratio::DECIMAL)::INT8 AS logical_bytes \
-                 FROM [SHOW DISTRIBUTION FROM DATABASE {}] WHERE node_id <> 'total'",
-                identifier(database)
-            ),
-            "r.node_id",
-        ),
-        Query::Zones => (
-            "WITH z AS (SELECT true AS present, zone_id, subzone_id, target, range_name, database_name, table_name, \
-             index_name, partition_name, raw_config_sql, full_config_sql FROM kwdb_internal.zones) \
-             SELECT * FROM z UNION ALL SELECT true, id, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
-             FROM system.zones WHERE id NOT IN (SELECT zone_id FROM z)"
-                .to_owned(),
-            "r.zone_id, r.subzone_id",
-        ),
-        Query::Jobs => (
-            "SELECT true AS present, job_id, COALESCE(job_type, 'UNKNOWN') AS job_type, status, description, \
-             created_by_type AS made_by FROM kwdb_internal.jobs WHERE status NOT IN ('succeeded', 'failed', 'canceled', 'cancelled')"
-                .to_owned(),
-            "r.job_id",
-        ),
-        Query::Settings(names) | Query::StoredSettings(names) => {
-            let table = match query {
-                Query::Settings(_) => "kwdb_internal.cluster_settings",
-                _ => "(SELECT name AS variable, value FROM system.settings)",
-            };
-            let list = names.iter().map(|n| literal(&n.to_lowercase())).collect::<Vec<_>>().join(", ");
-            (
-                format!(
-                    "SELECT true AS present, variable, value FROM {table} \
-                     WHERE variable = ANY (ARRAY[{list}]::STRING[])"
-                ),
-                "r.variable",
-            )
-        },
-        Query::StartFlags => {
-            ("SELECT true AS present, node_id, args FROM kwdb_internal.kv_node_status".to_owned(), "r.node_id")
-        }
-        Query::Streams => {
-            ("SELECT true AS present, name, status, end_time FROM kwdb_internal.kwdb_streams".to_owned(), "r.name")
-        }
-    };
-    let columns = columns(query);
-    let is_head = |column: &str| {
-        column == "server_time" || (column == "is_admin" && matches!(query, Query::Zones | Query::Jobs))
-    };
-    let mut text = String::from("SELECT ");
-    for (i, column) in columns.iter().enumerate() {
-        let from = if is_head(column) { "h" } else { "r" };
-        let comma = if i == 0 { "" } else { ", " };
-        let _ = write!(text, "{comma}{from}.{column}::STRING AS {column}");
-    }
-    let head = if columns.iter().any(|c| *c == "is_admin" && is_head(c)) {
+    // The head `h` is one row, so the answer has the server's clock even if `r` is empty.
+    let head = if omits_rows_unless_admin(query) {
         "now() AS server_time, kwdb_internal.is_admin() AS is_admin"
     } else {
         "now() AS server_time"
     };
-    let _ = write!(text, " FROM (SELECT {head}) AS h LEFT JOIN ({rows}) AS r ON true ORDER BY {order}");
-    text
+    let (rows, order) = subquery_and_order(query);
+
+    let mut casts = Vec::new();
+    for &column in columns(query) {
+        let is_in_head = column == "server_time" || (column == "is_admin" && omits_rows_unless_admin(query));
+        let table = if is_in_head { "h" } else { "r" };
+        casts.push(format!("{table}.{column}::STRING AS {column}"));
+    }
+    let casts = casts.join(", ");
+
+    format!("SELECT {casts} FROM (SELECT {head}) AS h LEFT JOIN ({rows}) AS r ON true ORDER BY {order}")
+}
+
+/// Returns `true` if KWDB silently omits rows for a user without the admin role. The statement then also reads
+/// whether the user has that role.
+fn omits_rows_unless_admin(query: &Query) -> bool {
+    matches!(query, Query::Zones | Query::Jobs)
+}
+
+/// Returns the subquery `r` that selects the requested rows, and the columns by which they are sorted.
+fn subquery_and_order(query: &Query) -> (String, &'static str) {
+    match query {
+        Query::Cluster => (SELECT_CLUSTER.to_owned(), "r.gateway_node"),
+        Query::Liveness => (SELECT_LIVENESS.to_owned(), "r.node_id"),
+        Query::Nodes => (SELECT_NODES.to_owned(), "r.node_id"),
+        Query::Stores => (SELECT_STORES.to_owned(), "r.store_id"),
+        Query::Ranges => {
+            (format!("SELECT {RANGE_COLUMNS} FROM kwdb_internal.ranges_no_leases"), "r.range_id")
+        }
+        Query::ReplicaCounts(stores) => (select_replica_counts(stores), "r.store_id"),
+        Query::RangesOn { stores, limit } => (select_ranges_on(stores, *limit), "r.range_id"),
+        Query::LeasesOn { stores, limit } => (select_leases_on(stores, *limit), "r.range_id"),
+        Query::LeasesOf(ranges) => (select_leases_of(ranges), "r.range_id"),
+        Query::Moves { stores, ranges, limit } => (select_moves(stores, ranges, *limit), "r.range_id"),
+        Query::Abandoned => (SELECT_ABANDONED.to_owned(), "r.range_id"),
+        Query::Statements => (SELECT_STATEMENTS.to_owned(), "r.node_id"),
+        Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
+        Query::Blocks(database) => (select_blocks(database), "r.node_id"),
+        Query::Zones => (SELECT_ZONES.to_owned(), "r.zone_id, r.subzone_id"),
+        Query::Jobs => (SELECT_JOBS.to_owned(), "r.job_id"),
+        Query::Settings(names) => (select_settings("kwdb_internal.cluster_settings", names), "r.variable"),
+        Query::StoredSettings(names) => {
+            (select_settings("(SELECT name AS variable, value FROM system.settings)", names), "r.variable")
+        }
+        Query::StartFlags => (SELECT_START_FLAGS.to_owned(), "r.node_id"),
+        Query::Streams => (SELECT_STREAMS.to_owned(), "r.name"),
+    }
+}
+
+const SELECT_CLUSTER: &str = "\
+    SELECT true AS present, kwdb_internal.cluster_id() AS cluster_id, max(node_id) AS gateway_node, \
+    max(CASE WHEN field = 'Version' THEN value END) AS build, kwdb_internal.is_admin() AS is_admin \
+    FROM kwdb_internal.node_build_info";
+
+const SELECT_LIVENESS: &str = "\
+    SELECT true AS present, node_id, epoch, expiration, draining, decommissioning, upgrading, \
+    updated_at \
+    FROM kwdb_internal.gossip_liveness";
+
+const SELECT_NODES: &str = "\
+    SELECT true AS present, node_id, advertise_address AS address, \
+    advertise_sql_address AS sql_address, locality, start_mode, build_tag, started_at, is_live, ranges, \
+    leases \
+    FROM kwdb_internal.gossip_nodes";
+
+const SELECT_STORES: &str = "\
+    SELECT true AS present, s.node_id, s.store_id, s.capacity, s.available, s.used, s.range_count, \
+    s.lease_count, (s.metrics->>'ranges.unavailable')::DECIMAL::INT8 AS ranges_unavailable, \
+    (s.metrics->>'ranges.underreplicated')::DECIMAL::INT8 AS ranges_underreplicated, \
+    (s.metrics->>'queue.replicate.purgatory')::DECIMAL::INT8 AS replicate_purgatory, \
+    (s.metrics->>'queue.replicate.pending')::DECIMAL::INT8 AS replicate_pending, n.updated_at, \
+    n.started_at, n.address AS node_address \
+    FROM kwdb_internal.kv_store_status AS s \
+    LEFT JOIN kwdb_internal.kv_node_status AS n ON n.node_id = s.node_id";
+
+/// The last condition excludes replaced replicas, which are logged with the same reason but are not the newest
+/// replica of their range. KWDB does not turn `now()` into an index constraint, so the `LIMIT` prevents a scan
+/// of the whole log. The limit is far above the number of events between two polls.
+const SELECT_ABANDONED: &str = "\
+    SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at \
+    FROM (SELECT \"rangeID\", timestamp, info \
+    FROM system.rangelog \
+    ORDER BY timestamp DESC LIMIT 2000) \
+    WHERE timestamp > timezone('UTC', now() - INTERVAL '1m') AND info LIKE '%abandoned learner%' \
+    AND (info::JSONB->'RemovedReplica'->>'replica_id')::INT8 + 1 \
+    = (info::JSONB->'UpdatedDesc'->>'next_replica_id')::INT8";
+
+/// A node that does not answer has one row, without a query id (`populateQueriesTable`, sql/kwdb_internal.go).
+const SELECT_STATEMENTS: &str = "\
+    SELECT true AS present, node_id, \
+    bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export \
+    FROM kwdb_internal.cluster_queries GROUP BY node_id";
+
+const SELECT_SIZES: &str = "\
+    SELECT true AS present, store_id, logical_bytes, \
+    (bytes_per_replica->>'PMax')::DECIMAL::INT8 AS largest_replica \
+    FROM kwdb_internal.kv_store_status";
+
+const SELECT_ZONES: &str = "\
+    WITH z AS (SELECT true AS present, zone_id, subzone_id, target, range_name, database_name, \
+    table_name, index_name, partition_name, raw_config_sql, full_config_sql \
+    FROM kwdb_internal.zones) \
+    SELECT * FROM z \
+    UNION ALL SELECT true, id, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
+    FROM system.zones \
+    WHERE id NOT IN (SELECT zone_id FROM z)";
+
+const SELECT_JOBS: &str = "\
+    SELECT true AS present, job_id, COALESCE(job_type, 'UNKNOWN') AS job_type, status, description, \
+    created_by_type AS made_by \
+    FROM kwdb_internal.jobs \
+    WHERE status NOT IN ('succeeded', 'failed', 'canceled', 'cancelled')";
+
+const SELECT_START_FLAGS: &str = "\
+    SELECT true AS present, node_id, args \
+    FROM kwdb_internal.kv_node_status";
+
+const SELECT_STREAMS: &str = "\
+    SELECT true AS present, name, status, end_time \
+    FROM kwdb_internal.kwdb_streams";
+
+fn select_replica_counts(stores: &[StoreId]) -> String {
+    let stores = format_id_array(stores.iter().map(|store| store.0));
+    format!(
+        "SELECT true AS present, a.store_id, COALESCE(c.replicas, 0) AS replicas \
+         FROM (SELECT unnest({stores}) AS store_id) AS a \
+         LEFT JOIN (SELECT u.store_id, count(*) AS replicas \
+         FROM (SELECT unnest(array_cat(replicas, learner_replicas)) AS store_id \
+         FROM kwdb_internal.ranges_no_leases) AS u GROUP BY u.store_id) AS c ON c.store_id = a.store_id"
+    )
+}
+
+fn select_ranges_on(stores: &[StoreId], limit: u32) -> String {
+    let stores = format_id_array(stores.iter().map(|store| store.0));
+    format!(
+        "SELECT {RANGE_COLUMNS} \
+         FROM kwdb_internal.ranges_no_leases \
+         WHERE array_cat(replicas, learner_replicas) && {stores} \
+         ORDER BY {NO_LEARNER}, range_id LIMIT {limit}"
+    )
+}
+
+fn select_leases_on(stores: &[StoreId], limit: u32) -> String {
+    let stores = format_id_array(stores.iter().map(|store| store.0));
+    format!(
+        "SELECT true AS present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store \
+         FROM (SELECT range_id, start_key \
+         FROM kwdb_internal.ranges_no_leases \
+         WHERE array_cat(replicas, learner_replicas) && {stores} AND {QUEUEABLE} \
+         ORDER BY range_id LIMIT {limit})"
+    )
+}
+
+fn select_leases_of(ranges: &[RangeId]) -> String {
+    let ranges = format_id_array(ranges.iter().map(|range| range.0));
+    format!(
+        "SELECT true AS present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store \
+         FROM (SELECT range_id, start_key \
+         FROM kwdb_internal.ranges_no_leases \
+         WHERE range_id = ANY ({ranges}) AND {QUEUEABLE})"
+    )
+}
+
+fn select_moves(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
+    let stores = format_id_array(stores.iter().map(|store| store.0));
+    let ranges = format_id_array(ranges.iter().map(|range| range.0));
+    format!(
+        "SELECT {RANGE_COLUMNS}, kwdb_internal.lease_holder(start_key) AS lease_store, \
+         (stats->>'key_bytes')::INT8 + (stats->>'val_bytes')::INT8 AS bytes \
+         FROM (SELECT *, kwdb_internal.range_stats(start_key) AS stats \
+         FROM (SELECT {RANGE_COLUMNS}, start_key \
+         FROM kwdb_internal.ranges_no_leases \
+         WHERE replicas && {stores} OR range_id = ANY ({ranges}) OR NOT {NO_LEARNER} \
+         ORDER BY {NO_LEARNER}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}))"
+    )
+}
+
+fn select_blocks(database: &str) -> String {
+    let database = identifier(database);
+    format!(
+        "SELECT true AS present, node_id, block_size AS bytes, \
+         (block_size * compression_ratio::DECIMAL)::INT8 AS logical_bytes \
+         FROM [SHOW DISTRIBUTION FROM DATABASE {database}] \
+         WHERE node_id <> 'total'"
+    )
+}
+
+fn select_settings(table: &str, names: &[String]) -> String {
+    let list = names.iter().map(|name| literal(&name.to_lowercase())).collect::<Vec<_>>().join(", ");
+    format!(
+        "SELECT true AS present, variable, value \
+         FROM {table} \
+         WHERE variable = ANY (ARRAY[{list}]::STRING[])"
+    )
 }
 
 /// Returns the query for which [`sql`] produces `text`, or `None` for any other text.
@@ -404,7 +425,7 @@ pub fn sql(query: &Query) -> String {
 /// This lets a simulated server answer the queries without a SQL engine.
 pub fn query_of(text: &str) -> Option<Query> {
     let text = text.trim().trim_end_matches(';').trim_end();
-    let stores = || listed(text, StoreId);
+
     let mut candidates = vec![
         Query::Cluster,
         Query::Liveness,
@@ -419,33 +440,46 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Abandoned,
         Query::Statements,
     ];
+    candidates.extend(guess_queries_with_arguments(text));
+
+    candidates.into_iter().find(|query| sql(query) == text)
+}
+
+/// Extracts arguments from a statement, and returns each query that they could belong to.
+fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
+    let mut candidates = Vec::new();
+
     if text.contains("unnest(ARRAY[") {
-        candidates.extend(stores().map(Query::ReplicaCounts));
+        candidates.extend(parse_id_array(text, StoreId).map(Query::ReplicaCounts));
     }
-    if let Some((_, limit)) = text.split_once(" LIMIT ") {
-        let limit = limit.split(')').next().and_then(|n| n.parse().ok());
-        candidates.extend(stores().zip(limit).map(|(stores, limit)| Query::RangesOn { stores, limit }));
-        candidates.extend(stores().zip(limit).map(|(stores, limit)| Query::LeasesOn { stores, limit }));
-        let ranges = text.split_once("range_id = ANY").and_then(|(_, rest)| listed(rest, RangeId));
-        candidates.extend(stores().zip(ranges).zip(limit).map(|((stores, ranges), limit)| Query::Moves {
-            stores,
-            ranges,
-            limit,
-        }));
+
+    if let Some(limit) = parse_limit(text)
+        && let Some(stores) = parse_id_array(text, StoreId)
+    {
+        candidates.push(Query::RangesOn { stores: stores.clone(), limit });
+        candidates.push(Query::LeasesOn { stores: stores.clone(), limit });
+        if let Some((_, rest)) = text.split_once("range_id = ANY")
+            && let Some(ranges) = parse_id_array(rest, RangeId)
+        {
+            candidates.push(Query::Moves { stores, ranges, limit });
+        }
     }
+
     if text.contains("WHERE range_id = ANY") {
-        candidates.extend(listed(text, RangeId).map(Query::LeasesOf));
+        candidates.extend(parse_id_array(text, RangeId).map(Query::LeasesOf));
     }
+
     if let Some((_, list)) = text.split_once("WHERE variable = ANY (ARRAY[") {
-        candidates.extend(literals(list).map(Query::Settings));
-        candidates.extend(literals(list).map(Query::StoredSettings));
+        candidates.extend(parse_literals(list).map(Query::Settings));
+        candidates.extend(parse_literals(list).map(Query::StoredSettings));
     }
+
     if let Some((_, rest)) = text.split_once("FROM DATABASE \"")
         && let Some((database, _)) = rest.rsplit_once('"')
     {
         candidates.push(Query::Blocks(database.replace("\"\"", "\"")));
     }
-    candidates.into_iter().find(|query| sql(query) == text)
+    candidates
 }
 
 /// Quotes a string as a SQL literal: `it's` becomes `'it''s'`. KWDB does not treat a backslash in it as an
@@ -465,36 +499,37 @@ pub fn parse<C: AsRef<str>>(
     rows: &[Vec<Option<String>>],
 ) -> Result<Answer, StatementError> {
     let table = Table::new(name(query), columns, rows)?;
-    let server_time = table.first()?.timestamp("server_time")?;
-    let server_time =
-        server_time.ok_or(StatementError::Null { query: name(query), column: "server_time".to_owned() })?;
-    if matches!(query, Query::Zones | Query::Jobs) && table.first()?.bool("is_admin")? == Some(false) {
+    let null_error = |column: &str| StatementError::Null { query: name(query), column: column.to_owned() };
+
+    let head = table.first_row()?;
+    let server_time = head.timestamp("server_time")?.ok_or_else(|| null_error("server_time"))?;
+    if omits_rows_unless_admin(query) && head.bool("is_admin")? == Some(false) {
         return Err(StatementError::NotAdmin { query: name(query) });
     }
+
     let rows = match query {
-        Query::Cluster => Rows::Cluster(
-            table
-                .each(row::cluster)?
-                .into_iter()
-                .next()
-                .ok_or(StatementError::Null { query: name(query), column: "present".to_owned() })?,
-        ),
-        Query::Liveness => Rows::Liveness(table.each(row::liveness)?),
-        Query::Nodes => Rows::Nodes(table.each(row::node)?),
-        Query::Stores => Rows::Stores(table.each(row::store)?),
-        Query::Ranges | Query::RangesOn { .. } => Rows::Ranges(table.each(row::range)?),
-        Query::ReplicaCounts(_) => Rows::ReplicaCounts(table.each(row::replica_count)?),
-        Query::LeasesOn { .. } | Query::LeasesOf(_) => Rows::Leases(table.each(row::lease)?),
-        Query::Zones => Rows::Zones(table.each(row::zone)?),
-        Query::Jobs => Rows::Jobs(table.each(row::job)?),
-        Query::Settings(_) | Query::StoredSettings(_) => Rows::Settings(table.each(row::setting)?),
-        Query::StartFlags => Rows::StartFlags(table.each(row::start_flags)?),
-        Query::Streams => Rows::Streams(table.each(row::stream)?),
-        Query::Moves { .. } => Rows::Moves(table.each(row::moving)?),
-        Query::Sizes => Rows::Sizes(table.each(row::size)?),
-        Query::Blocks(_) => Rows::Blocks(table.each(row::blocks)?),
-        Query::Abandoned => Rows::Abandoned(table.each(row::abandoned)?),
-        Query::Statements => Rows::Statements(table.each(row::statements)?),
+        Query::Cluster => {
+            let row = table.parse_rows(row::parse_cluster)?.into_iter().next();
+            Rows::Cluster(row.ok_or_else(|| null_error("present"))?)
+        }
+        Query::Liveness => Rows::Liveness(table.parse_rows(row::parse_liveness)?),
+        Query::Nodes => Rows::Nodes(table.parse_rows(row::parse_node)?),
+        Query::Stores => Rows::Stores(table.parse_rows(row::parse_store)?),
+        Query::Ranges | Query::RangesOn { .. } => Rows::Ranges(table.parse_rows(row::parse_range)?),
+        Query::ReplicaCounts(_) => Rows::ReplicaCounts(table.parse_rows(row::parse_replica_count)?),
+        Query::LeasesOn { .. } | Query::LeasesOf(_) => Rows::Leases(table.parse_rows(row::parse_lease)?),
+        Query::Zones => Rows::Zones(table.parse_rows(row::parse_zone)?),
+        Query::Jobs => Rows::Jobs(table.parse_rows(row::parse_job)?),
+        Query::Settings(_) | Query::StoredSettings(_) => {
+            Rows::Settings(table.parse_rows(row::parse_setting)?)
+        }
+        Query::StartFlags => Rows::StartFlags(table.parse_rows(row::parse_start_flags)?),
+        Query::Streams => Rows::Streams(table.parse_rows(row::parse_stream)?),
+        Query::Moves { .. } => Rows::Moves(table.parse_rows(row::parse_move)?),
+        Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
+        Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
+        Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
+        Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
@@ -509,7 +544,34 @@ pub fn encode(
     server_time: Timestamp,
 ) -> (&'static [&'static str], Vec<Vec<Option<String>>>) {
     let columns = columns(query);
-    let values: Vec<Vec<Option<String>>> = match (query, rows) {
+    let mut head = vec![Some(cell::format_timestamp(server_time))];
+    if omits_rows_unless_admin(query) {
+        let is_admin = Some("true".to_owned());
+        head.push(is_admin);
+    }
+
+    let mut encoded = Vec::new();
+    for cells in encode_cells(query, rows) {
+        let present = Some("true".to_owned());
+        let mut row = head.clone();
+        row.push(present);
+        row.extend(cells);
+        encoded.push(row);
+    }
+
+    // Like the `LEFT JOIN`, an empty answer has one row that is NULL after its head.
+    if encoded.is_empty() {
+        encoded.push(head);
+    }
+    for row in &mut encoded {
+        row.resize(columns.len(), None);
+    }
+    (columns, encoded)
+}
+
+/// Formats the values of each row that follow the column `present`.
+fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
+    match (query, rows) {
         (Query::Cluster, Rows::Cluster(row)) => vec![row::cluster_cells(row)],
         (Query::Liveness, Rows::Liveness(rows)) => rows.iter().map(row::liveness_cells).collect(),
         (Query::Nodes, Rows::Nodes(rows)) => rows.iter().map(row::node_cells).collect(),
@@ -530,31 +592,16 @@ pub fn encode(
         }
         (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),
         (Query::Streams, Rows::Streams(rows)) => rows.iter().map(row::stream_cells).collect(),
-        (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::moving_cells).collect(),
+        (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::move_cells).collect(),
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
-        (Query::Abandoned, Rows::Abandoned(rows)) => {
-            rows.iter().map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::timestamp)]).collect()
-        }
+        (Query::Abandoned, Rows::Abandoned(rows)) => rows
+            .iter()
+            .map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::format_timestamp)])
+            .collect(),
         _ => Vec::new(),
-    };
-    let mut head = vec![Some(cell::timestamp(server_time))];
-    if matches!(query, Query::Zones | Query::Jobs) {
-        head.push(Some("true".to_owned()));
     }
-    let row = |present: Option<String>, values: Vec<Option<String>>| {
-        let mut row = head.clone();
-        row.push(present);
-        row.extend(values);
-        row.resize(columns.len(), None);
-        row
-    };
-    let mut out: Vec<_> = values.into_iter().map(|v| row(Some("true".to_owned()), v)).collect();
-    if out.is_empty() {
-        out.push(row(None, Vec::new()));
-    }
-    (columns, out)
 }
 
 /// SQL condition for ranges that a server may safely be asked to process. It excludes ranges with a learner,
@@ -565,16 +612,17 @@ const QUEUEABLE: &str =
 
 const NO_LEARNER: &str = "(array_length(learner_replicas, 1) IS NULL)";
 
-const RANGE_COLUMNS: &str = "true AS present, range_id, range_type, start_pretty, table_id, database_name, table_name, \
-                             index_name, replicas, learner_replicas";
+const RANGE_COLUMNS: &str = "\
+    true AS present, range_id, range_type, start_pretty, table_id, database_name, table_name, \
+    index_name, replicas, learner_replicas";
 
-fn ids(ids: impl Iterator<Item = impl ToString>) -> String {
+fn format_id_array(ids: impl Iterator<Item = impl ToString>) -> String {
     let list = ids.map(|id| id.to_string()).collect::<Vec<_>>().join(", ");
     format!("ARRAY[{list}]::INT8[]")
 }
 
-/// Parses the first array that [`ids`] wrote in a statement.
-fn listed<N: std::str::FromStr, T>(text: &str, make: fn(N) -> T) -> Option<Vec<T>> {
+/// Parses the first array that [`format_id_array`] wrote in a statement.
+fn parse_id_array<N: std::str::FromStr, T>(text: &str, make: fn(N) -> T) -> Option<Vec<T>> {
     let (_, rest) = text.split_once("ARRAY[")?;
     let (list, _) = rest.split_once(']')?;
     let ids = list.split(',').map(str::trim).filter(|id| !id.is_empty());
@@ -582,32 +630,38 @@ fn listed<N: std::str::FromStr, T>(text: &str, make: fn(N) -> T) -> Option<Vec<T
 }
 
 /// Parses a list of literals such as `'a', 'it''s'`, up to the closing bracket.
-fn literals(text: &str) -> Option<Vec<String>> {
-    let mut out = Vec::new();
+fn parse_literals(text: &str) -> Option<Vec<String>> {
+    let mut values = Vec::new();
     let mut rest = text;
-    loop {
-        if rest.starts_with(']') {
-            return Some(out);
-        }
-        rest = rest.strip_prefix('\'')?;
-        let mut value = String::new();
-        loop {
-            let (piece, after) = rest.split_once('\'')?;
-            value.push_str(piece);
-            match after.strip_prefix('\'') {
-                Some(more) => {
-                    value.push('\'');
-                    rest = more;
-                }
-                None => {
-                    rest = after;
-                    break;
-                }
-            }
-        }
-        out.push(value);
-        rest = rest.strip_prefix(", ").unwrap_or(rest);
+    while !rest.starts_with(']') {
+        let (value, after) = split_first_literal(rest)?;
+        values.push(value);
+        rest = after.strip_prefix(", ").unwrap_or(after);
     }
+    Some(values)
+}
+
+/// Returns the value of the literal with which `text` begins, and the text after it.
+fn split_first_literal(text: &str) -> Option<(String, &str)> {
+    let mut rest = text.strip_prefix('\'')?;
+    let mut value = String::new();
+    loop {
+        let (piece, after_quote) = rest.split_once('\'')?;
+        value.push_str(piece);
+
+        // A quote ends the literal unless it is doubled.
+        let Some(after_second_quote) = after_quote.strip_prefix('\'') else {
+            return Some((value, after_quote));
+        };
+        value.push('\'');
+        rest = after_second_quote;
+    }
+}
+
+/// Parses the number after the first `LIMIT` of a statement.
+fn parse_limit(text: &str) -> Option<u32> {
+    let (_, rest) = text.split_once(" LIMIT ")?;
+    rest.split(')').next()?.parse().ok()
 }
 
 #[cfg(test)]

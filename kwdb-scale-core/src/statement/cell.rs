@@ -13,7 +13,7 @@ use crate::topology::StoreId;
 /// The text rows of an answer, with an index of the column names.
 pub(super) struct Table<'a> {
     query: &'static str,
-    index: HashMap<&'a str, usize>,
+    column_index: HashMap<&'a str, usize>,
     rows: &'a [Vec<Option<String>>],
 }
 
@@ -27,27 +27,27 @@ impl<'a> Table<'a> {
         if let Some(row) = rows.iter().find(|row| row.len() != columns.len()) {
             return Err(StatementError::Width { query, values: row.len(), columns: columns.len() });
         }
-        let index = columns.iter().enumerate().map(|(i, c)| (c.as_ref(), i)).collect();
-        Ok(Self { query, index, rows })
+        let column_index = columns.iter().enumerate().map(|(i, c)| (c.as_ref(), i)).collect();
+        Ok(Self { query, column_index, rows })
     }
 
     /// Returns the first row. Every valid answer has one, because it carries the server's clock.
-    pub(super) fn first(&self) -> Result<Cells<'_>, StatementError> {
+    pub(super) fn first_row(&self) -> Result<Cells<'_>, StatementError> {
         let row = self.rows.first().ok_or(StatementError::NoRows { query: self.query })?;
         Ok(Cells { table: self, row })
     }
 
-    /// Converts each row with `make`. Skips the placeholder row of an empty answer, in which `present` is
+    /// Converts each row with `parse_row`. Skips the placeholder row of an empty answer, in which `present` is
     /// NULL.
-    pub(super) fn each<T>(
+    pub(super) fn parse_rows<T>(
         &self,
-        make: impl Fn(&Cells<'_>) -> Result<T, StatementError>,
+        parse_row: impl Fn(&Cells<'_>) -> Result<T, StatementError>,
     ) -> Result<Vec<T>, StatementError> {
         self.rows
             .iter()
             .map(|row| Cells { table: self, row })
-            .filter(|cells| !self.index.contains_key("present") || cells.text("present").is_some())
-            .map(|cells| make(&cells))
+            .filter(|cells| !self.column_index.contains_key("present") || cells.text("present").is_some())
+            .map(|cells| parse_row(&cells))
             .collect()
     }
 }
@@ -61,23 +61,23 @@ pub(super) struct Cells<'a> {
 impl Cells<'_> {
     /// Returns the value, or `None` if it is NULL or the column is missing.
     pub(super) fn text(&self, column: &str) -> Option<&str> {
-        let i = *self.table.index.get(column)?;
+        let i = *self.table.column_index.get(column)?;
         self.row.get(i)?.as_deref()
     }
 
     /// Like [`Self::text`], but also returns `None` for an empty string.
-    pub(super) fn filled(&self, column: &str) -> Option<String> {
+    pub(super) fn non_empty_text(&self, column: &str) -> Option<String> {
         self.text(column).filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
     /// Returns the value. Fails if it is NULL or the column is missing.
     pub(super) fn required(&self, column: &str) -> Result<&str, StatementError> {
-        self.text(column).ok_or_else(|| self.absent(column))
+        self.text(column).ok_or_else(|| self.no_value_error(column))
     }
 
     /// Parses an integer that must fit in `T`.
     pub(super) fn number<T: FromStr>(&self, column: &str) -> Result<Option<T>, StatementError> {
-        self.with(column, "a whole number in range", |text| text.parse().ok())
+        self.parse_with(column, "a whole number in range", |text| text.parse().ok())
     }
 
     /// Parses a count, and treats a negative one as unknown. KWDB can briefly report negative counts after a
@@ -88,12 +88,12 @@ impl Cells<'_> {
     }
 
     pub(super) fn required_number<T: FromStr>(&self, column: &str) -> Result<T, StatementError> {
-        self.number(column)?.ok_or_else(|| self.absent(column))
+        self.number(column)?.ok_or_else(|| self.no_value_error(column))
     }
 
     /// Parses `true`, `false`, `t` or `f`.
     pub(super) fn bool(&self, column: &str) -> Result<Option<bool>, StatementError> {
-        self.with(column, "a truth value", |text| match text {
+        self.parse_with(column, "a truth value", |text| match text {
             "true" | "t" => Some(true),
             "false" | "f" => Some(false),
             _ => None,
@@ -103,7 +103,7 @@ impl Cells<'_> {
     /// Parses a time such as `2026-11-23 13:44:29.27795+00:00`. Assumes UTC if there is no offset, which some
     /// releases and tools omit for a `TIMESTAMP`.
     pub(super) fn timestamp(&self, column: &str) -> Result<Option<Timestamp>, StatementError> {
-        self.with(column, "a time", |text| {
+        self.parse_with(column, "a time", |text| {
             text.parse().ok().or_else(|| {
                 let civil: DateTime = text.parse().ok()?;
                 TimeZone::UTC.to_timestamp(civil).ok()
@@ -114,37 +114,23 @@ impl Cells<'_> {
     /// Parses a time such as `1795438488.808905183,0`: seconds and nanoseconds since 1970, then a logical
     /// counter, which is ignored.
     pub(super) fn expiration(&self, column: &str) -> Result<Option<Timestamp>, StatementError> {
-        self.with(column, "a time of the form seconds.nanoseconds,logical", |text| {
-            let wall = match text.split_once(',') {
-                Some((wall, logical)) => {
-                    logical.parse::<i64>().ok()?;
-                    wall
-                }
-                None => text,
-            };
-            let (seconds, fraction) = wall.split_once('.').unwrap_or((wall, "0"));
-            if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
-                return None;
-            }
-            let nanos: i64 = format!("{fraction:0<9}").parse().ok()?;
-            let since = SignedDuration::new(seconds.parse().ok()?, 0);
-            Timestamp::UNIX_EPOCH.checked_add(since.checked_add(SignedDuration::from_nanos(nanos))?).ok()
-        })
+        self.parse_with(column, "a time of the form seconds.nanoseconds,logical", parse_expiration)
     }
 
     /// Parses a required list of store ids such as `{1,2,3}`.
-    pub(super) fn ids(&self, column: &str) -> Result<Vec<StoreId>, StatementError> {
-        let list = self.with(column, "a list of the form {1,2,3}", |text| {
+    pub(super) fn store_ids(&self, column: &str) -> Result<Vec<StoreId>, StatementError> {
+        let list = self.parse_with(column, "a list of the form {1,2,3}", |text| {
             let inner = text.strip_prefix('{')?.strip_suffix('}')?;
             if inner.is_empty() {
                 return Some(Vec::new());
             }
             inner.split(',').map(|id| id.trim().parse().ok().map(StoreId)).collect()
         })?;
-        list.ok_or_else(|| self.absent(column))
+        list.ok_or_else(|| self.no_value_error(column))
     }
 
-    fn with<T>(
+    /// Parses a value unless it is NULL or the column is missing. `expected` describes its format in the error.
+    fn parse_with<T>(
         &self,
         column: &str,
         expected: &'static str,
@@ -159,29 +145,49 @@ impl Cells<'_> {
         })
     }
 
-    fn absent(&self, column: &str) -> StatementError {
-        let (query, column_name) = (self.table.query, column.to_owned());
-        if self.table.index.contains_key(column) {
-            StatementError::Null { query, column: column_name }
+    fn no_value_error(&self, column: &str) -> StatementError {
+        let query = self.table.query;
+        if self.table.column_index.contains_key(column) {
+            StatementError::Null { query, column: column.to_owned() }
         } else {
-            StatementError::MissingColumn { query, column: column_name }
+            StatementError::MissingColumn { query, column: column.to_owned() }
         }
     }
 }
 
+fn parse_expiration(text: &str) -> Option<Timestamp> {
+    let wall = match text.split_once(',') {
+        Some((wall, logical)) => {
+            logical.parse::<i64>().ok()?;
+            wall
+        }
+        None => text,
+    };
+
+    let (seconds, fraction) = wall.split_once('.').unwrap_or((wall, "0"));
+    if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let nanos: i64 = format!("{fraction:0<9}").parse().ok()?;
+
+    let seconds = SignedDuration::new(seconds.parse().ok()?, 0);
+    let since_epoch = seconds.checked_add(SignedDuration::from_nanos(nanos))?;
+    Timestamp::UNIX_EPOCH.checked_add(since_epoch).ok()
+}
+
 /// Formats a time as `now()::STRING` and `TIMESTAMP::STRING` do.
-pub(super) fn timestamp(time: Timestamp) -> String {
+pub(super) fn format_timestamp(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S%.f+00:00").to_string()
 }
 
 /// Formats a time like the column `gossip_liveness.expiration`.
-pub(super) fn expiration(time: Timestamp) -> String {
+pub(super) fn format_expiration(time: Timestamp) -> String {
     let nanos = time.as_nanosecond();
     format!("{}.{:09},0", nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000))
 }
 
 /// Formats store ids like an `INT8[]`.
-pub(super) fn ids(stores: &[StoreId]) -> String {
+pub(super) fn format_store_ids(stores: &[StoreId]) -> String {
     let list = stores.iter().map(|s| s.0.to_string()).collect::<Vec<_>>().join(",");
     format!("{{{list}}}")
 }
