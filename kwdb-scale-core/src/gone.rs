@@ -4,16 +4,16 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::fact::Fact;
-use crate::observation::{Node, Observation};
+use crate::observation::{Node, Observation, View};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::time::later;
 use crate::topology::{NodeClass, NodeId};
 
 /// Maximum time for which a liveness record stays valid after the last heartbeat (9 s, or 15 s since V3.2.1).
-const RECORD_LASTS: SignedDuration = SignedDuration::from_secs(15);
+const LIVENESS_LIFETIME: SignedDuration = SignedDuration::from_secs(15);
 /// Interval at which a store gossips its descriptor. A member that started less than this before a node died
 /// may never have received the descriptors of that node's stores.
-const STORES_GOSSIP: SignedDuration = SignedDuration::from_secs(60);
+const STORE_GOSSIP_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// Returns `true` if the node's liveness record has expired by the first gateway's clock, and `false` if that
 /// is unknown.
@@ -25,21 +25,33 @@ pub(crate) fn is_down(obs: &Observation, node: &Node) -> bool {
 pub(crate) fn seen_alive(obs: &Observation, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
     let mut found = Vec::new();
     for id in nodes {
-        let own = obs.nodes.get(id).and_then(|n| n.expiration.known());
-        if let (Some(end), Fact::Known(now)) = (own, &obs.server_time)
-            && end > now
+        if let Some(expiration) = liveness_expiration(obs, *id)
+            && let Fact::Known(now) = obs.server_time
+            && expiration > now
         {
             found.push((*id, obs.gateway.to_string()));
         }
+
         for view in &obs.other_views {
-            let (Fact::Known(rows), Fact::Known(now)) = (&view.liveness, &view.server_time) else { continue };
-            let row = rows.iter().find(|r| r.node_id == *id);
-            if row.and_then(|r| r.expiration).is_some_and(|end| end > *now) {
+            if is_live_in_view(view, *id) {
                 found.push((*id, view.gateway.to_string()));
             }
         }
     }
     found
+}
+
+fn is_live_in_view(view: &View, id: NodeId) -> bool {
+    let Fact::Known(rows) = &view.liveness else { return false };
+    let Fact::Known(now) = view.server_time else { return false };
+
+    let row = rows.iter().find(|row| row.node_id == id);
+    row.and_then(|row| row.expiration).is_some_and(|expiration| expiration > now)
+}
+
+/// Returns when a node's liveness record expires, according to the first gateway.
+fn liveness_expiration(obs: &Observation, id: NodeId) -> Option<Timestamp> {
+    obs.nodes.get(&id)?.expiration.known().copied()
 }
 
 /// Returns `server.time_until_store_dead`.
@@ -56,10 +68,12 @@ pub(crate) fn time_until_dead(obs: &Observation) -> Fact<SignedDuration> {
 
 /// Returns the start time of a node's process, from gossip or else from the node's last status row.
 pub(crate) fn started_at(node: &Node) -> Fact<Timestamp> {
-    let written = || node.stores.values().find_map(|s| s.status.started_at);
     match &node.started_at {
         Fact::Known(at) => Fact::Known(*at),
-        Fact::Unknown(why) => Fact::from_option(written(), why.clone()),
+        Fact::Unknown(why) => {
+            let from_status = node.stores.values().find_map(|store| store.status.started_at);
+            Fact::from_option(from_status, why.clone())
+        }
     }
 }
 
@@ -71,37 +85,34 @@ pub(crate) fn started_at(node: &Node) -> Fact<Timestamp> {
 /// decommissioning, and removes live replicas from over-replicated ranges (`getStoreDetailLocked`,
 /// store_pool.go). Members for which that time has passed are omitted.
 pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
-    let mut members = started_late(obs, gone);
-    members.retain(|(_, until)| {
-        until.known().zip(obs.server_time.known()).is_none_or(|(until, now)| until > now)
-    });
+    let mut members = members_started_late(obs, gone);
+    if let Fact::Known(now) = &obs.server_time {
+        members.retain(|(_, until)| until.known().is_none_or(|until| until > now));
+    }
     members
 }
 
 /// Like [`unaware`], but includes the members that already consider the stores dead.
-fn started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
+fn members_started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
     if gone.is_empty() {
         return Vec::new();
     }
-    let ends: Vec<Option<Timestamp>> =
-        gone.iter().map(|id| obs.nodes.get(id).and_then(|n| n.expiration.known().copied())).collect();
-    let first = ends.iter().copied().min().flatten();
-    let heard_before = first.and_then(|end| end.checked_sub(RECORD_LASTS + STORES_GOSSIP).ok());
-    let members = obs.of_class(NodeClass::Member).filter(|n| !gone.contains(&n.id));
-    members
-        .filter_map(|node| {
-            let started = match started_at(node) {
-                Fact::Known(started) => started,
-                Fact::Unknown(why) => {
-                    return Some((node.id, Fact::unknown(format!("when {} started: {why}", node.id))));
-                }
-            };
-            if heard_before.is_some_and(|before| started <= before) {
-                return None;
-            }
-            Some((node.id, time_until_dead(obs).map(|time| later(started, time))))
-        })
-        .collect()
+
+    // `None` is the minimum, so if one expiration is unknown, every member counts as late.
+    let first_expiration = gone.iter().map(|id| liveness_expiration(obs, *id)).min().flatten();
+    let last_timely_start =
+        first_expiration.and_then(|end| end.checked_sub(LIVENESS_LIFETIME + STORE_GOSSIP_INTERVAL).ok());
+
+    let mut late = Vec::new();
+    for node in obs.of_class(NodeClass::Member).filter(|node| !gone.contains(&node.id)) {
+        let aware_from = match started_at(node) {
+            Fact::Known(started) if last_timely_start.is_some_and(|last| started <= last) => continue,
+            Fact::Known(started) => time_until_dead(obs).map(|time| later(started, time)),
+            Fact::Unknown(why) => Fact::unknown(format!("when {} started: {why}", node.id)),
+        };
+        late.push((node.id, aware_from));
+    }
+    late
 }
 
 /// Returns the time from which every remaining member considers the stores of the dead nodes dead. Unknown if
@@ -111,23 +122,26 @@ pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp
         Fact::Known(time) => time,
         Fact::Unknown(why) => return Fact::Unknown(why),
     };
+
     let mut latest = Timestamp::MIN;
     for id in gone {
-        let Some(end) = obs.nodes.get(id).and_then(|n| n.expiration.known()) else {
+        let Some(end) = liveness_expiration(obs, *id) else {
             return Fact::unknown(format!("when the record of {id} expired"));
         };
-        latest = latest.max(later(*end, time));
+        latest = latest.max(later(end, time));
     }
-    latest_of(started_late(obs, gone)).map(|known| known.map_or(latest, |known| latest.max(known)))
+
+    let all_aware_from = latest_time(members_started_late(obs, gone));
+    all_aware_from.map(|aware_from| aware_from.map_or(latest, |at| latest.max(at)))
 }
 
 /// Returns the time from which all [unaware] members consider the stores of the dead nodes dead, or `None` if
 /// no member is unaware.
 pub(crate) fn known_to_all(obs: &Observation, gone: &[NodeId]) -> Fact<Option<Timestamp>> {
-    latest_of(unaware(obs, gone))
+    latest_time(unaware(obs, gone))
 }
 
-fn latest_of(members: Vec<(NodeId, Fact<Timestamp>)>) -> Fact<Option<Timestamp>> {
+fn latest_time(members: Vec<(NodeId, Fact<Timestamp>)>) -> Fact<Option<Timestamp>> {
     let mut latest = None;
     for (_, until) in members {
         match until {

@@ -26,6 +26,7 @@ pub fn needed(zone_factor: u32, members: usize) -> u32 {
     if members >= zone_factor {
         return zone_factor;
     }
+
     let odd = if members % 2 == 0 { members.saturating_sub(1) } else { members };
     odd.max(3).min(zone_factor)
 }
@@ -91,38 +92,38 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
     if ranges.is_empty() {
         return Fact::unknown("the server returned no ranges");
     }
-    let replicates = obs.start_mode().known() != Some(&StartMode::SingleReplica);
+
+    let is_single_replica = obs.start_mode().known() == Some(&StartMode::SingleReplica);
     let zones = ZoneSet::build(rows);
-    let live = live_stores(obs, now);
-    let newest = newest_store(obs);
-    let is_live = |store: &StoreId| match live.get(store) {
-        Some(live) => *live,
-        None => (Some(*store) < newest).then_some(false),
-    };
+    let liveness = StoreLiveness::new(obs, now);
+
     let mut health = RangeHealth { total: ranges.len(), ..RangeHealth::default() };
     for range in ranges {
-        let known: Vec<bool> = range.replicas.iter().filter_map(is_live).collect();
-        let have = known.iter().filter(|live| **live).count();
-        let open = range.replicas.len() - known.len();
-        let quorum = range.replicas.len() / 2 + 1;
-        if open > 0 {
+        let voters: Vec<Option<bool>> = range.replicas.iter().map(|store| liveness.is_live(*store)).collect();
+        let possibly_live = voters.iter().filter(|is_live| **is_live != Some(false)).count();
+        let quorum = voters.len() / 2 + 1;
+
+        if voters.contains(&None) {
             health.unmapped.push(range.range_id);
         }
-        if have + open < quorum {
+        if possibly_live < quorum {
             health.unavailable.push(range.range_id);
         }
         if !range.learners.is_empty() {
             health.with_learners += 1;
         }
-        if !replicates || range.replicas.iter().any(|s| ignore.contains(s)) {
+
+        if is_single_replica || range.replicas.iter().any(|s| ignore.contains(s)) {
             continue;
         }
         let zone = match zones.candidates(range) {
             Fact::Known(zone) => zone,
             Fact::Unknown(why) => return Fact::unknown(format!("zones: {why}")),
         };
-        let have = u32::try_from(have + open).unwrap_or(u32::MAX);
-        let (least, most) = (needed(zone.min, member_count), needed(zone.max, member_count));
+
+        let have = u32::try_from(possibly_live).unwrap_or(u32::MAX);
+        let least = needed(zone.min, member_count);
+        let most = needed(zone.max, member_count);
         if have < least {
             health.under_replicated.push(UnderReplicated { range: range.range_id, have, need: least });
         } else if have < most {
@@ -139,11 +140,11 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
 fn newest_store(obs: &Observation) -> Option<StoreId> {
     let is_complete =
         obs.nodes.values().all(|node| node.class == NodeClass::Removed || !node.stores.is_empty());
-    obs.nodes
-        .values()
-        .filter_map(|node| node.stores.keys().next_back().copied())
-        .max()
-        .filter(|_| is_complete)
+    if !is_complete {
+        return None;
+    }
+
+    obs.nodes.values().filter_map(|node| node.stores.keys().next_back().copied()).max()
 }
 
 /// Returns those of `stores` that their node no longer has. See [`newest_store`].
@@ -152,16 +153,33 @@ pub(crate) fn lost_stores(obs: &Observation, stores: BTreeSet<StoreId>) -> Vec<S
     stores.into_iter().filter(|store| Some(*store) < newest && obs.node_of_store(*store).is_none()).collect()
 }
 
-/// Maps each store to `true` if its node is live, or to `None` if the expiration of the liveness record is
-/// unknown.
-fn live_stores(obs: &Observation, now: Timestamp) -> BTreeMap<StoreId, Option<bool>> {
-    obs.nodes
-        .values()
-        .flat_map(|node| {
-            let live = node.expiration.known().map(|expires| *expires > now);
-            node.stores.keys().map(move |store| (*store, live))
-        })
-        .collect()
+/// Tells which stores are live.
+struct StoreLiveness {
+    /// For each store that a node reports, `true` if that node is live, or `None` if its liveness is unknown.
+    reported: BTreeMap<StoreId, Option<bool>>,
+    /// See [`newest_store`].
+    newest: Option<StoreId>,
+}
+
+impl StoreLiveness {
+    fn new(obs: &Observation, now: Timestamp) -> Self {
+        let mut reported = BTreeMap::new();
+        for node in obs.nodes.values() {
+            let is_live = node.expiration.known().map(|expires| *expires > now);
+            reported.extend(node.stores.keys().map(|store| (*store, is_live)));
+        }
+        Self { reported, newest: newest_store(obs) }
+    }
+
+    /// Returns `None` if the store's liveness is unknown. A lost store is dead.
+    fn is_live(&self, store: StoreId) -> Option<bool> {
+        if let Some(is_live) = self.reported.get(&store) {
+            return *is_live;
+        }
+
+        let is_lost = self.newest.is_some_and(|newest| store < newest);
+        if is_lost { Some(false) } else { None }
+    }
 }
 
 /// Sums of the gauges over the stores of live Members.
@@ -187,15 +205,15 @@ pub fn page_health(obs: &Observation, max_age: SignedDuration) -> Fact<PageHealt
     if let Some((node, why)) = stale_status(obs, max_age).into_iter().next() {
         return Fact::unknown(format!("the status of {node} {why}"));
     }
+
     let mut sums = PageHealth::default();
     for store in live_members(obs).flat_map(|n| n.stores.values()) {
-        let (Some(unavailable), Some(under)) =
-            (store.status.ranges_unavailable, store.status.ranges_underreplicated)
-        else {
+        let gauges = store.status.ranges_unavailable.zip(store.status.ranges_underreplicated);
+        let Some((unavailable, under_replicated)) = gauges else {
             return Fact::unknown(format!("a gauge of {} is NULL", store.id));
         };
         sums.unavailable = sums.unavailable.saturating_add(unavailable);
-        sums.under_replicated = sums.under_replicated.saturating_add(under);
+        sums.under_replicated = sums.under_replicated.saturating_add(under_replicated);
     }
     Fact::Known(sums)
 }
@@ -209,6 +227,7 @@ pub fn stale_status(obs: &Observation, max_age: SignedDuration) -> Vec<(NodeId, 
             stale.push((node.id, "has no row in kwdb_internal.kv_store_status".to_owned()));
             continue;
         }
+
         for store in node.stores.values() {
             match (&obs.server_time, store.status.updated_at) {
                 (Fact::Known(now), Some(at)) => {

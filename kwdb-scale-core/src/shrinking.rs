@@ -45,14 +45,20 @@ pub struct Shrinking {
 pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried: bool) -> String {
     /// Measured on KWDB V3.2.1, with all nodes sharing two cores.
     const RANGES_A_SECOND: i64 = 5;
-    let (count, has_series) =
-        kinds.fold((0, false), |(count, has), kind| (count + 1, has || kind != RangeKind::Relational));
-    match (is_hurried, has_series) {
-        (true, false) => about(SignedDuration::from_secs(count / RANGES_A_SECOND)),
-        (true, true) => {
-            "up to 20 minutes, because time-series ranges may have to wait for KWDB's scanner".to_owned()
-        }
-        (false, _) => "up to 20 minutes, because they wait for KWDB's scanner".to_owned(),
+
+    let mut count = 0;
+    let mut has_series = false;
+    for kind in kinds {
+        count += 1;
+        has_series |= kind != RangeKind::Relational;
+    }
+
+    if !is_hurried {
+        "up to 20 minutes, because they wait for KWDB's scanner".to_owned()
+    } else if has_series {
+        "up to 20 minutes, because time-series ranges may have to wait for KWDB's scanner".to_owned()
+    } else {
+        about(SignedDuration::from_secs(count / RANGES_A_SECOND))
     }
 }
 
@@ -86,21 +92,28 @@ pub(crate) fn shrinking_from(obs: &Observation, before: usize) -> Fact<Shrinking
         (Fact::Unknown(why), _) => return Fact::unknown(format!("ranges: {why}")),
         (_, Fact::Unknown(why)) => return Fact::unknown(format!("zones: {why}")),
     };
+
     let mut found = Shrinking::default();
     if obs.start_mode().known() == Some(&StartMode::SingleReplica) {
         return Fact::Known(found);
     }
+
     let after = obs.counted_members();
-    let falls = |factor: u32| needed(factor, after) < needed(factor, before);
+    let needs_fewer = |factor: u32| needed(factor, after) < needed(factor, before);
     let zones = ZoneSet::build(rows);
-    found.concerns_a_zone = zones.iter().any(|zone| zone.num_replicas.known().is_some_and(|n| falls(*n)));
-    for range in ranges.iter().filter(|_| found.concerns_a_zone) {
+    found.concerns_a_zone =
+        zones.iter().any(|zone| zone.num_replicas.known().is_some_and(|n| needs_fewer(*n)));
+    if !found.concerns_a_zone {
+        return Fact::Known(found);
+    }
+
+    for range in ranges {
         let factor = match zones.candidates(range) {
             Fact::Known(zone) => zone.max,
             Fact::Unknown(why) => return Fact::unknown(format!("zones: {why}")),
         };
         let need = needed(factor, after);
-        if falls(factor) && range.replicas.len() > usize::try_from(need).unwrap_or(usize::MAX) {
+        if needs_fewer(factor) && range.replicas.len() > usize::try_from(need).unwrap_or(usize::MAX) {
             found.ranges.push(ShrinkingRange {
                 range: range.range_id,
                 kind: range.kind,

@@ -10,7 +10,7 @@ use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::{NodeId, RangeId};
 
 /// Maximum number of ranges in a sample. Each costs the server two requests.
-const SAMPLE: usize = 1024;
+const MAX_SAMPLED_RANGES: usize = 1024;
 
 /// The bytes that copies send.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -34,7 +34,9 @@ impl Volume {
 
 /// Returns the bytes a second at which a mix of data is copied. KWDB's `rate` limits only the relational part.
 pub(crate) fn mixed_speed(rate: u64, series_share: f64) -> f64 {
-    1.0 / ((1.0 - series_share) / rate.max(1) as f64 + series_share / SERIES_SPEED as f64)
+    let relational_secs_per_byte = (1.0 - series_share) / rate.max(1) as f64;
+    let series_secs_per_byte = series_share / SERIES_SPEED as f64;
+    1.0 / (relational_secs_per_byte + series_secs_per_byte)
 }
 
 /// The logical bytes of some replicas.
@@ -90,11 +92,11 @@ impl Logical {
 
         // Compression alone would count expired rows, and the nodes' blocks alone the ranges that have left them.
         let by_compression = stored / logical;
-        let own_blocks =
-            nodes.iter().map(|node| blocks.iter().find(|row| row.node_id == *node && row.bytes > 0));
-        let own_stored: Option<f64> = own_blocks.map(|row| Some(row?.bytes as f64)).sum();
-        let own_logical = self.series.get(&Some(database.to_owned()))?;
-        Some(own_stored.map_or(by_compression, |stored| by_compression.min(stored / own_logical)))
+        let logical_on_nodes = self.series.get(&Some(database.to_owned()))?;
+        match stored_bytes_on(nodes, blocks) {
+            Some(stored_on_nodes) => Some(by_compression.min(stored_on_nodes / logical_on_nodes)),
+            None => Some(by_compression),
+        }
     }
 
     /// Returns the bytes that are sent, given the [`sent_fraction`](Self::sent_fraction) of each database.
@@ -109,13 +111,19 @@ impl Logical {
     }
 }
 
+/// Returns the size of the blocks on `nodes`, or `None` if one of the nodes reports no blocks.
+fn stored_bytes_on(nodes: &[NodeId], blocks: &[BlocksRow]) -> Option<f64> {
+    let rows = nodes.iter().map(|node| blocks.iter().find(|row| row.node_id == *node && row.bytes > 0));
+    rows.map(|row| Some(row?.bytes as f64)).sum()
+}
+
 /// Returns a query for the sizes and leases of the ranges of one kind, or of a fair sample if they are many.
 pub(crate) fn sample_query(ranges: &[RangeRow], kind: RangeKind) -> Query {
     let of_kind = ranges.iter().filter(|range| range.kind == kind);
     let order: BTreeSet<(u64, RangeId)> =
         of_kind.map(|range| (shuffled(range.range_id), range.range_id)).collect();
-    let sample = order.into_iter().take(SAMPLE).map(|(_, range)| range).collect();
-    Query::Moves { stores: Vec::new(), ranges: sample, limit: SAMPLE as u32 }
+    let sample = order.into_iter().take(MAX_SAMPLED_RANGES).map(|(_, range)| range).collect();
+    Query::Moves { stores: Vec::new(), ranges: sample, limit: MAX_SAMPLED_RANGES as u32 }
 }
 
 /// Returns a pseudo-random sort key, which spreads the ranges of each table evenly among all others

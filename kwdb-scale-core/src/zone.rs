@@ -38,6 +38,23 @@ pub(crate) enum ZoneObject {
     Unknown,
 }
 
+impl ZoneObject {
+    fn from_row(row: &ZoneRow) -> Self {
+        if let Some(range) = non_empty(&row.range_name) {
+            return Self::Range(range.to_owned());
+        }
+        let Some(table) = non_empty(&row.table) else {
+            return non_empty(&row.database).map_or(Self::Unknown, |name| Self::Database(name.to_owned()));
+        };
+
+        match (non_empty(&row.partition), non_empty(&row.index)) {
+            (Some(partition), _) => Self::Partition(partition.to_owned()),
+            (None, Some(index)) => Self::Index(index.to_owned()),
+            (None, None) => Self::Table(table.to_owned()),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ConstraintKind {
     /// `+key=value`
@@ -59,13 +76,16 @@ pub(crate) struct Constraint {
 impl Constraint {
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
-        let (kind, rest) = match (text.strip_prefix('+'), text.strip_prefix('-')) {
-            (Some(rest), _) => (ConstraintKind::Required, rest),
-            (_, Some(rest)) => (ConstraintKind::Prohibited, rest),
-            _ => return None,
+        let (kind, rest) = match text.strip_prefix('+') {
+            Some(rest) => (ConstraintKind::Required, rest),
+            None => (ConstraintKind::Prohibited, text.strip_prefix('-')?),
         };
+
         let (key, value) = rest.split_once('=').unwrap_or(("", rest));
-        (!value.is_empty()).then(|| Self { kind, key: key.to_owned(), value: value.to_owned() })
+        if value.is_empty() {
+            return None;
+        }
+        Some(Self { kind, key: key.to_owned(), value: value.to_owned() })
     }
 
     /// Returns `true` if `locality` contains this constraint's `key=value` tier.
@@ -101,15 +121,15 @@ pub(crate) struct ConstraintGroup {
 impl ConstraintGroup {
     /// Returns `true` if a store satisfies all of them, or `None` if that depends on unknown attributes.
     pub(crate) fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> Option<bool> {
-        let mut open = false;
+        let mut is_unknown = false;
         for constraint in &self.constraints {
             match constraint.allows(locality, attributes) {
                 Some(false) => return Some(false),
                 Some(true) => {}
-                None => open = true,
+                None => is_unknown = true,
             }
         }
-        (!open).then_some(true)
+        if is_unknown { None } else { Some(true) }
     }
 }
 
@@ -135,53 +155,31 @@ pub(crate) struct Zone {
 
 impl Zone {
     /// Parses a row of `kwdb_internal.zones`.
-    pub(crate) fn of_row(row: &ZoneRow) -> Self {
-        let name = |s: &Option<String>| s.clone().filter(|s| !s.is_empty());
-        let object = match (name(&row.range_name), name(&row.database), name(&row.table)) {
-            (Some(range), ..) => ZoneObject::Range(range),
-            (None, Some(database), None) => ZoneObject::Database(database),
-            (None, _, Some(table)) => match (name(&row.partition), name(&row.index)) {
-                (Some(partition), _) => ZoneObject::Partition(partition),
-                (None, Some(index)) => ZoneObject::Index(index),
-                (None, None) => ZoneObject::Table(table),
-            },
-            (None, None, None) => ZoneObject::Unknown,
+    pub(crate) fn from_row(row: &ZoneRow) -> Self {
+        let target = match non_empty(&row.target) {
+            Some(target) => target.to_owned(),
+            None => format!("zone {}.{}", row.zone_id, row.subzone_id),
         };
-        let target = name(&row.target).unwrap_or_else(|| format!("zone {}.{}", row.zone_id, row.subzone_id));
-        let raw = row.raw_config_sql.as_deref().map(fields);
-        let full = row.full_config_sql.as_deref().map(fields);
-        let num_replicas = match full.as_ref().and_then(|f| field(f, "num_replicas")) {
-            Some(text) => {
-                Fact::from_option(text.parse().ok(), format!("num_replicas of {target} is '{text}'"))
-            }
-            None => Fact::unknown(format!("num_replicas of {target} is not in its configuration")),
-        };
-        let own = |what: &str| raw.as_ref().and_then(|f| field(f, what)).map(str::to_owned);
-        let (constraints_literal, lease_literal) = (own("constraints"), own("lease_preferences"));
-        let read = |literal: &Option<String>, what: &str| match literal {
-            _ if raw.is_none() => Fact::unknown(format!("the configuration of {target} is NULL")),
-            None => Fact::Known(Vec::new()),
-            Some(text) => Fact::from_option(
-                unquote(text).and_then(|t| groups(&t)),
-                format!("{what} of {target} cannot be understood: {text}"),
-            ),
-        };
+        let own_fields = row.raw_config_sql.as_deref().map(parse_fields);
+        let own_fields = own_fields.as_deref();
+        let own_literal = |name| field_value(own_fields?, name).map(str::to_owned);
+
         Self {
             id: row.zone_id,
             subzone: row.subzone_id,
-            object,
-            num_replicas,
-            constraints: read(&constraints_literal, "constraints"),
-            lease_preferences: read(&lease_literal, "lease_preferences"),
+            object: ZoneObject::from_row(row),
+            num_replicas: parse_num_replicas(row, &target),
+            constraints: parse_constraint_field(own_fields, "constraints", &target),
+            lease_preferences: parse_constraint_field(own_fields, "lease_preferences", &target),
+            constraints_literal: own_literal("constraints"),
+            lease_literal: own_literal("lease_preferences"),
             target,
-            constraints_literal,
-            lease_literal,
         }
     }
 
     /// Returns the constraints that remain after removing those that refer to one of `localities`.
     pub(crate) fn kept(&self, localities: &[&Locality]) -> Vec<ConstraintGroup> {
-        self.constraints.known().map(|groups| without(groups, localities)).unwrap_or_default()
+        self.constraints.known().map(|groups| without_localities(groups, localities)).unwrap_or_default()
     }
 
     /// Returns the constraints as text, such as `[-region=NODE3]`.
@@ -196,20 +194,23 @@ impl Zone {
     /// The statements are only shown to the operator. This library never runs them.
     pub(crate) fn constraint_cure(&self, localities: &[&Locality], all: bool) -> Option<Cure> {
         let old = self.constraints_literal.as_deref()?;
-        let kept = if all { Vec::new() } else { without(self.constraints.known()?, localities) };
-        Some(self.cure("constraints", &literal(&print_groups(&kept)), old))
+        let kept = if all { Vec::new() } else { without_localities(self.constraints.known()?, localities) };
+        Some(self.alter_statements("constraints", &sql_literal(&format_groups(&kept)), old))
     }
 
     /// Like [`Self::constraint_cure`], for lease preferences.
     pub(crate) fn lease_cure(&self, localities: &[&Locality]) -> Option<Cure> {
         let old = self.lease_literal.as_deref()?;
-        let kept = without(self.lease_preferences.known()?, localities);
+        let kept = without_localities(self.lease_preferences.known()?, localities);
+
         let lists: Vec<String> = kept.iter().map(|g| format!("[{}]", join(&g.constraints, ", "))).collect();
-        Some(self.cure("lease_preferences", &literal(&format!("[{}]", lists.join(", "))), old))
+        let new = sql_literal(&format!("[{}]", lists.join(", ")));
+        Some(self.alter_statements("lease_preferences", &new, old))
     }
 
-    fn cure(&self, what: &str, new: &str, old: &str) -> Cure {
-        let statement = |value: &str| format!("ALTER {} CONFIGURE ZONE USING {what} = {value};", self.target);
+    fn alter_statements(&self, field: &str, new: &str, old: &str) -> Cure {
+        let statement =
+            |value: &str| format!("ALTER {} CONFIGURE ZONE USING {field} = {value};", self.target);
         Cure { exclude: statement(new), restore: statement(old) }
     }
 }
@@ -252,14 +253,19 @@ impl ZoneSet {
     /// Parses all rows of `kwdb_internal.zones`.
     pub(crate) fn build(rows: &[ZoneRow]) -> Self {
         let (dropped, rows): (Vec<&ZoneRow>, Vec<&ZoneRow>) = rows.iter().partition(|row| row.is_dropped());
-        let mut zones: Vec<Zone> = rows.into_iter().map(Zone::of_row).collect();
+        let mut zones: Vec<Zone> = rows.into_iter().map(Zone::from_row).collect();
         zones.sort_by_key(|z| (z.id, z.subzone));
+
         let mut set = Self { dropped: dropped.iter().map(|row| row.zone_id).collect(), ..Self::default() };
         for (at, zone) in zones.iter().enumerate() {
             set.by_id.entry(zone.id).or_default().push(at);
             match &zone.object {
-                ZoneObject::Range(name) => drop(set.by_range.insert(name.clone(), at)),
-                ZoneObject::Database(name) => drop(set.by_database.insert(name.clone(), at)),
+                ZoneObject::Range(name) => {
+                    set.by_range.insert(name.clone(), at);
+                }
+                ZoneObject::Database(name) => {
+                    set.by_database.insert(name.clone(), at);
+                }
                 _ => {}
             }
         }
@@ -273,31 +279,21 @@ impl ZoneSet {
 
     /// Returns the zones that may apply to `range`, or the reason why they cannot be determined.
     pub(crate) fn candidates(&self, range: &RangeRow) -> Fact<Candidates<'_>> {
-        let (base, table) = match place(range) {
-            Some(Place::Named(name)) => (self.named(name).or_else(|| self.default_zone()), None),
-            Some(Place::SystemDatabase) => {
-                (self.by_id(SYSTEM_DATABASE).or_else(|| self.default_zone()), None)
-            }
-            Some(Place::Table(id)) => {
-                let database = range.database.as_deref().filter(|d| !d.is_empty());
-                let base = self
-                    .by_id(id)
-                    .or_else(|| database.and_then(|d| self.database(d)))
-                    .or_else(|| self.default_zone());
-                (base, Some(id))
-            }
-            None => {
-                return Fact::unknown(format!(
-                    "the zone of {} cannot be derived from its start key {}",
-                    range.range_id, range.start_key
-                ));
-            }
+        let Some(key_space) = key_space_of(range) else {
+            return Fact::unknown(format!(
+                "the zone of {} cannot be derived from its start key {}",
+                range.range_id, range.start_key
+            ));
         };
-        let Some(base) = base else {
+        let Some(base) = self.base_zone(key_space, range) else {
             return Fact::unknown("kwdb_internal.zones has no RANGE default");
         };
+
         let mut zones = vec![base];
-        zones.extend(table.into_iter().flat_map(|id| self.of_id(id)).filter(|z| z.subzone != 0));
+        if let KeySpace::Table(id) = key_space {
+            zones.extend(self.zone_and_subzones(id).filter(|zone| zone.subzone != 0));
+        }
+
         let mut factors = Vec::with_capacity(zones.len());
         for zone in &zones {
             match &zone.num_replicas {
@@ -305,55 +301,72 @@ impl ZoneSet {
                 Fact::Unknown(why) => return Fact::Unknown(why.clone()),
             }
         }
+
         let least = factors.iter().min().copied().unwrap_or_default();
-        let min = if self.is_dropped(table, range) { least.min(1) } else { least };
+        let min = if self.may_be_dropped(key_space, range) { least.min(1) } else { least };
         let max = factors.iter().max().copied().unwrap_or_default();
         Fact::Known(Candidates { zones, min, max })
+    }
+
+    /// Returns the most specific zone of a range, ignoring those of indexes and partitions.
+    fn base_zone(&self, key_space: KeySpace, range: &RangeRow) -> Option<&Zone> {
+        let specific = match key_space {
+            KeySpace::Named(name) => self.named_range_zone(name),
+            KeySpace::SystemDatabase => self.object_zone(SYSTEM_DATABASE),
+            KeySpace::Table(id) => {
+                self.object_zone(id).or_else(|| self.database_zone(non_empty(&range.database)?))
+            }
+        };
+        specific.or_else(|| self.default_zone())
     }
 
     /// Returns `true` if the range may belong to a dropped table or database whose replication factor KWDB no
     /// longer reports. A dropped database has no name, so any table without a database name is assumed to
     /// have belonged to it.
-    fn is_dropped(&self, table: Option<u64>, range: &RangeRow) -> bool {
-        let name = |name: &Option<String>| name.as_deref().is_some_and(|n| !n.is_empty());
-        let orphan = name(&range.table) && !name(&range.database) && !self.dropped.is_empty();
-        table.is_some_and(|id| orphan || self.dropped.contains(&id))
+    fn may_be_dropped(&self, key_space: KeySpace, range: &RangeRow) -> bool {
+        let KeySpace::Table(id) = key_space else { return false };
+
+        let lacks_database = non_empty(&range.table).is_some() && non_empty(&range.database).is_none();
+        (lacks_database && !self.dropped.is_empty()) || self.dropped.contains(&id)
     }
 
-    fn of_id(&self, id: u64) -> impl Iterator<Item = &Zone> {
+    fn zone_and_subzones(&self, id: u64) -> impl Iterator<Item = &Zone> {
         self.by_id.get(&id).into_iter().flatten().filter_map(|at| self.zones.get(*at))
     }
 
-    fn by_id(&self, id: u64) -> Option<&Zone> {
-        self.of_id(id).find(|z| z.subzone == 0)
+    fn object_zone(&self, id: u64) -> Option<&Zone> {
+        self.zone_and_subzones(id).find(|z| z.subzone == 0)
     }
 
     fn default_zone(&self) -> Option<&Zone> {
-        self.by_id(DEFAULT_ZONE)
+        self.object_zone(DEFAULT_ZONE)
     }
 
-    fn named(&self, name: &str) -> Option<&Zone> {
+    fn named_range_zone(&self, name: &str) -> Option<&Zone> {
         self.by_range.get(name).and_then(|at| self.zones.get(*at))
     }
 
-    fn database(&self, name: &str) -> Option<&Zone> {
+    fn database_zone(&self, name: &str) -> Option<&Zone> {
         self.by_database.get(name).and_then(|at| self.zones.get(*at))
     }
 }
 
-enum Place {
+/// The part of the key space in which a range starts.
+#[derive(Clone, Copy)]
+enum KeySpace {
+    /// The keys of a zone such as `RANGE meta`.
     Named(&'static str),
     SystemDatabase,
     Table(u64),
 }
 
-fn place(range: &RangeRow) -> Option<Place> {
+fn key_space_of(range: &RangeRow) -> Option<KeySpace> {
     let key = range.start_key.as_str();
     if key == "/Min" || key.starts_with("/Meta") {
-        return Some(Place::Named("meta"));
+        return Some(KeySpace::Named("meta"));
     }
     if let Some(rest) = key.strip_prefix("/System") {
-        return Some(Place::Named(match rest {
+        return Some(KeySpace::Named(match rest {
             r if r.starts_with("/NodeLivenessMax") => "system",
             r if r.starts_with("/NodeLiveness") => "liveness",
             r if r.starts_with("/tsd") => "timeseries",
@@ -361,17 +374,50 @@ fn place(range: &RangeRow) -> Option<Place> {
         }));
     }
     if key.starts_with("/Table/SystemConfigSpan") || key.starts_with("/NamespaceTable") {
-        return Some(Place::SystemDatabase);
+        return Some(KeySpace::SystemDatabase);
     }
+
     let by_key = key.strip_prefix("/Table/").and_then(|rest| rest.split('/').next()?.parse().ok());
-    match by_key.or(range.table_id.filter(|id| *id != 0))? {
-        id if id <= MAX_SYSTEM_CONFIG_ID || PSEUDO_TABLES.contains(&id) => Some(Place::SystemDatabase),
-        id => Some(Place::Table(id)),
+    let id = by_key.or(range.table_id.filter(|id| *id != 0))?;
+    if id <= MAX_SYSTEM_CONFIG_ID || PSEUDO_TABLES.contains(&id) {
+        Some(KeySpace::SystemDatabase)
+    } else {
+        Some(KeySpace::Table(id))
     }
 }
 
+fn non_empty(name: &Option<String>) -> Option<&str> {
+    name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Reads the replication factor from the full configuration, because it may be inherited.
+fn parse_num_replicas(row: &ZoneRow, target: &str) -> Fact<u32> {
+    let fields = row.full_config_sql.as_deref().map(parse_fields).unwrap_or_default();
+    match field_value(&fields, "num_replicas") {
+        Some(text) => Fact::from_option(text.parse().ok(), format!("num_replicas of {target} is '{text}'")),
+        None => Fact::unknown(format!("num_replicas of {target} is not in its configuration")),
+    }
+}
+
+/// Parses the field `constraints` or `lease_preferences`. A zone that lacks the field has no groups.
+fn parse_constraint_field(
+    fields: Option<&[(String, String)]>,
+    name: &str,
+    target: &str,
+) -> Fact<Vec<ConstraintGroup>> {
+    let Some(fields) = fields else {
+        return Fact::unknown(format!("the configuration of {target} is NULL"));
+    };
+    let Some(literal) = field_value(fields, name) else {
+        return Fact::Known(Vec::new());
+    };
+
+    let groups = unquote(literal).and_then(|text| parse_groups(&text));
+    Fact::from_option(groups, format!("{name} of {target} cannot be understood: {literal}"))
+}
+
 /// Returns the name and the value of each field after `CONFIGURE ZONE USING`.
-fn fields(sql: &str) -> Vec<(String, String)> {
+fn parse_fields(sql: &str) -> Vec<(String, String)> {
     let Some((_, list)) = sql.rsplit_once("CONFIGURE ZONE USING") else { return Vec::new() };
     split_outside_quotes(list)
         .into_iter()
@@ -380,13 +426,18 @@ fn fields(sql: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-fn field<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
+fn field_value<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
     fields.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str())
 }
 
 /// Splits at commas that are not inside quotes or brackets.
 fn split_outside_quotes(text: &str) -> Vec<&str> {
-    let (mut pieces, mut start, mut quote, mut escaped, mut depth) = (Vec::new(), 0, None, false, 0_i32);
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    let mut quote = None;
+    let mut escaped = false;
+    let mut depth = 0_i32;
+
     // All delimiters are ASCII, so it is safe to iterate over bytes.
     for (at, c) in text.bytes().enumerate() {
         match quote {
@@ -404,6 +455,7 @@ fn split_outside_quotes(text: &str) -> Vec<&str> {
             None => {}
         }
     }
+
     pieces.extend(text.get(start..));
     pieces.into_iter().map(str::trim).filter(|p| !p.is_empty()).collect()
 }
@@ -415,6 +467,7 @@ fn unquote(literal: &str) -> Option<String> {
         None => (literal, false),
     };
     let body = body.strip_prefix('\'')?.strip_suffix('\'')?;
+
     let mut text = String::with_capacity(body.len());
     let mut chars = body.chars();
     while let Some(c) = chars.next() {
@@ -427,30 +480,22 @@ fn unquote(literal: &str) -> Option<String> {
     Some(text)
 }
 
-fn literal(text: &str) -> String {
+fn sql_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Parses `[+a=b, -c=d]`, `{+a=b: 1, '+a=b,+c=d': 2}` or, for lease preferences, `[[+a=b], [+c=d]]`.
-fn groups(text: &str) -> Option<Vec<ConstraintGroup>> {
+fn parse_groups(text: &str) -> Option<Vec<ConstraintGroup>> {
     let text = text.trim();
     if let Some(inner) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
-        return split_outside_quotes(inner)
-            .into_iter()
-            .map(|piece| {
-                let (names, count) = piece.rsplit_once(':')?;
-                let names = names.trim().trim_matches(['\'', '"']);
-                Some(ConstraintGroup {
-                    constraints: names.split(',').map(Constraint::parse).collect::<Option<_>>()?,
-                    count: Some(count.trim().parse().ok()?),
-                })
-            })
-            .collect();
+        return split_outside_quotes(inner).into_iter().map(parse_counted_group).collect();
     }
+
     let inner = text.strip_prefix('[')?.strip_suffix(']')?.trim();
     if inner.starts_with('[') {
-        return split_outside_quotes(inner).into_iter().map(|list| groups(list)?.pop()).collect();
+        return split_outside_quotes(inner).into_iter().map(|list| parse_groups(list)?.pop()).collect();
     }
+
     let constraints: Vec<Constraint> = split_outside_quotes(inner)
         .into_iter()
         .map(|p| Constraint::parse(p.trim_matches(['\'', '"'])))
@@ -458,26 +503,39 @@ fn groups(text: &str) -> Option<Vec<ConstraintGroup>> {
     Some(if constraints.is_empty() { Vec::new() } else { vec![ConstraintGroup { constraints, count: None }] })
 }
 
-/// Removes the constraints that refer to one of `localities`. A group with a replica count is removed
-/// entirely if it has such a constraint.
-fn without(groups: &[ConstraintGroup], localities: &[&Locality]) -> Vec<ConstraintGroup> {
-    let named = |c: &Constraint| localities.iter().any(|l| c.names(l));
-    groups
-        .iter()
-        .filter(|g| g.count.is_none() || !g.constraints.iter().any(named))
-        .map(|g| ConstraintGroup {
-            constraints: g.constraints.iter().filter(|c| !named(c)).cloned().collect(),
-            count: g.count,
-        })
-        .filter(|g| !g.constraints.is_empty())
-        .collect()
+/// Parses one entry of a map, such as `'+a=b,+c=d': 2`.
+fn parse_counted_group(entry: &str) -> Option<ConstraintGroup> {
+    let (list, count) = entry.rsplit_once(':')?;
+    let list = list.trim().trim_matches(['\'', '"']);
+    Some(ConstraintGroup {
+        constraints: list.split(',').map(Constraint::parse).collect::<Option<_>>()?,
+        count: Some(count.trim().parse().ok()?),
+    })
 }
 
-fn print_groups(groups: &[ConstraintGroup]) -> String {
+/// Removes the constraints that refer to one of `localities`. A group with a replica count is removed
+/// entirely if it has such a constraint.
+fn without_localities(groups: &[ConstraintGroup], localities: &[&Locality]) -> Vec<ConstraintGroup> {
+    let mut kept = Vec::new();
+    for group in groups {
+        let mut constraints = group.constraints.clone();
+        constraints.retain(|constraint| !localities.iter().any(|locality| constraint.names(locality)));
+
+        let is_changed = constraints.len() < group.constraints.len();
+        if constraints.is_empty() || (is_changed && group.count.is_some()) {
+            continue;
+        }
+        kept.push(ConstraintGroup { constraints, count: group.count });
+    }
+    kept
+}
+
+fn format_groups(groups: &[ConstraintGroup]) -> String {
     if groups.iter().all(|g| g.count.is_none()) {
         let all: Vec<_> = groups.iter().flat_map(|g| &g.constraints).collect();
         return format!("[{}]", join(all, ", "));
     }
+
     let pieces: Vec<String> = groups
         .iter()
         .map(|g| format!("\"{}\": {}", join(&g.constraints, ","), g.count.unwrap_or_default()))
@@ -485,8 +543,8 @@ fn print_groups(groups: &[ConstraintGroup]) -> String {
     format!("{{{}}}", pieces.join(", "))
 }
 
-fn join<'a>(constraints: impl IntoIterator<Item = &'a Constraint>, with: &str) -> String {
-    constraints.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(with)
+fn join<'a>(constraints: impl IntoIterator<Item = &'a Constraint>, separator: &str) -> String {
+    constraints.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)
 }
 
 #[cfg(test)]

@@ -98,7 +98,8 @@ fn parses_and_evaluates_recorded_constraints() {
 #[test]
 fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let set = ZoneSet::build(&observed_zones());
-    let (n1, n3) = (Locality::from("region=NODE1"), Locality::from("region=NODE3"));
+    let n1 = Locality::from("region=NODE1");
+    let n3 = Locality::from("region=NODE3");
     let z = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
     let cure = z.constraint_cure(&[&n3], false).unwrap();
     let alter =
@@ -134,7 +135,7 @@ fn removing_one_counted_constraint_keeps_the_others() {
         ),
         ..ZoneRow::default()
     };
-    let z = Zone::of_row(&row);
+    let z = Zone::from_row(&row);
     let cure = z.constraint_cure(&[&"region=NODE2".into()], false).unwrap();
     assert!(cure.exclude.ends_with("constraints = '{\"+region=NODE1\": 1}';"), "{cure:?}");
     assert!(z.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
