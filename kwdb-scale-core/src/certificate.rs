@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use x509_cert::der::asn1::OctetString;
+use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
 use x509_cert::der::{Decode, DecodePem, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
@@ -24,6 +24,19 @@ pub const ROOT: &str = "root";
 pub const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// File name of the certificate archive in KWDB's manual. `deploy.sh join` requires this name.
 pub const ARCHIVE: &str = "kaiwudb_certs.tar.gz";
+
+/// Object identifiers of RFC 5280.
+mod oid {
+    pub(super) const COMMON_NAME: &str = "2.5.4.3";
+    pub(super) const SUBJECT_KEY: &str = "2.5.29.14";
+    pub(super) const SUBJECT_ALT_NAME: &str = "2.5.29.17";
+    pub(super) const BASIC_CONSTRAINTS: &str = "2.5.29.19";
+    pub(super) const AUTHORITY_KEY: &str = "2.5.29.35";
+    pub(super) const EXTENDED_KEY_USAGE: &str = "2.5.29.37";
+    pub(super) const ANY_PURPOSE: &str = "2.5.29.37.0";
+    pub(super) const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
+    pub(super) const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
+}
 
 /// The parsed fields of a certificate.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -77,15 +90,12 @@ impl Certificate {
     /// [`CertificateError`]: the text does not begin with a certificate.
     pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
         const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-        const END: &str = "-----END CERTIFICATE-----";
-        let one = |from: usize| {
-            let rest = text.get(from..).unwrap_or_default();
-            let pem = rest.find(END).and_then(|at| rest.get(..at + END.len())).unwrap_or(rest);
-            x509_cert::Certificate::from_pem(format!("{pem}\n")).and_then(|read| Self::of(&read))
-        };
-        let mut begins = text.match_indices(BEGIN).map(|(at, _)| at);
-        let mut first = one(begins.next().unwrap_or(0)).map_err(CertificateError)?;
-        for other in begins.filter_map(|at| one(at).ok()) {
+
+        let mut starts = text.match_indices(BEGIN).map(|(at, _)| at);
+        let first_start = starts.next().unwrap_or(0);
+        let mut first = Self::from_pem_at(text, first_start).map_err(CertificateError)?;
+
+        for other in starts.filter_map(|start| Self::from_pem_at(text, start).ok()) {
             if !first.is_or_has(&other.fingerprint) {
                 first.others.push(other);
             }
@@ -98,35 +108,40 @@ impl Certificate {
         self.fingerprint == fingerprint || self.others.iter().any(|other| other.fingerprint == fingerprint)
     }
 
-    fn of(read: &x509_cert::Certificate) -> Result<Self, x509_cert::der::Error> {
-        let body = &read.tbs_certificate;
-        let extension = |oid| {
-            let all = body.extensions.as_deref().unwrap_or_default();
-            all.iter().find(|e| e.extn_id == oid).map(|e| e.extn_value.as_bytes())
-        };
-        let oid = |text: &str| {
-            x509_cert::der::asn1::ObjectIdentifier::new(text).map_err(x509_cert::der::Error::from)
-        };
-        let alternative = extension(oid("2.5.29.17")?).map(SubjectAltName::from_der).transpose()?;
-        let constraints = extension(oid("2.5.29.19")?).map(BasicConstraints::from_der).transpose()?;
-        let purposes = extension(oid("2.5.29.37")?).map(ExtendedKeyUsage::from_der).transpose()?;
-        let own = extension(oid("2.5.29.14")?).map(SubjectKeyIdentifier::from_der).transpose()?;
-        let authority = extension(oid("2.5.29.35")?).map(AuthorityKeyIdentifier::from_der).transpose()?;
-        let common = oid("2.5.4.3")?;
-        let subject = &body.subject;
-        let common_name = subject.0.iter().flat_map(|set| set.0.iter()).find(|a| a.oid == common);
+    /// Parses the one certificate that begins at byte `start`.
+    fn from_pem_at(text: &str, start: usize) -> Result<Self, x509_cert::der::Error> {
+        const END: &str = "-----END CERTIFICATE-----";
+
+        let rest = text.get(start..).unwrap_or_default();
+        let pem = rest.find(END).and_then(|at| rest.get(..at + END.len())).unwrap_or(rest);
+        let x509 = x509_cert::Certificate::from_pem(format!("{pem}\n"))?;
+        Self::from_x509(&x509)
+    }
+
+    fn from_x509(x509: &x509_cert::Certificate) -> Result<Self, x509_cert::der::Error> {
+        let body = &x509.tbs_certificate;
+        let alt_names = decode_extension::<SubjectAltName>(body, oid::SUBJECT_ALT_NAME)?;
+        let constraints = decode_extension::<BasicConstraints>(body, oid::BASIC_CONSTRAINTS)?;
+        let purposes = decode_extension::<ExtendedKeyUsage>(body, oid::EXTENDED_KEY_USAGE)?;
+        let subject_key = decode_extension::<SubjectKeyIdentifier>(body, oid::SUBJECT_KEY)?;
+        let authority_key = decode_extension::<AuthorityKeyIdentifier>(body, oid::AUTHORITY_KEY)?;
+
+        let common_name_id = ObjectIdentifier::new(oid::COMMON_NAME)?;
+        let mut attributes = body.subject.0.iter().flat_map(|set| set.0.iter());
+        let common_name = attributes.find(|attribute| attribute.oid == common_name_id);
+
         Ok(Self {
-            subject: subject.to_string(),
+            subject: body.subject.to_string(),
             common_name: common_name.map(|a| String::from_utf8_lossy(a.value.value()).into_owned()),
             issuer: body.issuer.to_string(),
-            names: alternative.map(|a| a.0.iter().filter_map(name).collect()).unwrap_or_default(),
-            not_before: timestamp(body.validity.not_before)?,
-            not_after: timestamp(body.validity.not_after)?,
+            names: alt_names.map(|a| a.0.iter().filter_map(dns_name_or_ip).collect()).unwrap_or_default(),
+            not_before: to_timestamp(body.validity.not_before)?,
+            not_after: to_timestamp(body.validity.not_after)?,
             is_ca: constraints.is_some_and(|c| c.ca),
             purposes: purposes.map(|list| list.0.iter().map(ToString::to_string).collect()),
-            fingerprint: hex(&Sha256::digest(read.to_der()?)),
-            subject_key: own.map(|k| key(&k.0)),
-            authority_key: authority.and_then(|k| k.key_identifier).map(|k| key(&k)),
+            fingerprint: hex(&Sha256::digest(x509.to_der()?)),
+            subject_key: subject_key.map(|k| key_id_hex(&k.0)),
+            authority_key: authority_key.and_then(|k| k.key_identifier).map(|k| key_id_hex(&k)),
             others: Vec::new(),
         })
     }
@@ -136,70 +151,90 @@ impl Certificate {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         match host.parse::<IpAddr>() {
             Ok(ip) => self.names.iter().any(|n| n.parse() == Ok(ip)),
-            Err(_) => self.names.iter().any(|n| {
-                let under = n
-                    .strip_prefix("*.")
-                    .zip(host.split_once('.'))
-                    .map(|(w, (_, h))| w.eq_ignore_ascii_case(h));
-                n.eq_ignore_ascii_case(host) || under == Some(true)
-            }),
+            Err(_) => {
+                self.names.iter().any(|name| name.eq_ignore_ascii_case(host) || matches_wildcard(name, host))
+            }
         }
     }
 
     /// Returns `true` if its extended key usage allows a server to present it.
     pub fn may_serve(&self) -> bool {
-        self.is_meant_for("1.3.6.1.5.5.7.3.1")
+        self.is_meant_for(oid::SERVER_AUTH)
     }
 
     /// Returns `true` if its extended key usage allows a client to present it. Nodes are also clients of each
     /// other.
     pub fn may_log_in(&self) -> bool {
-        self.is_meant_for("1.3.6.1.5.5.7.3.2")
+        self.is_meant_for(oid::CLIENT_AUTH)
     }
 
     fn is_meant_for(&self, purpose: &str) -> bool {
-        const ANY: &str = "2.5.29.37.0";
-        self.purposes.as_ref().is_none_or(|list| list.iter().any(|p| p == purpose || p == ANY))
+        self.purposes.as_ref().is_none_or(|list| list.iter().any(|p| p == purpose || p == oid::ANY_PURPOSE))
     }
 
     /// Returns `true` if its issuer is `authority` or another certificate in the same file as `authority`.
     /// The chain may lead through the intermediate CAs in its own file. Compares names, and also key
     /// identifiers if both certificates have one.
     pub fn names_as_issuer(&self, authority: &Self) -> bool {
-        let is_trusted =
-            |link: &Self| [authority].into_iter().chain(&authority.others).any(|ca| link.is_issued_by(ca));
         // Self-signed roots are skipped: a root may lack the issuer's key identifier, and all roots from
         // `kwbase cert` have the same name.
         let intermediates = || self.others.iter().filter(|ca| ca.issuer != ca.subject);
         let chain =
             std::iter::successors(Some(self), |link| intermediates().find(|ca| link.is_issued_by(ca)));
+
         // Limit the length, because CAs that name each other as issuer would form an endless chain.
-        chain.take(self.others.len() + 1).any(is_trusted)
+        chain.take(self.others.len() + 1).any(|link| link.is_issued_by_file_of(authority))
+    }
+
+    fn is_issued_by_file_of(&self, authority: &Self) -> bool {
+        self.is_issued_by(authority) || authority.others.iter().any(|ca| self.is_issued_by(ca))
     }
 
     fn is_issued_by(&self, ca: &Self) -> bool {
-        let by_key = self.authority_key.as_ref().zip(ca.subject_key.as_ref()).is_none_or(|(a, b)| a == b);
-        ca.is_ca && self.issuer == ca.subject && by_key
+        let keys_match = match (&self.authority_key, &ca.subject_key) {
+            (Some(named), Some(actual)) => named == actual,
+            _ => true,
+        };
+        ca.is_ca && self.issuer == ca.subject && keys_match
     }
 }
 
-fn key(bytes: &OctetString) -> String {
+/// Decodes the first extension with this object identifier, if there is one.
+fn decode_extension<'a, T: Decode<'a>>(
+    body: &'a x509_cert::TbsCertificate,
+    id: &str,
+) -> Result<Option<T>, x509_cert::der::Error> {
+    let id = ObjectIdentifier::new(id)?;
+    let extension = body.extensions.iter().flatten().find(|extension| extension.extn_id == id);
+    extension.map(|extension| T::from_der(extension.extn_value.as_bytes())).transpose()
+}
+
+/// Returns `true` if `name` is `*.DOMAIN`, and `host` is exactly one label below that domain.
+fn matches_wildcard(name: &str, host: &str) -> bool {
+    let Some(domain) = name.strip_prefix("*.") else { return false };
+    host.split_once('.').is_some_and(|(_, parent)| domain.eq_ignore_ascii_case(parent))
+}
+
+fn key_id_hex(bytes: &OctetString) -> String {
     hex(bytes.as_bytes())
 }
 
-fn name(name: &GeneralName) -> Option<String> {
+fn dns_name_or_ip(name: &GeneralName) -> Option<String> {
     match name {
         GeneralName::DnsName(dns) => Some(dns.to_string()),
         GeneralName::IpAddress(bytes) => {
             let bytes = bytes.as_bytes();
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
+            let ip = match <[u8; 4]>::try_from(bytes) {
+                Ok(v4) => IpAddr::from(v4),
+                Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+            };
+            Some(ip.to_string())
         }
         _ => None,
     }
 }
 
-fn timestamp(time: x509_cert::time::Time) -> Result<Timestamp, x509_cert::der::Error> {
+fn to_timestamp(time: x509_cert::time::Time) -> Result<Timestamp, x509_cert::der::Error> {
     let seconds = i64::try_from(time.to_unix_duration().as_secs()).unwrap_or(i64::MAX);
     Timestamp::from_second(seconds).map_err(|_| x509_cert::der::ErrorKind::DateTime.into())
 }
@@ -234,7 +269,8 @@ mod tests {
 
     #[test]
     fn a_chain_may_lead_through_intermediates_in_the_same_file() {
-        let (root, other) = (read("ca.crt"), read("other-ca.crt"));
+        let root = read("ca.crt");
+        let other = read("other-ca.crt");
         let issued = |subject: &str, by: &Certificate, like: &Certificate| Certificate {
             subject: subject.to_owned(),
             subject_key: Some(subject.to_owned()),
@@ -259,7 +295,9 @@ mod tests {
 
     #[test]
     fn parses_certificates_created_by_kwbase() {
-        let (ca, node, root) = (read("ca.crt"), read("node.crt"), read("client.root.crt"));
+        let ca = read("ca.crt");
+        let node = read("node.crt");
+        let root = read("client.root.crt");
         assert!(ca.is_ca && !node.is_ca && ca.names.is_empty());
         assert_eq!(ca.common_name.as_deref(), Some("KWDB CA"));
         assert_eq!((node.common_name.as_deref(), root.common_name.as_deref()), (Some("node"), Some("root")));
@@ -284,7 +322,9 @@ mod tests {
 
     #[test]
     fn distinguishes_two_cas_with_the_same_name() {
-        let (node, ours, other) = (read("node.crt"), read("ca.crt"), read("other-ca.crt"));
+        let node = read("node.crt");
+        let ours = read("ca.crt");
+        let other = read("other-ca.crt");
         assert_eq!(ours.subject, other.subject);
         assert!(node.names_as_issuer(&ours), "{node:?} {ours:?}");
         assert!(!node.names_as_issuer(&other));
@@ -298,7 +338,8 @@ mod tests {
                 .unwrap()
         };
         let rotated = Certificate::from_pem(&format!("{}{}", pem("other-ca.crt"), pem("ca.crt"))).unwrap();
-        let (ours, other) = (read("ca.crt"), read("other-ca.crt"));
+        let ours = read("ca.crt");
+        let other = read("other-ca.crt");
         assert_eq!(rotated.fingerprint, other.fingerprint);
         assert!(rotated.is_or_has(&ours.fingerprint) && !ours.is_or_has(&other.fingerprint));
         assert!(read("node.crt").names_as_issuer(&rotated));

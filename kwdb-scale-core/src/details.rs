@@ -87,31 +87,38 @@ impl Details {
     /// Collects the replies of the observation's gateway.
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
         let replies: Vec<&Reply> = replies.iter().filter(|r| r.gateway == observation.gateway).collect();
-        let streams = find(&replies, &Query::Streams, |rows| match rows {
+
+        let mut streams = find_answer(&replies, &Query::Streams, |rows| match rows {
             Rows::Streams(rows) => Some(rows.clone()),
             _ => None,
         });
-        let has_no_streams = || observation.version().known().is_some_and(|version| *version < STREAMS_SINCE);
-        Self {
-            streams: streams.or_else(|| has_no_streams().then(|| Fact::Known(Vec::new()))),
-            start_flags: find(&replies, &Query::StartFlags, |rows| match rows {
-                Rows::StartFlags(rows) => Some(rows.clone()),
-                _ => None,
-            }),
-            sizes: find(&replies, &Query::Sizes, |rows| match rows {
-                Rows::Sizes(rows) => Some(rows.clone()),
-                _ => None,
-            }),
-            ..Self::default()
+        if streams.is_none() && predates_streams(observation) {
+            streams = Some(Fact::Known(Vec::new()));
         }
+
+        let start_flags = find_answer(&replies, &Query::StartFlags, |rows| match rows {
+            Rows::StartFlags(rows) => Some(rows.clone()),
+            _ => None,
+        });
+        let sizes = find_answer(&replies, &Query::Sizes, |rows| match rows {
+            Rows::Sizes(rows) => Some(rows.clone()),
+            _ => None,
+        });
+        Self { streams, start_flags, sizes, ..Self::default() }
     }
+}
+
+fn predates_streams(observation: &Observation) -> bool {
+    observation.version().known().is_some_and(|version| *version < STREAMS_SINCE)
 }
 
 /// Returns the answer to a query, or `None` if the query is unsupported and so has no reply. A query that was
 /// skipped after another one failed has no reply either, but its answer is unknown.
-fn find<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Option<Fact<T>> {
-    let reply = replies.iter().find(|reply| reply.query == *query);
-    Some(match &reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?.result {
+fn find_answer<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Option<Fact<T>> {
+    let own_reply = replies.iter().find(|reply| reply.query == *query);
+    let reply = own_reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?;
+
+    Some(match &reply.result {
         Ok(answer) => Fact::from_option(pick(&answer.rows), "the answer has rows of another query"),
         Err(why) => Fact::Unknown(why.clone()),
     })

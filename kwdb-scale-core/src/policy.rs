@@ -50,15 +50,12 @@ pub const SETTINGS: [&str; 6] =
 /// Returns `true` if one of the observed settings has its default value in this release of KWDB.
 pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     let release = Capabilities::of(version);
-    let lasts = |secs: u32| {
-        value.parse::<SignedDuration>().is_ok_and(|value| value == SignedDuration::from_secs(secs.into()))
-    };
     match name {
         TS_REBALANCE | TS_DEAD_REBALANCE => value == "true",
         READ_ONLY => value == "false",
-        TIME_UNTIL_DEAD => lasts(30 * 60),
-        SYNC_PERIOD => lasts(release.sync_period_secs),
-        TIME_BUDGET => lasts(release.time_budget_secs),
+        TIME_UNTIL_DEAD => equals_seconds(value, 30 * 60),
+        SYNC_PERIOD => equals_seconds(value, release.sync_period_secs),
+        TIME_BUDGET => equals_seconds(value, release.time_budget_secs),
         LOAD_BASED => ["leases and replicas", "2"].contains(&value),
         REBALANCE_THRESHOLD => value.parse() == Ok(0.05),
         RECOVERY_RATE | REBALANCE_RATE => {
@@ -68,12 +65,17 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     }
 }
 
+/// Returns `true` if `text` is a duration of exactly `seconds`.
+fn equals_seconds(text: &str, seconds: u32) -> bool {
+    text.parse::<SignedDuration>().is_ok_and(|duration| duration == SignedDuration::from_secs(seconds.into()))
+}
+
 /// Default of [`Policy::stays_down`]. By default, systemd restarts a unit with `Restart=` after 0.1 s.
 const STAYS_DOWN: SignedDuration = SignedDuration::from_secs(5);
 
 /// The default is not serialized, so that plans from releases without this field keep their JSON and their
 /// id.
-fn is_stays_down(wait: &SignedDuration) -> bool {
+fn is_default_stays_down(wait: &SignedDuration) -> bool {
     *wait == STAYS_DOWN
 }
 
@@ -102,7 +104,7 @@ pub struct Policy {
     pub removed_deadline: SignedDuration,
     /// Time that a node must stay down after its liveness expires before it counts as removed, since a service manager may restart it. If
     /// its host shows that the process has exited, this time plus 7.5 s after the exit is enough, because liveness never expires sooner.
-    #[serde(skip_serializing_if = "is_stays_down")]
+    #[serde(skip_serializing_if = "is_default_stays_down")]
     pub stays_down: SignedDuration,
     /// Total time limit for rebalancing ranges and leases. Any imbalance that remains is reported, but is not a failure.
     pub balance_deadline: SignedDuration,
@@ -162,7 +164,8 @@ mod tests {
 
     #[test]
     fn defaults_are_compared_by_value_and_release() {
-        let (old, new) = (Some(Version::new(3, 1, 0)), Some(Version::new(3, 2, 0)));
+        let old = Some(Version::new(3, 1, 0));
+        let new = Some(Version::new(3, 2, 0));
         for (name, before, since) in
             [(RECOVERY_RATE, "8.0 MiB", "16 MiB"), (TIME_BUDGET, "1m0s", "5m0s"), (SYNC_PERIOD, "10s", "0s")]
         {

@@ -114,6 +114,7 @@ impl PortError {
             }
             next = cause.source();
         }
+
         text.lines().map(str::trim).filter(|l| !l.is_empty()).collect::<Vec<_>>().join(" ")
     }
 }

@@ -10,16 +10,16 @@
 /// is run.
 pub fn quote(arg: &str) -> String {
     // `=` is safe only in a flag: `a=b` as the first word would be an assignment.
-    let flag = arg.starts_with("--");
-    let harmless = |c: char| {
-        c.is_ascii_alphanumeric()
-            || matches!(c, '_' | '@' | '%' | '+' | ':' | ',' | '.' | '/' | '-')
-            || (flag && c == '=')
-    };
-    if !arg.is_empty() && arg.chars().all(harmless) {
+    let is_flag = arg.starts_with("--");
+    let is_safe = arg.chars().all(|c| is_safe_unquoted(c) || (is_flag && c == '='));
+    if is_safe && !arg.is_empty() {
         return arg.to_owned();
     }
     format!("'{}'", arg.replace('\'', r"'\''"))
+}
+
+fn is_safe_unquoted(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '@' | '%' | '+' | ':' | ',' | '.' | '/' | '-')
 }
 
 /// Quotes every argument and joins them with spaces.

@@ -56,7 +56,7 @@ impl FromStr for Rate {
 
     fn from_str(text: &str) -> Result<Self, RateError> {
         let amount = text.trim_end_matches("/s");
-        if let Some(reason) = ambiguity(amount) {
+        if let Some(reason) = detect_ambiguous_unit(amount) {
             return Err(RateError { reason });
         }
         parse_size(amount).and_then(Self::new).ok_or(RateError { reason: Reason::Invalid })
@@ -64,7 +64,7 @@ impl FromStr for Rate {
 }
 
 /// Detects a unit such as `Mb`, which means bits for a network and bytes for KWDB.
-fn ambiguity(amount: &str) -> Option<Reason> {
+fn detect_ambiguous_unit(amount: &str) -> Option<Reason> {
     let prefixed = amount.trim().strip_suffix('b')?;
     let number: f64 = prefixed.strip_suffix(['K', 'M', 'G', 'T'])?.trim().parse().ok()?;
     let prefix = prefixed.chars().last()?;

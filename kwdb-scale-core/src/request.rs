@@ -31,12 +31,14 @@ impl Request {
 
     /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
-        match self.options.batch {
-            // Dead nodes are marked in one call, and adopted nodes are marked already.
-            _ if self.operation.is_gone() || self.operation.takes_over() => leaving.max(1),
-            None if self.operation.is_one_by_one() => 1,
-            _ => self.options.at_a_time(leaving),
+        // Dead nodes are marked in one call, and adopted nodes are marked already.
+        if self.operation.is_gone() || self.operation.takes_over() {
+            return leaving.max(1);
         }
+        if self.options.batch.is_none() && self.operation.is_one_by_one() {
+            return 1;
+        }
+        self.options.at_a_time(leaving)
     }
 }
 
@@ -117,10 +119,13 @@ impl Goal {
     #[must_use]
     pub fn with(&self, mut options: ExtraOptions) -> Self {
         let goal = self.base().clone();
-        let joins = !matches!(goal, Self::ScaleIn { .. } | Self::ScaleInGone { .. });
-        options.install = options.install.filter(|_| joins);
+
+        if matches!(goal, Self::ScaleIn { .. } | Self::ScaleInGone { .. }) {
+            options.install = None;
+        }
         options.take_over &= matches!(goal, Self::ScaleIn { .. });
         options.unlisted_gone &= goal.members().is_some();
+
         if options == ExtraOptions::default() {
             goal
         } else {

@@ -155,7 +155,10 @@ pub enum Rows {
 impl Rows {
     /// Returns the query that is needed to interpret these rows, if there is one.
     pub(crate) fn follow_up(&self) -> Option<Query> {
-        matches!(self, Self::Jobs(jobs) if jobs.iter().any(JobRow::is_export)).then_some(Query::Statements)
+        match self {
+            Self::Jobs(jobs) if jobs.iter().any(JobRow::is_export) => Some(Query::Statements),
+            _ => None,
+        }
     }
 }
 
@@ -448,8 +451,8 @@ impl JobRow {
     /// import, export, backup, restore or rebalance that a user started, but not to the hourly maintenance of
     /// time-series tables.
     pub fn hinders(&self) -> bool {
-        let upkeep = self.made_by.as_deref().is_some_and(|name| name.starts_with(MAINTENANCE_PREFIX));
-        BLOCKING_JOB_TYPES.contains(&self.job_type.as_str()) && !upkeep
+        let is_maintenance = self.made_by.as_deref().is_some_and(|name| name.starts_with(MAINTENANCE_PREFIX));
+        BLOCKING_JOB_TYPES.contains(&self.job_type.as_str()) && !is_maintenance
     }
 
     /// Returns `true` for an import or an export that is not paused.

@@ -32,10 +32,12 @@ pub(crate) fn read<T: DeserializeOwned>(text: &str, schema: &'static str) -> Res
     struct Head {
         schema: String,
     }
-    let shape = |reason| ReadError::Shape { schema, reason };
-    let head: Head = serde_json::from_str(text).map_err(shape)?;
+
+    let shape_error = |reason| ReadError::Shape { schema, reason };
+    let head: Head = serde_json::from_str(text).map_err(shape_error)?;
     if head.schema != schema {
         return Err(ReadError::Schema { found: head.schema, reads: schema });
     }
-    serde_json::from_str(text).map_err(shape)
+
+    serde_json::from_str(text).map_err(shape_error)
 }

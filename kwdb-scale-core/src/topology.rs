@@ -124,15 +124,15 @@ text!(
 /// missing port means KWDB's default. The original text is kept for display.
 #[derive(Clone, Deserialize)]
 #[serde(from = "String")]
-pub struct Address(
-    String,
+pub struct Address {
+    text: String,
     /// The normalized form, if it differs from the text. Cached because addresses are compared often.
-    Option<Box<str>>,
-);
+    normalized: Option<Box<str>>,
+}
 
 impl Address {
     fn normalized(&self) -> &str {
-        self.1.as_deref().unwrap_or(&self.0)
+        self.normalized.as_deref().unwrap_or(&self.text)
     }
 }
 
@@ -164,19 +164,19 @@ impl Hash for Address {
 
 impl Serialize for Address {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
+        serializer.serialize_str(&self.text)
     }
 }
 
 impl fmt::Debug for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Address").field(&self.0).finish()
+        f.debug_tuple("Address").field(&self.text).finish()
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -195,33 +195,37 @@ impl From<String> for Address {
 impl Address {
     /// Creates an address, keeping the text as given.
     pub fn new(text: impl Into<String>) -> Self {
-        let mut address = Self(text.into(), None);
+        let mut address = Self { text: text.into(), normalized: None };
+
         let (host, port) = with_port(&address);
         let normalized = format!("{host}:{port}");
-        address.1 = (normalized != address.0).then(|| normalized.into());
+        if normalized != address.text {
+            address.normalized = Some(normalized.into());
+        }
         address
     }
 
     /// Returns the text as given.
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// Returns the part before the last colon, without the brackets around an IPv6 address.
     pub fn host(&self) -> &str {
-        let host = self.0.rsplit_once(':').map_or(self.0.as_str(), |(h, _)| h);
+        let host = self.text.rsplit_once(':').map_or(self.text.as_str(), |(h, _)| h);
         host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host)
     }
 
     /// Returns the port after the last colon, or `None` if it is missing or not a number.
     pub fn port(&self) -> Option<u16> {
-        self.0.rsplit_once(':').and_then(|(_, p)| p.parse().ok())
+        self.text.rsplit_once(':').and_then(|(_, p)| p.parse().ok())
     }
 
     /// Returns the host as an IP address, or `None` if it is a name or is missing.
     pub(crate) fn ip(&self) -> Option<IpAddr> {
-        let whole = self.0.trim_start_matches('[').trim_end_matches(']');
-        self.host().parse().or_else(|_| whole.parse()).ok()
+        // Without a port, the last colon of an IPv6 address is part of the host.
+        let unbracketed = self.text.trim_start_matches('[').trim_end_matches(']');
+        self.host().parse().or_else(|_| unbracketed.parse()).ok()
     }
 
     /// Returns `true` for a loopback IP address, and for `localhost`.
@@ -243,7 +247,7 @@ pub const PORT: u16 = 26257;
 /// Returns the normalized host (a lower-case name or a canonical IP address) and the port, which defaults to
 /// [`PORT`].
 pub(crate) fn with_port(address: &Address) -> (String, u16) {
-    let host = if address.port().is_some() { address.host() } else { address.0.trim_end_matches(':') };
+    let host = if address.port().is_some() { address.host() } else { address.text.trim_end_matches(':') };
     let host = match address.ip() {
         Some(ip) => ip.to_canonical().to_string(),
         None => host.to_ascii_lowercase(),
@@ -268,13 +272,15 @@ pub(crate) fn join_address(host: &str, port: u16) -> Address {
 /// Returns the address that a node advertises. Like KWDB, takes a missing host or port from the listen
 /// address.
 pub(crate) fn advertised(advertise: Option<&Address>, listen: Option<&Address>) -> Option<Address> {
-    let parts = |a: &Address| {
-        let (host, _) = with_port(a);
-        (Some(host).filter(|h| !h.is_empty()), a.port())
-    };
-    let (a_host, a_port) = advertise.map(parts).unwrap_or_default();
-    let (l_host, l_port) = listen.map(parts).unwrap_or_default();
-    Some(join_address(&a_host.or(l_host)?, a_port.or(l_port).unwrap_or(PORT)))
+    let host = advertise.and_then(explicit_host).or_else(|| listen.and_then(explicit_host))?;
+    let port = advertise.and_then(Address::port).or_else(|| listen.and_then(Address::port));
+    Some(join_address(&host, port.unwrap_or(PORT)))
+}
+
+/// Returns the normalized host, or `None` if the address has none, as in `:26257`.
+pub(crate) fn explicit_host(address: &Address) -> Option<String> {
+    let (host, _) = with_port(address);
+    if host.is_empty() { None } else { Some(host) }
 }
 
 /// A remaining node through which queries and commands are sent.
@@ -475,7 +481,8 @@ mod tests {
     #[test]
     fn addresses_compare_in_normalized_form() {
         let same = |a: &str, b: &str| {
-            let (a, b) = (Address::new(a), Address::new(b));
+            let a = Address::new(a);
+            let b = Address::new(b);
             assert_eq!(a == b, a.cmp(&b).is_eq());
             a == b
         };

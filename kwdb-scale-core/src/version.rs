@@ -37,13 +37,14 @@ impl Version {
 
     /// Parses a build tag: `V3.2.1`, `3.2.1`, `V3.2.1-rc1`. A tag such as `unknown` (a plain `go build`) fails.
     pub fn parse(tag: &str) -> Result<Self, NotAVersion> {
-        let fail = || NotAVersion(tag.to_owned());
         let bare = tag.trim().trim_start_matches(['v', 'V']);
         let numbers: String = bare.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
-        let mut parts = numbers.trim_end_matches('.').split('.');
-        let mut next = || parts.next().and_then(|p| p.parse::<u16>().ok());
-        let (major, minor) = (next().ok_or_else(fail)?, next().ok_or_else(fail)?);
-        Ok(Self::new(major, minor, next().unwrap_or(0)))
+        let mut parts = numbers.trim_end_matches('.').split('.').map(|part| part.parse::<u16>().ok());
+
+        let major = parts.next().flatten().ok_or_else(|| NotAVersion(tag.to_owned()))?;
+        let minor = parts.next().flatten().ok_or_else(|| NotAVersion(tag.to_owned()))?;
+        let patch = parts.next().flatten().unwrap_or(0);
+        Ok(Self::new(major, minor, patch))
     }
 }
 

@@ -5,15 +5,27 @@ use jiff::SignedDuration;
 /// Formats a duration with at most two units: `40 s`, `2 min 5 s`, `3 h 10 min`, `2 d 4 h`.
 pub fn in_words(duration: SignedDuration) -> String {
     let seconds = duration.as_secs().max(0);
-    let (large, small, of, units) = match seconds {
-        0..60 => return format!("{seconds} s"),
-        60..3_600 => (60, 1, 60, ["min", "s"]),
-        3_600..86_400 => (3_600, 60, 60, ["h", "min"]),
-        _ => (86_400, 3_600, 24, ["d", "h"]),
-    };
-    match seconds / small % of {
-        0 => format!("{} {}", seconds / large, units[0]),
-        rest => format!("{} {} {rest} {}", seconds / large, units[0], units[1]),
+    let minutes = seconds / 60;
+    let hours = minutes / 60;
+    let days = hours / 24;
+
+    if days > 0 {
+        format_two_units(days, "d", hours % 24, "h")
+    } else if hours > 0 {
+        format_two_units(hours, "h", minutes % 60, "min")
+    } else if minutes > 0 {
+        format_two_units(minutes, "min", seconds % 60, "s")
+    } else {
+        format!("{seconds} s")
+    }
+}
+
+/// Omits the smaller amount if it is zero.
+fn format_two_units(large: i64, large_unit: &str, small: i64, small_unit: &str) -> String {
+    if small == 0 {
+        format!("{large} {large_unit}")
+    } else {
+        format!("{large} {large_unit} {small} {small_unit}")
     }
 }
 
@@ -28,6 +40,7 @@ pub fn about(estimate: SignedDuration) -> String {
         3_570..86_100 => 600,
         _ => 3_600,
     };
+
     let rounded = seconds.saturating_add(step / 2) / step * step;
     format!("about {}", in_words(SignedDuration::from_secs(rounded.max(step))))
 }
@@ -38,15 +51,18 @@ pub fn size(bytes: u64) -> String {
     let Some((unit, power)) = UNITS.iter().find(|(_, power)| bytes >> power > 0) else {
         return format!("{bytes} B");
     };
+
     let amount = bytes as f64 / (1_u64 << power) as f64;
-    let digits = usize::from(amount < 9.95);
+    let digits = if amount < 9.95 { 1 } else { 0 };
     format!("{amount:.digits$} {unit}")
 }
 
 /// Parses a size with a unit, such as `16 MiB`, `1.5GiB` or `100MB`.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+    let (number, unit) = text.split_at(unit_start);
+
     let unit = unit.trim().to_ascii_lowercase();
     let power = ["b", "k", "m", "g", "t"].iter().position(|prefix| unit.starts_with(prefix))?;
     let base: f64 = match (power, unit.get(1..)?) {
@@ -54,7 +70,9 @@ pub fn parse_size(text: &str) -> Option<u64> {
         (1.., "b") => 1000.0,
         _ => return None,
     };
-    Some((number.parse::<f64>().ok()? * base.powi(power as i32)) as u64)
+
+    let number: f64 = number.parse().ok()?;
+    Some((number * base.powi(power as i32)) as u64)
 }
 
 /// Returns the message of a caught panic.
