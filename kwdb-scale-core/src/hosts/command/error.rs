@@ -6,7 +6,7 @@
 //! Sources: `cli/error.go`, `server/admin.go` and `server/server.go` of V2.0.4 to V3.2.1, and real output of
 //! V3.2.1.
 
-use super::output;
+use super::output::{self, Diagnostics};
 use crate::ports::{CommandEnd, CommandOutput, PortError, PortErrorKind};
 use crate::topology::HostName;
 
@@ -15,15 +15,16 @@ use crate::topology::HostName;
 #[error("{0}")]
 pub struct Said(String);
 
+/// Maps phrases in the output of a failed command to an error.
 struct Rule {
     /// The rule matches if the lower-case output contains any of these.
-    any: &'static [&'static str],
+    phrases: &'static [&'static str],
     kind: PortErrorKind,
-    says: &'static str,
+    explanation: &'static str,
 }
 
-const fn rule(any: &'static [&'static str], kind: PortErrorKind, says: &'static str) -> Rule {
-    Rule { any, kind, says }
+const fn rule(phrases: &'static [&'static str], kind: PortErrorKind, explanation: &'static str) -> Rule {
+    Rule { phrases, kind, explanation }
 }
 
 /// The first rule that matches applies. Root causes come before the generic messages that kwbase wraps them
@@ -67,7 +68,8 @@ const RULES: &[Rule] = &[
     rule(
         &["password authentication failed"],
         PortErrorKind::Authentication,
-        "root was not accepted (a secure cluster also answers an insecure client this way): check certs_dir",
+        "root was not accepted (a secure cluster also answers an insecure client this way): \
+         check certs_dir",
     ),
     rule(
         &["node not in the liveness table"],
@@ -141,7 +143,8 @@ const RULES: &[Rule] = &[
     rule(
         &["remove --insecure"],
         PortErrorKind::Tls,
-        "the server closed the connection, as a secure node does to an insecure client: configure certs_dir",
+        "the server closed the connection, as a secure node does to an insecure client: \
+         configure certs_dir",
     ),
     rule(
         &[
@@ -173,8 +176,8 @@ const RULES: &[Rule] = &[
         // The messages of Docker 20 and 28, and of podman 4, for a container that is not running.
         &["container state improper", "is not running", "is paused, unpause", "is restarting, wait"],
         PortErrorKind::NotFound,
-        "the container that exec_prefix enters is not running: start it, or use an exec_prefix that needs no \
-         container",
+        "the container that exec_prefix enters is not running: start it, or use an exec_prefix that \
+         needs no container",
     ),
     rule(
         &["executable file not found", "no such container", "no such file or directory"],
@@ -187,47 +190,38 @@ const RULES: &[Rule] = &[
 
 /// Returns the error of a failed command. `command` is its name, such as `node decommission`.
 pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortError {
-    let (kind, says) = kind_of(output);
+    let diagnostics = output::diagnostics(&output.stderr);
+    let (kind, explanation) = explain_failure(output, &diagnostics);
+
     // NUL bytes mark the reply of one of our scripts, which may contain an environment file.
     let stdout = if output.stdout.contains('\0') { "" } else { &output.stdout };
-    let all = output::last_lines(&format!("{stdout}\n{}", output.stderr), 40);
-    let error = output::diagnostics(&output.stderr).error;
-    let first = error.as_deref().unwrap_or(&all).lines().next().unwrap_or_default().trim();
-    let message = if says.is_empty() || matches!(kind, PortErrorKind::Config | PortErrorKind::Other) {
-        let says = if says.is_empty() { "failed" } else { says };
-        format!("kwbase {command} on {host}: {says} ({}): {first}", output.end)
+    let tail = output::last_lines(&format!("{stdout}\n{}", output.stderr), 40);
+
+    // The explanations of these kinds are too general without kwbase's own message.
+    let is_general =
+        matches!(kind, PortErrorKind::CommandFailed | PortErrorKind::Config | PortErrorKind::Other);
+    let message = if is_general {
+        let reported = diagnostics.error.as_deref().unwrap_or(&tail);
+        let first_line = reported.lines().next().unwrap_or_default().trim();
+        format!("kwbase {command} on {host}: {explanation} ({}): {first_line}", output.end)
     } else {
-        format!("kwbase {command} on {host}: {says}")
+        format!("kwbase {command} on {host}: {explanation}")
     };
+
     let error = PortError::new(kind, message);
-    if all.is_empty() { error } else { error.with_source(Said(all)) }
+    if tail.is_empty() { error } else { error.with_source(Said(tail)) }
 }
 
 /// Returns `true` if kwbase reported that the node refused its connection. A refused SSH connection to the
 /// host does not count.
 pub(crate) fn node_refused(error: &PortError) -> bool {
-    let said = std::error::Error::source(error).and_then(|source| source.downcast_ref::<Said>());
+    let output = std::error::Error::source(error).and_then(|source| source.downcast_ref::<Said>());
     error.kind() == PortErrorKind::Unreachable
-        && said.is_some_and(|said| said.0.to_lowercase().contains("connection refused"))
+        && output.is_some_and(|output| output.0.to_lowercase().contains("connection refused"))
 }
 
-fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
-    let diagnostics = output::diagnostics(&output.stderr);
-    // kwbase prints its whole help before some errors. If there is an error message, only that is matched.
-    let text = match &diagnostics.error {
-        Some(error) => [
-            Some(error),
-            diagnostics.sqlstate.as_ref(),
-            diagnostics.detail.as_ref(),
-            diagnostics.hint.as_ref(),
-        ]
-        .into_iter()
-        .flatten()
-        .map(|s| s.to_lowercase())
-        .collect::<Vec<_>>()
-        .join("\n"),
-        None => format!("{}\n{}", output.stdout, output.stderr).to_lowercase(),
-    };
+/// Returns the kind of a failure, and its explanation for the message.
+fn explain_failure(output: &CommandOutput, diagnostics: &Diagnostics) -> (PortErrorKind, &'static str) {
     match output.end {
         // Shells and container engines use these codes for a program that is missing or not executable.
         CommandEnd::Exit(126 | 127) => {
@@ -239,16 +233,33 @@ fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
         CommandEnd::Signal(_) => return (PortErrorKind::Other, "the command was killed by a signal"),
         CommandEnd::Exit(_) => {}
     }
-    let unknown_row =
+
+    let is_unlisted_node =
         diagnostics.error.as_ref().is_some_and(|e| e.starts_with("node ") && e.ends_with("doesn't exist"));
-    if unknown_row {
+    if is_unlisted_node {
         return (
             PortErrorKind::UnknownNode,
             "the node is not listed by node status: it never joined, or it was removed",
         );
     }
-    let rule = RULES.iter().find(|r| r.any.iter().any(|needle| text.contains(needle)));
-    rule.map_or((PortErrorKind::CommandFailed, ""), |r| (r.kind, r.says))
+
+    let text = text_to_match(output, diagnostics);
+    match RULES.iter().find(|rule| rule.phrases.iter().any(|phrase| text.contains(phrase))) {
+        Some(rule) => (rule.kind, rule.explanation),
+        None => (PortErrorKind::CommandFailed, "failed"),
+    }
+}
+
+/// Returns the lower-case text in which the [`RULES`] look for their phrases.
+fn text_to_match(output: &CommandOutput, diagnostics: &Diagnostics) -> String {
+    if diagnostics.error.is_none() {
+        return format!("{}\n{}", output.stdout, output.stderr).to_lowercase();
+    }
+
+    // kwbase prints its whole help before some errors. If there is an error message, only that is matched.
+    let parts = [&diagnostics.error, &diagnostics.sqlstate, &diagnostics.detail, &diagnostics.hint];
+    let parts: Vec<String> = parts.into_iter().flatten().map(|part| part.to_lowercase()).collect();
+    parts.join("\n")
 }
 
 #[cfg(test)]
@@ -257,7 +268,8 @@ mod tests {
 
     #[test]
     fn the_reply_of_a_killed_script_is_not_quoted() {
-        let (stdout, stderr) = ("Kcompose-environment TOKEN=secret\0".to_owned(), "Killed".to_owned());
+        let stdout = "Kcompose-environment TOKEN=secret\0".to_owned();
+        let stderr = "Killed".to_owned();
         let output = CommandOutput { end: CommandEnd::Exit(137), stdout, stderr, truncated: false };
         let text = classify(&HostName::new("n1"), "inspect", &output).chain();
         assert!(text.contains("Killed") && !text.contains("secret"), "{text}");

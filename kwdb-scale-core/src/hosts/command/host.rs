@@ -8,7 +8,7 @@ use super::{BRPC_ADDR, HTTP_PORT, PORT, PROGRAM, PROGRAM_IN_CONTAINER, STORE};
 use crate::host_facts::{Owner, same_path};
 use crate::request::InventoryHost;
 use crate::start_command::{Arguments, store_field};
-use crate::topology::{Address, HostName, Locality, advertised, is_any, join_address, with_port};
+use crate::topology::{Address, HostName, Locality, advertised, explicit_host, is_any, join_address};
 use crate::version::{Capabilities, Version};
 
 /// The configuration of kwbase on one host. Only `name` and `security` have no default.
@@ -195,6 +195,7 @@ impl StoreSpec {
         if self.attrs.is_empty() && self.size.is_none() && !self.path.contains('=') {
             return self.path.clone();
         }
+
         let mut text = format!("path={}", self.path);
         if !self.attrs.is_empty() {
             text.push_str(&format!(",attrs={}", self.attrs.join(":")));
@@ -291,21 +292,25 @@ impl KwbaseHost {
         if self.sql_addr.is_none() && self.advertise_sql_addr.is_none() {
             return self.rpc_address();
         }
-        let rpc = self.rpc_address();
-        advertised(self.advertise_sql_addr.as_ref(), self.sql_addr.as_ref()).or_else(|| {
-            let port = self.advertise_sql_addr.as_ref().or(self.sql_addr.as_ref()).and_then(Address::port);
-            Some(join_address(rpc?.host(), port.unwrap_or(PORT)))
-        })
+        if let Some(address) = advertised(self.advertise_sql_addr.as_ref(), self.sql_addr.as_ref()) {
+            return Some(address);
+        }
+
+        // Neither SQL flag names a host, so it is that of the RPC address.
+        let rpc = self.rpc_address()?;
+        let port = self.advertise_sql_addr.as_ref().or(self.sql_addr.as_ref()).and_then(Address::port);
+        Some(join_address(rpc.host(), port.unwrap_or(PORT)))
     }
 
     /// Returns the address at which other nodes reach brpc (from V3.0.0). That is `brpc_addr`, with an empty
     /// or wildcard host replaced by the node's advertised host. `None` if that host is needed and unknown.
     pub fn brpc_address(&self) -> Option<Address> {
-        let brpc = self.brpc();
+        let brpc = self.brpc_addr_or_default();
         let port = brpc.port()?;
-        match brpc.host() {
-            host if is_any(host) => Some(join_address(self.rpc_address()?.host(), port)),
-            host => Some(join_address(host, port)),
+        if is_any(brpc.host()) {
+            Some(join_address(self.rpc_address()?.host(), port))
+        } else {
+            Some(join_address(brpc.host(), port))
         }
     }
 
@@ -338,23 +343,25 @@ impl KwbaseHost {
     /// Returns the addresses on which the node will listen, with defaults filled in. An unspecified host
     /// becomes `127.0.0.1`, so that each can be probed from the host itself.
     pub fn listening_addresses(&self) -> Vec<Address> {
-        let rpc = local(self.listen_addr.as_ref(), "", PORT);
-        let mut all = vec![local(self.http_addr.as_ref(), rpc.host(), HTTP_PORT)];
-        all.push(local(Some(&self.brpc()), rpc.host(), 0));
-        if let Some(sql) = &self.sql_addr {
-            all.push(local(Some(sql), rpc.host(), PORT));
-        }
-        all.insert(0, rpc);
-        all
+        let rpc = local_probe_address(self.listen_addr.as_ref(), "", PORT);
+        let http = local_probe_address(self.http_addr.as_ref(), rpc.host(), HTTP_PORT);
+        let brpc = local_probe_address(Some(&self.brpc_addr_or_default()), rpc.host(), 0);
+        let sql = self.sql_addr.as_ref().map(|sql| local_probe_address(Some(sql), rpc.host(), PORT));
+
+        [rpc, http, brpc].into_iter().chain(sql).collect()
     }
 
     /// Returns the specific IP addresses on which the node will listen, and which the machine must therefore
     /// have. Empty if the node runs in a container and `exec_prefix` does not lead into it, because the
     /// container may have addresses of its own.
     pub(crate) fn binds(&self) -> Vec<Address> {
-        let seen = self.owner.has_paths_of_host(!self.exec_prefix.is_empty());
-        let all = [&self.listen_addr, &self.sql_addr, &self.http_addr, &self.brpc_addr];
-        let given = all.into_iter().flatten().filter(|_| seen);
+        let has_exec_prefix = !self.exec_prefix.is_empty();
+        if !self.owner.has_paths_of_host(has_exec_prefix) {
+            return Vec::new();
+        }
+
+        let given =
+            [&self.listen_addr, &self.sql_addr, &self.http_addr, &self.brpc_addr].into_iter().flatten();
         given.filter(|a| a.ip().is_some_and(|ip| !ip.is_unspecified())).cloned().collect()
     }
 
@@ -364,24 +371,34 @@ impl KwbaseHost {
         if !self.owner.is_quit() {
             return Vec::new();
         }
-        let rpc = self.listen_addr.as_ref().map(|a| with_port(a).0).unwrap_or_default();
-        let at = |flag: &'static str, address: Option<&Address>, port: u16| {
-            let host = address.map(|a| with_port(a).0).filter(|host| !host.is_empty());
-            let port = address.and_then(Address::port).unwrap_or(port);
-            (flag, host.unwrap_or_else(|| rpc.clone()), port)
-        };
-        let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc());
-        let mut all = vec![at("--listen-addr", self.listen_addr.as_ref(), PORT)];
-        all.extend(self.sql_addr.as_ref().map(|sql| at("--sql-addr", Some(sql), PORT)));
-        all.push(at("--http-addr", self.http_addr.as_ref(), HTTP_PORT));
-        all.extend(brpc.as_ref().map(|brpc| at("--brpc-addr", Some(brpc), 0)));
-        let mut found = Vec::new();
-        while let Some((flag, host, port)) = all.pop() {
-            // Port 0 selects any free port.
-            let same = all.iter().filter(|(_, h, p)| *p == port && port != 0 && overlap(h, &host));
-            found.extend(same.map(|(other, ..)| format!("{other} and {flag} have port {port}")));
+
+        let mut listeners = self.listeners(version);
+        let mut clashes = Vec::new();
+        while let Some(last) = listeners.pop() {
+            for earlier in listeners.iter().filter(|earlier| earlier.conflicts_with(&last)) {
+                clashes.push(format!("{} and {} have port {}", earlier.flag, last.flag, last.port));
+            }
         }
-        found
+        clashes
+    }
+
+    /// Returns the node's listeners. One whose flag names no host gets that of `--listen-addr`.
+    fn listeners(&self, version: Option<Version>) -> Vec<Listener> {
+        let rpc_host = self.listen_addr.as_ref().and_then(explicit_host).unwrap_or_default();
+        let listener = |flag, address: Option<&Address>, default_port| {
+            let (host, port) = host_and_port_or(address, &rpc_host, default_port);
+            Listener { flag, host, port }
+        };
+
+        let mut listeners = vec![listener("--listen-addr", self.listen_addr.as_ref(), PORT)];
+        if let Some(sql) = &self.sql_addr {
+            listeners.push(listener("--sql-addr", Some(sql), PORT));
+        }
+        listeners.push(listener("--http-addr", self.http_addr.as_ref(), HTTP_PORT));
+        if Capabilities::of(version).brpc_addr {
+            listeners.push(listener("--brpc-addr", Some(&self.brpc_addr_or_default()), 0));
+        }
+        listeners
     }
 
     /// Returns `true` if the host is configured for the installer's container: a unit runs it, and all paths but the program's are the
@@ -393,7 +410,7 @@ impl KwbaseHost {
             && matches!(self.owner, Owner::Systemd { .. })
     }
 
-    pub(crate) fn brpc(&self) -> Address {
+    pub(crate) fn brpc_addr_or_default(&self) -> Address {
         self.brpc_addr.clone().unwrap_or_else(|| Address::new(BRPC_ADDR))
     }
 
@@ -409,22 +426,41 @@ impl KwbaseHost {
     }
 }
 
-/// Returns `true` if listeners on these two hosts would conflict. Names are not resolved.
-fn overlap(a: &str, b: &str) -> bool {
-    let every = |any: &str, other: &str| match any {
-        "" | "::" => true,
-        "0.0.0.0" => !other.contains(':') || other == "::",
-        _ => false,
-    };
-    a == b || every(a, b) || every(b, a)
+/// A socket on which a node listens, with the flag that configures it.
+struct Listener {
+    flag: &'static str,
+    host: String,
+    port: u16,
 }
 
-fn local(address: Option<&Address>, default_host: &str, default_port: u16) -> Address {
-    let host =
-        address.map(|a| with_port(a).0).filter(|h| !h.is_empty()).unwrap_or_else(|| default_host.to_owned());
-    let port = address.and_then(Address::port).unwrap_or(default_port);
-    match host.as_str() {
-        any if is_any(any) => join_address("127.0.0.1", port),
-        other => join_address(other, port),
+impl Listener {
+    /// Returns `true` if the two cannot both be opened. Names are not resolved.
+    fn conflicts_with(&self, other: &Self) -> bool {
+        // Port 0 selects any free port.
+        if self.port != other.port || self.port == 0 {
+            return false;
+        }
+        self.host == other.host || self.is_wildcard_for(&other.host) || other.is_wildcard_for(&self.host)
     }
+
+    fn is_wildcard_for(&self, host: &str) -> bool {
+        match self.host.as_str() {
+            "" | "::" => true,
+            "0.0.0.0" => !host.contains(':') || host == "::",
+            _ => false,
+        }
+    }
+}
+
+/// Returns the address at which a listener can be probed from its own machine.
+fn local_probe_address(address: Option<&Address>, default_host: &str, default_port: u16) -> Address {
+    let (host, port) = host_and_port_or(address, default_host, default_port);
+    if is_any(&host) { join_address("127.0.0.1", port) } else { join_address(&host, port) }
+}
+
+/// Splits an address, and takes each missing part from the defaults.
+fn host_and_port_or(address: Option<&Address>, default_host: &str, default_port: u16) -> (String, u16) {
+    let host = address.and_then(explicit_host).unwrap_or_else(|| default_host.to_owned());
+    let port = address.and_then(Address::port).unwrap_or(default_port);
+    (host, port)
 }

@@ -121,8 +121,8 @@ pub enum CommandError {
     NoNodes(&'static str),
     /// There is no address to join, so the node would create a new cluster.
     #[error(
-        "no address to join is left for {host}: without --join the node would start a new cluster; name live \
-         members other than {host} itself"
+        "no address to join is left for {host}: without --join the node would start a new cluster; \
+         name live members other than {host} itself"
     )]
     NoJoin {
         /// The host that was to start a node.
@@ -130,8 +130,8 @@ pub enum CommandError {
     },
     /// The numbers of `--ts-store` and `--store` differ, which makes `kwbase start` panic.
     #[error(
-        "{host} has {series} directories for time-series data (--ts-store) and {stores} stores, which kwbase \
-         rejects; name one for each store, or none"
+        "{host} has {series} directories for time-series data (--ts-store) and {stores} stores, \
+         which kwbase rejects; name one for each store, or none"
     )]
     SeriesStores {
         /// The host that was to start a node.
@@ -149,7 +149,7 @@ pub enum CommandError {
 impl KwbaseHost {
     /// `kwbase version`.
     pub fn version(&self) -> CommandLine {
-        self.line("version", ["version"].map(String::from))
+        self.kwbase_command("version", ["version"].map(String::from))
     }
 
     /// `kwbase node status`. `gateway` is a SQL address. The command fails there with 57P01 once that node drains.
@@ -160,20 +160,22 @@ impl KwbaseHost {
     ) -> Result<CommandLine, CommandError> {
         let mut args = vec!["node".to_owned(), "status".to_owned()];
         args.extend(options.node.map(|n| n.0.to_string()));
-        for (on, flag) in [
+        for (is_set, flag) in [
             (options.ranges, "--ranges"),
             (options.stats, "--stats"),
             (options.decommission, "--decommission"),
             (options.all, "--all"),
         ] {
-            args.extend(on.then(|| flag.to_owned()));
+            if is_set {
+                args.push(flag.to_owned());
+            }
         }
-        self.node_client("node status", args, gateway)
+        self.csv_client_command("node status", args, gateway)
     }
 
     /// `kwbase node ls`.
     pub fn node_ls(&self, gateway: &Address) -> Result<CommandLine, CommandError> {
-        self.node_client("node ls", vec!["node".to_owned(), "ls".to_owned()], gateway)
+        self.csv_client_command("node ls", vec!["node".to_owned(), "ls".to_owned()], gateway)
     }
 
     /// `kwbase node decommission ID… --wait=…`, ids sorted and without repetition.
@@ -185,12 +187,12 @@ impl KwbaseHost {
         nodes: &[NodeId],
         wait: Wait,
     ) -> Result<CommandLine, CommandError> {
-        let mut args = self.with_nodes("decommission", nodes)?;
+        let mut args = self.node_subcommand_args("decommission", nodes)?;
         args.push(match wait {
             Wait::All => "--wait=all".to_owned(),
             Wait::None => "--wait=none".to_owned(),
         });
-        self.node_client("node decommission", args, gateway)
+        self.csv_client_command("node decommission", args, gateway)
     }
 
     /// `kwbase node recommission ID…`, ids sorted and without repetition.
@@ -199,8 +201,8 @@ impl KwbaseHost {
         gateway: &Address,
         nodes: &[NodeId],
     ) -> Result<CommandLine, CommandError> {
-        let args = self.with_nodes("recommission", nodes)?;
-        self.node_client("node recommission", args, gateway)
+        let args = self.node_subcommand_args("recommission", nodes)?;
+        self.csv_client_command("node recommission", args, gateway)
     }
 
     /// `kwbase node drain` of the node at `node`. Only a restart of that node undoes it.
@@ -213,20 +215,20 @@ impl KwbaseHost {
     ) -> Result<CommandLine, CommandError> {
         let mut args = vec!["node".to_owned(), "drain".to_owned()];
         args.extend(drain_wait.map(drain_wait_flag));
-        self.node_client("node drain", args, node)
+        self.csv_client_command("node drain", args, node)
     }
 
     /// `kwbase quit` of the node at `node`: drains it for at most `drain_wait` and ends its process either way.
     pub fn quit(&self, node: &Address, drain_wait: Option<Duration>) -> Result<CommandLine, CommandError> {
         let mut args = vec!["quit".to_owned()];
         args.extend(drain_wait.map(drain_wait_flag));
-        self.client("quit", args, node)
+        self.client_command("quit", args, node)
     }
 
     /// `kwbase init`, which creates a cluster. It is for labs. **Scaling never runs it**: on a joining node
     /// it would create a second cluster.
     pub fn init(&self, node: &Address) -> Result<CommandLine, CommandError> {
-        self.client("init", vec!["init".to_owned()], node)
+        self.client_command("init", vec!["init".to_owned()], node)
     }
 
     /// `kwbase start` or `kwbase start-single-replica` of a node that joins.
@@ -245,9 +247,28 @@ impl KwbaseHost {
             other => return Err(CommandError::StartMode(other.clone())),
         };
         if self.lacks_series_stores() {
-            let (series, stores) = (self.ts_store.len(), self.stores.len());
-            return Err(CommandError::SeriesStores { host: self.name.clone(), series, stores });
+            return Err(CommandError::SeriesStores {
+                host: self.name.clone(),
+                series: self.ts_store.len(),
+                stores: self.stores.len(),
+            });
         }
+        let seeds = self.addresses_to_join(join)?;
+
+        let mut args = vec![name.to_owned(), self.security_flag()];
+        args.extend(self.stores.iter().map(|s| format!("--store={}", s.value())));
+        args.extend(self.ts_store.iter().map(|s| format!("--ts-store={s}")));
+        args.extend(self.address_flags(version));
+        args.push(format!("--join={}", seeds.join(",")));
+        args.extend(self.start_options());
+        if self.background {
+            args.push("--background".to_owned());
+        }
+        Ok(self.kwbase_command(name, args))
+    }
+
+    /// Returns `join` without duplicates and the host's own address. Fails if one is invalid or none is left.
+    fn addresses_to_join<'a>(&self, join: &'a [Address]) -> Result<Vec<&'a str>, CommandError> {
         let mut seeds: Vec<&str> = Vec::new();
         for address in join {
             check_address(address).map_err(|reason| CommandError::Address { what: "--join", reason })?;
@@ -255,14 +276,18 @@ impl KwbaseHost {
                 seeds.push(address.as_str());
             }
         }
+
         if seeds.is_empty() {
             return Err(CommandError::NoJoin { host: self.name.clone() });
         }
+        Ok(seeds)
+    }
 
-        let mut args = vec![name.to_owned(), self.security_flag()];
-        args.extend(self.stores.iter().map(|s| format!("--store={}", s.value())));
-        args.extend(self.ts_store.iter().map(|s| format!("--ts-store={s}")));
-        let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc());
+    /// Returns the flags of `start` for the addresses on which the node listens, and those that it advertises.
+    fn address_flags(&self, version: Option<Version>) -> Vec<String> {
+        let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc_addr_or_default());
+
+        let mut args = Vec::new();
         for (flag, address) in [
             ("brpc-addr", brpc.as_ref()),
             ("listen-addr", self.listen_addr.as_ref()),
@@ -271,12 +296,11 @@ impl KwbaseHost {
             ("advertise-sql-addr", self.advertise_sql_addr.as_ref()),
             ("http-addr", self.http_addr.as_ref()),
         ] {
-            args.extend(address.map(|a| format!("--{flag}={a}")));
+            if let Some(address) = address {
+                args.push(format!("--{flag}={address}"));
+            }
         }
-        args.push(format!("--join={}", seeds.join(",")));
-        args.extend(self.start_options());
-        args.extend(self.background.then(|| "--background".to_owned()));
-        Ok(self.line(name, args))
+        args
     }
 
     /// Returns the flags of `start` other than security, stores and addresses.
@@ -288,15 +312,21 @@ impl KwbaseHost {
         if !self.attrs.is_empty() {
             args.push(format!("--attrs={}", self.attrs.join(":")));
         }
+
         for (flag, text) in [
             ("cache", &self.cache),
             ("max-sql-memory", &self.max_sql_memory),
             ("max-offset", &self.max_offset),
             ("pid-file", &self.pid_file),
         ] {
-            args.extend(text.as_ref().map(|t| format!("--{flag}={t}")));
+            if let Some(text) = text {
+                args.push(format!("--{flag}={text}"));
+            }
         }
-        args.extend(self.use_raft_store.then(|| "--use-raft-store".to_owned()));
+
+        if self.use_raft_store {
+            args.push("--use-raft-store".to_owned());
+        }
         args.extend(self.extra_flags.iter().cloned());
         args
     }
@@ -326,11 +356,16 @@ impl KwbaseHost {
         self.on_machine(name, self.prefix().into_iter().chain(argv).collect())
     }
 
-    fn line(&self, name: &'static str, args: impl IntoIterator<Item = String>) -> CommandLine {
-        let launcher = self.has_program_in_image().then(|| {
-            ["sh".to_owned(), "-c".to_owned(), format!("{IMAGE}run_kwbase \"$@\""), "sh".to_owned()]
-        });
-        self.script(name, launcher.into_iter().flatten().chain([self.program.clone()]).chain(args))
+    fn kwbase_command(&self, name: &'static str, args: impl IntoIterator<Item = String>) -> CommandLine {
+        let mut argv = Vec::new();
+        if self.has_program_in_image() {
+            let launcher = format!("{IMAGE}run_kwbase \"$@\"");
+            argv.extend(["sh".to_owned(), "-c".to_owned(), launcher, "sh".to_owned()]);
+        }
+
+        argv.push(self.program.clone());
+        argv.extend(args);
+        self.script(name, argv)
     }
 
     fn security_flag(&self) -> String {
@@ -340,7 +375,8 @@ impl KwbaseHost {
         }
     }
 
-    fn client(
+    /// Builds a command that connects to the node at `to`.
+    fn client_command(
         &self,
         name: &'static str,
         mut args: Vec<String>,
@@ -351,25 +387,32 @@ impl KwbaseHost {
             let reason = format!("'{to}' names no host, which kwbase treats as localhost");
             return Err(CommandError::Address { what: "--host", reason });
         }
+
         args.push(format!("--host={to}"));
         args.push(self.security_flag());
-        Ok(self.line(name, args))
+        Ok(self.kwbase_command(name, args))
     }
 
-    fn node_client(
+    fn csv_client_command(
         &self,
         name: &'static str,
         mut args: Vec<String>,
         to: &Address,
     ) -> Result<CommandLine, CommandError> {
         args.push("--format=csv".to_owned());
-        self.client(name, args, to)
+        self.client_command(name, args, to)
     }
 
-    fn with_nodes(&self, verb: &'static str, nodes: &[NodeId]) -> Result<Vec<String>, CommandError> {
+    /// Returns the arguments `node VERB ID…`, with the ids sorted and without repetition.
+    fn node_subcommand_args(
+        &self,
+        verb: &'static str,
+        nodes: &[NodeId],
+    ) -> Result<Vec<String>, CommandError> {
         if nodes.is_empty() {
             return Err(CommandError::NoNodes(verb));
         }
+
         let mut sorted = nodes.to_vec();
         sorted.sort_unstable();
         sorted.dedup();

@@ -3,6 +3,9 @@
 use super::parse::ParseError;
 use crate::topology::StartMode;
 
+/// The text before a password in a flag or a connection string.
+const PASSWORD_KEY: &str = "password=";
+
 /// The output of `kwbase version`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
@@ -17,18 +20,24 @@ pub struct VersionOutput {
 
 /// Parses `kwbase version`.
 pub fn version(text: &str) -> Result<VersionOutput, ParseError> {
-    let value = |wanted: &[&str]| {
-        text.lines().filter_map(|l| l.split_once(':')).find_map(|(key, value)| {
-            let known = wanted.iter().any(|w| key.trim().eq_ignore_ascii_case(w));
-            Some(value.trim().to_owned()).filter(|v| known && !v.is_empty())
-        })
-    };
+    let build = labelled_value(text, &["KaiwuDB Version", "KWDB Version", "Build Tag"]);
     Ok(VersionOutput {
-        build: value(&["KaiwuDB Version", "KWDB Version", "Build Tag"])
-            .ok_or(ParseError::Absent("KaiwuDB Version:"))?,
-        platform: value(&["Platform"]),
-        sha1: value(&["Build SHA-1"]),
+        build: build.ok_or(ParseError::Absent("KaiwuDB Version:"))?,
+        platform: labelled_value(text, &["Platform"]),
+        sha1: labelled_value(text, &["Build SHA-1"]),
     })
+}
+
+/// Returns the first non-empty value of a line `LABEL: VALUE` that has one of `labels`.
+fn labelled_value(text: &str, labels: &[&str]) -> Option<String> {
+    for (label, value) in text.lines().filter_map(|line| line.split_once(':')) {
+        let value = value.trim();
+        let is_wanted = labels.iter().any(|wanted| label.trim().eq_ignore_ascii_case(wanted));
+        if is_wanted && !value.is_empty() {
+            return Some(value.to_owned());
+        }
+    }
+    None
 }
 
 /// The parsed standard error of kwbase. `ERROR: …` may span lines, and be followed by `SQLSTATE:`, `DETAIL:`
@@ -55,45 +64,51 @@ pub struct Diagnostics {
 
 /// Parses the standard error of kwbase.
 pub fn diagnostics(stderr: &str) -> Diagnostics {
-    let mut d = Diagnostics::default();
-    let clean = clean(stderr);
+    let mut parsed = Diagnostics::default();
     let mut in_error = false;
-    for line in clean.lines() {
-        let severity = ["ERROR: ", "FATAL: ", "PANIC: "].iter().find_map(|s| line.strip_prefix(s));
-        if let Some(first) = severity {
-            (d.sqlstate, d.detail, d.hint) = (None, None, None);
+
+    for line in clean(stderr).lines() {
+        let error_start = ["ERROR: ", "FATAL: ", "PANIC: "].iter().find_map(|s| line.strip_prefix(s));
+        if let Some(first) = error_start {
+            // Only the last error is kept, so the details of an earlier one no longer apply.
+            parsed.sqlstate = None;
+            parsed.detail = None;
+            parsed.hint = None;
+
             // A message that came through the logger carries its severity twice.
-            d.error = Some(first.strip_prefix("ERROR: ").unwrap_or(first).to_owned());
+            parsed.error = Some(first.strip_prefix("ERROR: ").unwrap_or(first).to_owned());
             in_error = true;
         } else if let Some(command) = line.strip_prefix("Failed running ") {
-            d.failed = Some(command.trim().trim_matches('"').to_owned());
+            parsed.failed = Some(command.trim().trim_matches('"').to_owned());
             in_error = false;
         } else if let Some(text) = line.strip_prefix("warning: ") {
-            d.warnings.push(text.to_owned());
+            parsed.warnings.push(text.to_owned());
             in_error = false;
         } else if is_log_line(line) {
-            d.log.push(line.to_owned());
+            parsed.log.push(line.to_owned());
             in_error = false;
         } else if let Some(code) = line.strip_prefix("SQLSTATE: ") {
-            d.sqlstate = Some(code.trim().to_owned());
+            parsed.sqlstate = Some(code.trim().to_owned());
         } else if let Some(text) = line.strip_prefix("DETAIL: ") {
-            d.detail = Some(text.to_owned());
+            parsed.detail = Some(text.to_owned());
         } else if let Some(text) = line.strip_prefix("HINT: ") {
-            d.hint = Some(text.to_owned());
-        } else if in_error && let Some(error) = &mut d.error {
+            parsed.hint = Some(text.to_owned());
+        } else if in_error && let Some(error) = &mut parsed.error {
             error.push('\n');
             error.push_str(line);
         }
     }
-    d.error = d.error.map(|e| e.trim().to_owned());
-    d
+
+    parsed.error = parsed.error.map(|e| e.trim().to_owned());
+    parsed
 }
 
 /// Returns `true` for a line such as `E261123 13:14:50.452520 28 rpc/context.go:1029  …`.
 pub(crate) fn is_log_line(line: &str) -> bool {
     let mut chars = line.chars();
-    let severity = chars.next().is_some_and(|c| "IWEF".contains(c));
-    severity && chars.by_ref().take(6).filter(char::is_ascii_digit).count() == 6 && chars.next() == Some(' ')
+    let has_severity = chars.next().is_some_and(|c| "IWEF".contains(c));
+    let has_date = chars.by_ref().take(6).filter(char::is_ascii_digit).count() == 6;
+    has_severity && has_date && chars.next() == Some(' ')
 }
 
 /// A recognised cause of a failed start.
@@ -148,13 +163,15 @@ impl StartFailure {
     pub fn advice(&self) -> String {
         match self {
             Self::StartMode { is, should } => format!(
-                "the node was started with {is} but the cluster runs with {should}: empty the store, then start \
-                 with {should}"
+                "the node was started with {is} but the cluster runs with {should}: empty the store, \
+                 then start with {should}"
             ),
             Self::PortInUse { flag: Some(flag) } => {
                 format!("the port of {flag} is in use: check what listens there, or change {flag}")
             }
-            Self::PortInUse { flag: None } => "a port is in use: check what listens there, or change it".to_owned(),
+            Self::PortInUse { flag: None } => {
+                "a port is in use: check what listens there, or change it".to_owned()
+            }
             Self::AddressNotLocal { flag } => {
                 let flag = flag.as_deref().unwrap_or("its command line");
                 format!(
@@ -165,24 +182,30 @@ impl StartFailure {
             Self::NameUnknown { flag, name } => {
                 let flag = flag.as_deref().unwrap_or("its command line");
                 format!(
-                    "the machine cannot resolve {name} in {flag}: use one of the machine's IP addresses, or add \
-                     the name to its /etc/hosts or to DNS"
+                    "the machine cannot resolve {name} in {flag}: use one of the machine's IP addresses, \
+                     or add the name to its /etc/hosts or to DNS"
                 )
             }
             Self::BrpcPort => "--brpc-addr has no port: give one, such as :27257".to_owned(),
-            Self::OtherCluster => "the store belongs to another cluster: name an empty directory as the store".to_owned(),
-            Self::StartModeFile => {
-                "another node has used the store (kwbase.start_mode): name an empty directory as the store".to_owned()
+            Self::OtherCluster => {
+                "the store belongs to another cluster: name an empty directory as the store".to_owned()
             }
-            Self::StoreLocked => "another process uses the store, and may be a member: leave it alone, and name another store".to_owned(),
+            Self::StartModeFile => "another node has used the store (kwbase.start_mode): \
+                 name an empty directory as the store"
+                .to_owned(),
+            Self::StoreLocked => "another process uses the store, and may be a member: \
+                 leave it alone, and name another store"
+                .to_owned(),
             Self::Certificates => {
-                "the certificates cannot be used: check certs_dir (ca.crt, node.crt, node.key of mode 0600, the \
-                 node's address in node.crt, the cluster's CA)"
+                "the certificates cannot be used: check certs_dir (ca.crt, node.crt, node.key of mode 0600, \
+                 the node's address in node.crt, the cluster's CA)"
                     .to_owned()
             }
             Self::Licence => "this release joins only with a licence: use 2.2.1 or newer".to_owned(),
             Self::UnknownFlag(flag) => format!("this release does not know {flag}: leave it out"),
-            Self::Permission => "this user has no permission for a file or directory: check its owner".to_owned(),
+            Self::Permission => {
+                "this user has no permission for a file or directory: check its owner".to_owned()
+            }
         }
     }
 }
@@ -191,36 +214,50 @@ impl StartFailure {
 pub fn start_failure(text: &str) -> Option<StartFailure> {
     let text = clean(text);
     let text = text.as_str();
-    let has = |needle: &str| text.contains(needle);
-    if let Some((_, rest)) = text.split_once("Node start mode is ") {
-        let mut words = rest.split([',', ' ', '\n']).filter(|w| !w.is_empty());
-        let is = words.next().unwrap_or_default();
-        let should = words.skip_while(|w| *w != "be").nth(1).unwrap_or_default().trim_end_matches('.');
-        return Some(StartFailure::StartMode { is: StartMode::from(is), should: StartMode::from(should) });
+
+    if let Some(failure) = recognise_wrong_start_mode(text) {
+        return Some(failure);
     }
-    if has("--brpc-addr's port not specified") {
+    if text.contains("--brpc-addr's port not specified") {
         return Some(StartFailure::BrpcPort);
     }
-    if let Some(failure) = name_unknown(text) {
+
+    // A failed lookup comes first, because it may also carry the advice to change the port.
+    if let Some(failure) = recognise_unknown_name(text) {
         return Some(failure);
     }
     if let Some((_, rest)) = text.split_once("consider changing the port via ") {
         let flag = first_word(rest);
         // kwbase gives this advice for every failure to listen.
-        return Some(if is_not_local(text) {
+        return Some(if reports_address_not_local(text) {
             StartFailure::AddressNotLocal { flag }
         } else {
             StartFailure::PortInUse { flag }
         });
     }
+
     if let Some((_, rest)) = text.split_once("unknown flag: ") {
-        return Some(StartFailure::UnknownFlag(
-            rest.split_whitespace().next().unwrap_or_default().to_owned(),
-        ));
+        let flag = rest.split_whitespace().next().unwrap_or_default();
+        return Some(StartFailure::UnknownFlag(flag.to_owned()));
     }
-    if is_not_local(text) {
+    if reports_address_not_local(text) {
         return Some(StartFailure::AddressNotLocal { flag: None });
     }
+    recognise_by_phrase(text)
+}
+
+/// Recognises `Node start mode is start, should be start-single-replica`.
+fn recognise_wrong_start_mode(text: &str) -> Option<StartFailure> {
+    let (_, rest) = text.split_once("Node start mode is ")?;
+    let mut words = rest.split([',', ' ', '\n']).filter(|word| !word.is_empty());
+
+    let is = words.next().unwrap_or_default();
+    let should = words.skip_while(|word| *word != "be").nth(1).unwrap_or_default().trim_end_matches('.');
+    Some(StartFailure::StartMode { is: StartMode::from(is), should: StartMode::from(should) })
+}
+
+/// Recognises the failures that a fixed phrase identifies. The first entry that matches applies.
+fn recognise_by_phrase(text: &str) -> Option<StartFailure> {
     let table: [(&[&str], StartFailure); 7] = [
         (&["address already in use"], StartFailure::PortInUse { flag: None }),
         (&["doesn't match server cluster ID", "from different cluster"], StartFailure::OtherCluster),
@@ -236,7 +273,13 @@ pub fn start_failure(text: &str) -> Option<StartFailure> {
         ),
         (&["permission denied", "Permission denied", "read-only file system"], StartFailure::Permission),
     ];
-    table.into_iter().find_map(|(needles, failure)| needles.iter().any(|n| has(n)).then_some(failure))
+
+    for (phrases, failure) in table {
+        if phrases.iter().any(|phrase| text.contains(phrase)) {
+            return Some(failure);
+        }
+    }
+    None
 }
 
 fn first_word(text: &str) -> Option<String> {
@@ -246,18 +289,19 @@ fn first_word(text: &str) -> Option<String> {
 /// Recognises a failed lookup, such as `invalid --listen-addr: lookup NAME on 10.0.0.53:53: no such host`. If
 /// the lookup fails only when the node opens its listener, kwbase prints its advice to change the port
 /// instead.
-fn name_unknown(text: &str) -> Option<StartFailure> {
+fn recognise_unknown_name(text: &str) -> Option<StartFailure> {
     let before_flag = ["invalid --", "consider changing the port via --"];
     before_flag.iter().find_map(|before| {
         let (_, rest) = text.split_once(before)?;
         let line = rest.lines().next()?;
         let flag = first_word(line).map(|flag| format!("--{flag}"));
-        Some(StartFailure::NameUnknown { flag, name: first_word(line.split_once(": lookup ")?.1)? })
+        let (_, after_lookup) = line.split_once(": lookup ")?;
+        Some(StartFailure::NameUnknown { flag, name: first_word(after_lookup)? })
     })
 }
 
 /// Recognises `EADDRNOTAVAIL`, whose message starts with a lower-case letter in Go and a capital in libc.
-fn is_not_local(text: &str) -> bool {
+fn reports_address_not_local(text: &str) -> bool {
     text.contains("annot assign requested address")
 }
 
@@ -265,21 +309,34 @@ fn is_not_local(text: &str) -> bool {
 /// secrets.
 pub fn last_lines(text: &str, lines: usize) -> String {
     let clean = clean(text);
-    let says = |l: &&str| {
-        let bare = l.trim_start_matches(['*', ' ']);
-        !bare.is_empty()
-            && !bare.starts_with("- ")
-            && !bare.starts_with("WARNING: RUNNING IN INSECURE MODE")
-            && !bare.starts_with("Check out how to secure")
-    };
-    let mut kept: Vec<&str> = clean.lines().map(str::trim_end).filter(says).collect();
+    let mut kept: Vec<&str> =
+        clean.lines().map(str::trim_end).filter(|line| !is_blank_or_banner(line)).collect();
     let tail = kept.split_off(kept.len().saturating_sub(lines));
     tail.join("\n")
+}
+
+/// Returns `true` for a line that is blank, or looks like a part of the banner of insecure mode.
+fn is_blank_or_banner(line: &str) -> bool {
+    let bare = line.trim_start_matches(['*', ' ']);
+    bare.is_empty()
+        || bare.starts_with("- ")
+        || bare.starts_with("WARNING: RUNNING IN INSECURE MODE")
+        || bare.starts_with("Check out how to secure")
 }
 
 /// Returns text that is safe to show. Removes terminal escapes and other control characters, turns `\r` into
 /// a line break, and redacts passwords.
 pub fn clean(text: &str) -> String {
+    let text = strip_control_characters(text);
+
+    let may_have_password = text.contains("://") || text.to_ascii_lowercase().contains(PASSWORD_KEY);
+    if !may_have_password {
+        return text;
+    }
+    text.split_inclusive(char::is_whitespace).map(redact_word).collect()
+}
+
+fn strip_control_characters(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -300,29 +357,30 @@ pub fn clean(text: &str) -> String {
             _ => out.push(c),
         }
     }
-    if out.contains("://") || out.to_ascii_lowercase().contains("password=") { redact(&out) } else { out }
+    out
 }
 
-fn redact(text: &str) -> String {
-    text.split_inclusive(char::is_whitespace)
-        .map(|word| {
-            let lower = word.to_ascii_lowercase();
-            if let Some(at) = lower.find("password=").map(|i| i + "password=".len()) {
-                let end = word.len() - word.trim_end().len();
-                let (head, tail) = (word.get(..at), word.get(word.len() - end..));
-                return format!("{}[redacted]{}", head.unwrap_or_default(), tail.unwrap_or_default());
-            }
-            let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
-            let authority = rest.split(['/', '?']).next().unwrap_or_default();
-            match authority.rsplit_once('@').and_then(|(user, _)| user.split_once(':')) {
-                Some((user, secret)) => {
-                    let from = scheme.len() + 3 + user.len() + 1 + secret.len();
-                    format!("{scheme}://{user}:[redacted]{}", word.get(from..).unwrap_or_default())
-                }
-                None => word.to_owned(),
-            }
-        })
-        .collect()
+fn redact_word(word: &str) -> String {
+    redact_password_value(word).or_else(|| redact_url_password(word)).unwrap_or_else(|| word.to_owned())
+}
+
+/// Redacts the rest of a word after `password=`. Returns `None` if it has no such key.
+fn redact_password_value(word: &str) -> Option<String> {
+    let value_start = word.to_ascii_lowercase().find(PASSWORD_KEY)? + PASSWORD_KEY.len();
+    let head = word.get(..value_start).unwrap_or_default();
+    let trailing_space = word.get(word.trim_end().len()..).unwrap_or_default();
+    Some(format!("{head}[redacted]{trailing_space}"))
+}
+
+/// Redacts the password in `scheme://user:password@host`. Returns `None` for any other word.
+fn redact_url_password(word: &str) -> Option<String> {
+    let (scheme, rest) = word.split_once("://")?;
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let (credentials, _) = authority.rsplit_once('@')?;
+    let (user, _) = credentials.split_once(':')?;
+
+    let after_password = rest.get(credentials.len()..).unwrap_or_default();
+    Some(format!("{scheme}://{user}:[redacted]{after_password}"))
 }
 
 #[cfg(test)]

@@ -156,42 +156,40 @@ impl From<&StatusRow> for LivenessRow {
 
 /// Parses `node status` in any variant.
 pub fn node_status(text: &str) -> Result<Vec<StatusRow>, ParseError> {
-    let table = Table::read(text)?;
-    table
-        .rows()
-        .map(|row| {
-            Ok(StatusRow {
-                node_id: NodeId(row.needed("id", "node id")?),
-                address: row.text("address").map(Address::new),
-                sql_address: row.text("sql_address").map(Address::new),
-                build: row.text("build").map(str::to_owned),
-                started_at: row.time("started_at")?,
-                updated_at: row.time("updated_at")?,
-                locality: row.text("locality").map(Locality::from),
-                start_mode: row.text("start_mode").map(StartMode::from),
-                is_available: row.flag("is_available")?,
-                is_live: row.flag("is_live")?,
-                replicas_leaders: row.number("replicas_leaders")?,
-                replicas_leaseholders: row.number("replicas_leaseholders")?,
-                ranges: row.number("ranges")?,
-                ranges_unavailable: row.number("ranges_unavailable")?,
-                ranges_underreplicated: row.number("ranges_underreplicated")?,
-                live_bytes: row.number("live_bytes")?,
-                key_bytes: row.number("key_bytes")?,
-                value_bytes: row.number("value_bytes")?,
-                intent_bytes: row.number("intent_bytes")?,
-                system_bytes: row.number("system_bytes")?,
-                gossiped_replicas: row.number("gossiped_replicas")?,
-                is_decommissioning: row.flag("is_decommissioning")?,
-                is_draining: row.flag("is_draining")?,
-            })
-        })
-        .collect()
+    Table::parse(text)?.rows().map(parse_status_row).collect()
+}
+
+fn parse_status_row(row: Row<'_>) -> Result<StatusRow, ParseError> {
+    Ok(StatusRow {
+        node_id: NodeId(row.parse_required("id", "node id")?),
+        address: row.text("address").map(Address::new),
+        sql_address: row.text("sql_address").map(Address::new),
+        build: row.text("build").map(str::to_owned),
+        started_at: row.time("started_at")?,
+        updated_at: row.time("updated_at")?,
+        locality: row.text("locality").map(Locality::from),
+        start_mode: row.text("start_mode").map(StartMode::from),
+        is_available: row.boolean("is_available")?,
+        is_live: row.boolean("is_live")?,
+        replicas_leaders: row.number("replicas_leaders")?,
+        replicas_leaseholders: row.number("replicas_leaseholders")?,
+        ranges: row.number("ranges")?,
+        ranges_unavailable: row.number("ranges_unavailable")?,
+        ranges_underreplicated: row.number("ranges_underreplicated")?,
+        live_bytes: row.number("live_bytes")?,
+        key_bytes: row.number("key_bytes")?,
+        value_bytes: row.number("value_bytes")?,
+        intent_bytes: row.number("intent_bytes")?,
+        system_bytes: row.number("system_bytes")?,
+        gossiped_replicas: row.number("gossiped_replicas")?,
+        is_decommissioning: row.boolean("is_decommissioning")?,
+        is_draining: row.boolean("is_draining")?,
+    })
 }
 
 /// Parses `node ls`.
 pub fn node_ls(text: &str) -> Result<Vec<NodeId>, ParseError> {
-    Table::read(text)?.rows().map(|row| row.needed("id", "node id").map(NodeId)).collect()
+    Table::parse(text)?.rows().map(|row| row.parse_required("id", "node id").map(NodeId)).collect()
 }
 
 /// The output of `node decommission` or `node recommission`.
@@ -215,20 +213,26 @@ impl DecommissionOutput {
 /// Parses `node decommission` and `node recommission`. All columns are required, because an unknown count
 /// must not be taken as zero.
 pub fn decommission(text: &str) -> Result<DecommissionOutput, ParseError> {
-    let table = Table::read(text)?;
-    let status = |row: Row<'_>| {
-        Ok(DecommissionStatus {
-            node: NodeId(row.needed("id", "node id")?),
-            is_live: row.needed("is_live", "boolean")?,
-            replicas: row.needed("replicas", "number")?,
-            decommissioning: row.needed("is_decommissioning", "boolean")?,
-            draining: row.needed("is_draining", "boolean")?,
-        })
-    };
-    let tables =
-        table.blocks.iter().map(|b| table.rows_of(b).map(status).collect()).collect::<Result<_, _>>()?;
+    let table = Table::parse(text)?;
+
+    let mut tables = Vec::new();
+    for block in &table.blocks {
+        let statuses = table.rows_of(block).map(parse_decommission_row).collect::<Result<_, _>>()?;
+        tables.push(statuses);
+    }
+
     let no_more_data = table.notes.iter().any(|n| n.starts_with("No more data reported on target nodes"));
     Ok(DecommissionOutput { tables, no_more_data })
+}
+
+fn parse_decommission_row(row: Row<'_>) -> Result<DecommissionStatus, ParseError> {
+    Ok(DecommissionStatus {
+        node: NodeId(row.parse_required("id", "node id")?),
+        is_live: row.parse_required("is_live", "boolean")?,
+        replicas: row.parse_required("replicas", "number")?,
+        decommissioning: row.parse_required("is_decommissioning", "boolean")?,
+        draining: row.parse_required("is_draining", "boolean")?,
+    })
 }
 
 /// Parses a timestamp as kwbase prints it: `2026-11-23 12:54:11.279418`, in UTC. Releases up to V3.2.0 append
@@ -237,15 +241,20 @@ pub fn timestamp(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     // The parser accepts a space before the time, but not before the zone.
     let joined = text.replace(" +", "+").replace(" -", "-").replace(" UTC", "Z");
-    Timestamp::from_str(&joined)
-        .ok()
-        .or_else(|| TimeZone::UTC.to_timestamp(DateTime::from_str(&joined).ok()?).ok())
+    if let Ok(timestamp) = Timestamp::from_str(&joined) {
+        return Some(timestamp);
+    }
+
+    let without_zone = DateTime::from_str(&joined).ok()?;
+    TimeZone::UTC.to_timestamp(without_zone).ok()
 }
 
 /// A table whose header may be repeated before each block of rows.
 struct Table {
     header: Vec<String>,
+    /// The rows under each header, with their line numbers.
     blocks: Vec<Vec<(u64, csv::StringRecord)>>,
+    /// The sentences between and after the rows.
     notes: Vec<String>,
 }
 
@@ -257,7 +266,7 @@ struct Row<'t> {
 }
 
 impl Table {
-    fn read(text: &str) -> Result<Self, ParseError> {
+    fn parse(text: &str) -> Result<Self, ParseError> {
         let (skipped, body) = find_header(text)?;
         let delimiter = if body.lines().next().is_some_and(|l| l.contains('\t')) { b'\t' } else { b',' };
         let mut reader = csv::ReaderBuilder::new()
@@ -265,32 +274,39 @@ impl Table {
             .has_headers(false)
             .flexible(true)
             .from_reader(body.as_bytes());
+
         let mut table = Self { header: Vec::new(), blocks: Vec::new(), notes: Vec::new() };
         for record in reader.records() {
             let record = record.map_err(|e| ParseError::Csv(e.to_string()))?;
             let line = skipped + record.position().map_or(0, csv::Position::line);
-            let fields: Vec<&str> = record.iter().map(str::trim).collect();
-            if table.header.is_empty() {
-                table.header = fields.iter().map(|f| (*f).to_owned()).collect();
-                table.blocks.push(Vec::new());
-            } else if table.header.iter().eq(&fields) {
-                table.blocks.push(Vec::new());
-            } else if fields.len() == table.header.len() {
-                if let Some(block) = table.blocks.last_mut() {
-                    block.push((line, record));
-                }
-            } else if let [note] = fields.as_slice()
-                && note.parse::<u64>().is_err()
-            {
-                table.notes.push((*note).to_owned());
-            } else if fields.first().is_some_and(|f| f.contains(' ')) {
-                // A sentence with commas, such as a later release's wording of the closing one.
-                table.notes.push(fields.join(", "));
-            } else {
-                return Err(ParseError::Fields { line, fields: fields.len(), columns: table.header.len() });
-            }
+            table.add_record(line, record)?;
         }
         Ok(table)
+    }
+
+    /// Adds a record as a header, a row or a note. Each header starts a new block.
+    fn add_record(&mut self, line: u64, record: csv::StringRecord) -> Result<(), ParseError> {
+        let fields: Vec<&str> = record.iter().map(str::trim).collect();
+        if self.header.is_empty() {
+            self.header = fields.iter().map(|f| (*f).to_owned()).collect();
+            self.blocks.push(Vec::new());
+        } else if self.header.iter().eq(&fields) {
+            self.blocks.push(Vec::new());
+        } else if fields.len() == self.header.len() {
+            if let Some(block) = self.blocks.last_mut() {
+                block.push((line, record));
+            }
+        } else if let [note] = fields.as_slice()
+            && note.parse::<u64>().is_err()
+        {
+            self.notes.push((*note).to_owned());
+        } else if fields.first().is_some_and(|f| f.contains(' ')) {
+            // A sentence with commas, such as a later release's wording of the closing one.
+            self.notes.push(fields.join(", "));
+        } else {
+            return Err(ParseError::Fields { line, fields: fields.len(), columns: self.header.len() });
+        }
+        Ok(())
     }
 
     fn rows(&self) -> impl Iterator<Item = Row<'_>> {
@@ -305,7 +321,9 @@ impl Table {
 /// Skips text before the header, such as a login message. Returns the number of skipped lines, and the rest.
 fn find_header(text: &str) -> Result<(u64, &str), ParseError> {
     let is_id = |field: &str| field.trim().trim_matches('"') == "id";
-    let (mut skipped, mut rest) = (0, text);
+
+    let mut skipped = 0;
+    let mut rest = text;
     while !rest.is_empty() {
         let line = rest.split_inclusive('\n').next().unwrap_or(rest);
         if line.split(',').any(is_id) || line.split('\t').any(is_id) {
@@ -314,6 +332,7 @@ fn find_header(text: &str) -> Result<(u64, &str), ParseError> {
         rest = rest.get(line.len()..).unwrap_or_default();
         skipped += 1;
     }
+
     Err(ParseError::NoHeader { start: text.trim().chars().take(80).collect() })
 }
 
@@ -324,32 +343,37 @@ impl<'t> Row<'t> {
         self.record.get(at).map(str::trim).filter(|v| !v.is_empty() && *v != "NULL")
     }
 
-    fn parsed<T: FromStr>(
+    fn parse_optional<T: FromStr>(
         &self,
         column: &'static str,
         expected: &'static str,
     ) -> Result<Option<T>, ParseError> {
         let Some(value) = self.text(column) else { return Ok(None) };
-        let bad = |_| ParseError::Value { line: self.line, column, value: value.to_owned(), expected };
-        value.parse().map(Some).map_err(bad)
+        value.parse().map(Some).map_err(|_| self.value_error(column, value, expected))
     }
 
-    fn needed<T: FromStr>(&self, column: &'static str, expected: &'static str) -> Result<T, ParseError> {
-        self.parsed(column, expected)?.ok_or(ParseError::Missing { line: self.line, column })
+    fn parse_required<T: FromStr>(
+        &self,
+        column: &'static str,
+        expected: &'static str,
+    ) -> Result<T, ParseError> {
+        self.parse_optional(column, expected)?.ok_or(ParseError::Missing { line: self.line, column })
     }
 
     fn number<T: FromStr>(&self, column: &'static str) -> Result<Option<T>, ParseError> {
-        self.parsed(column, "number")
+        self.parse_optional(column, "number")
     }
 
-    fn flag(&self, column: &'static str) -> Result<Option<bool>, ParseError> {
-        self.parsed(column, "boolean")
+    fn boolean(&self, column: &'static str) -> Result<Option<bool>, ParseError> {
+        self.parse_optional(column, "boolean")
     }
 
     fn time(&self, column: &'static str) -> Result<Option<Timestamp>, ParseError> {
         let Some(value) = self.text(column) else { return Ok(None) };
-        let bad =
-            || ParseError::Value { line: self.line, column, value: value.to_owned(), expected: "timestamp" };
-        timestamp(value).map(Some).ok_or_else(bad)
+        timestamp(value).map(Some).ok_or_else(|| self.value_error(column, value, "timestamp"))
+    }
+
+    fn value_error(&self, column: &'static str, value: &str, expected: &'static str) -> ParseError {
+        ParseError::Value { line: self.line, column, value: value.to_owned(), expected }
     }
 }
