@@ -34,7 +34,8 @@ pub enum ArchiveError {
     Unreadable(String),
     /// An entry is not a known certificate file.
     #[error(
-        "the archive contains '{name}', {what}; it was not unpacked: create it again on the node that holds the CA"
+        "the archive contains '{name}', {what}; it was not unpacked: create it again on the node that holds \
+         the CA"
     )]
     Refused {
         /// The entry, escaped.
@@ -68,13 +69,45 @@ impl fmt::Debug for Archive {
 
 /// Returns `true` if a certificate archive may contain a file with this name.
 pub fn is_known(name: &str) -> bool {
-    let client = name
-        .strip_prefix("client.")
-        .and_then(|rest| rest.strip_suffix(".crt").or_else(|| rest.strip_suffix(".key")));
-    let user = |u: &str| {
-        (1..=63).contains(&u.len()) && u.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-    };
-    matches!(name, "ca.crt" | "ca.key" | "node.crt" | "node.key" | "sm4.key") || client.is_some_and(user)
+    matches!(name, "ca.crt" | "ca.key" | "node.crt" | "node.key" | "sm4.key")
+        || client_user(name).is_some_and(is_user_name)
+}
+
+/// Returns the user in the file name `client.USER.crt` or `client.USER.key`.
+fn client_user(file: &str) -> Option<&str> {
+    let rest = file.strip_prefix("client.")?;
+    rest.strip_suffix(".crt").or_else(|| rest.strip_suffix(".key"))
+}
+
+fn is_user_name(user: &str) -> bool {
+    (1..=63).contains(&user.len()) && user.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+}
+
+/// Returns the file name of an entry at `path`, or refuses the entry by its header.
+fn checked_file_name(path: &str, kind: tar::EntryType, size: u64) -> Result<&str, ArchiveError> {
+    if path.starts_with('/') || path.split('/').any(|part| part == "..") {
+        return Err(refused_entry(path, "a path that leads out of the directory"));
+    }
+    if !kind.is_file() {
+        return Err(refused_entry(path, "which is not a regular file"));
+    }
+
+    let name = path.strip_prefix("./").unwrap_or(path);
+    if !is_known(name) {
+        return Err(refused_entry(path, "which is not a certificate file"));
+    }
+    if size > FILE_MAX as u64 {
+        return Err(refused_entry(path, "which is longer than 64 KiB"));
+    }
+    Ok(name)
+}
+
+fn refused_entry(path: &str, what: &'static str) -> ArchiveError {
+    ArchiveError::Refused { name: path.escape_debug().take(80).collect(), what }
+}
+
+fn from_io_error(error: std::io::Error) -> ArchiveError {
+    ArchiveError::Unreadable(error.to_string())
 }
 
 impl Archive {
@@ -86,46 +119,36 @@ impl Archive {
         if packed.len() > PACKED_MAX {
             return Err(ArchiveError::TooLarge);
         }
-        let unreadable = |e: std::io::Error| ArchiveError::Unreadable(e.to_string());
+
         // Limit the decompressed size: a gzip of zeros expands a thousandfold.
-        let most = (FILE_MAX + 1024) * (FILES_MAX + 1);
-        let mut archive = tar::Archive::new(GzDecoder::new(packed).take(most as u64));
+        let unpacked_max = (FILE_MAX + 1024) * (FILES_MAX + 1);
+        let mut archive = tar::Archive::new(GzDecoder::new(packed).take(unpacked_max as u64));
+
         let mut files = BTreeMap::new();
-        for entry in archive.entries().map_err(unreadable)? {
-            let mut entry = entry.map_err(unreadable)?;
+        for entry in archive.entries().map_err(from_io_error)? {
+            let mut entry = entry.map_err(from_io_error)?;
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-            let refuse =
-                |what| Err(ArchiveError::Refused { name: path.escape_debug().take(80).collect(), what });
             let kind = entry.header().entry_type();
-            let name = path.strip_prefix("./").unwrap_or(&path);
             if kind.is_dir() && matches!(path.as_str(), "." | "./") {
                 continue;
             }
-            if path.starts_with('/') || path.split('/').any(|part| part == "..") {
-                return refuse("a path that leads out of the directory");
-            }
-            if !kind.is_file() {
-                return refuse("which is not a regular file");
-            }
-            if !is_known(name) {
-                return refuse("which is not a certificate file");
-            }
-            if entry.size() > FILE_MAX as u64 {
-                return refuse("which is longer than 64 KiB");
-            }
+
+            let name = checked_file_name(&path, kind, entry.size())?;
             if files.len() >= FILES_MAX {
                 return Err(ArchiveError::TooLarge);
             }
+
             let mut content = Vec::new();
-            entry.read_to_end(&mut content).map_err(unreadable)?;
+            entry.read_to_end(&mut content).map_err(from_io_error)?;
             if content.len() as u64 != entry.size() {
                 return Err(ArchiveError::Unreadable("it ends in the middle of a file".to_owned()));
             }
             if files.insert(name.to_owned(), content).is_some() {
-                return refuse("which appears twice");
+                return Err(refused_entry(&path, "which appears twice"));
             }
         }
-        Self::of(files)
+
+        Self::from_files(files)
     }
 
     /// Creates an archive of the CA's certificate and private key, both in PEM.
@@ -134,14 +157,15 @@ impl Archive {
     /// [`ArchiveError`] if the certificate or the key is invalid.
     pub fn of_authority(certificate: &str, key: &str) -> Result<Self, ArchiveError> {
         let file = |name: &str, text: &str| (name.to_owned(), text.as_bytes().to_vec());
-        Self::of(BTreeMap::from([file("ca.crt", certificate), file("ca.key", key)]))
+        Self::from_files(BTreeMap::from([file("ca.crt", certificate), file("ca.key", key)]))
     }
 
-    fn of(files: BTreeMap<String, Vec<u8>>) -> Result<Self, ArchiveError> {
+    fn from_files(files: BTreeMap<String, Vec<u8>>) -> Result<Self, ArchiveError> {
         let pem = |name: &'static str| {
             let content = files.get(name).ok_or(ArchiveError::Missing(name))?;
             Ok(String::from_utf8_lossy(content).into_owned())
         };
+
         if !pem("ca.key")?.contains("PRIVATE KEY-----") {
             return Err(ArchiveError::Missing("a private key in ca.key"));
         }
@@ -181,19 +205,19 @@ impl Archive {
     /// # Errors
     /// As [`pack`](Self::pack), and if `owner` is longer than 31 bytes.
     pub fn pack_for(&self, owner: &str) -> Result<Vec<u8>, ArchiveError> {
-        let unwritable = |e: std::io::Error| ArchiveError::Unreadable(e.to_string());
         let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         for (name, mode) in [("ca.key", 0o600), ("ca.crt", 0o644)] {
             let content = self.file(name).ok_or(ArchiveError::Missing("ca.key or ca.crt"))?;
             let mut header = tar::Header::new_gnu();
             header.set_size(content.len() as u64);
             header.set_mode(mode);
-            header.set_username(owner).map_err(unwritable)?;
-            header.set_groupname(owner).map_err(unwritable)?;
-            builder.append_data(&mut header, format!("./{name}"), content).map_err(unwritable)?;
+            header.set_username(owner).map_err(from_io_error)?;
+            header.set_groupname(owner).map_err(from_io_error)?;
+            builder.append_data(&mut header, format!("./{name}"), content).map_err(from_io_error)?;
         }
-        let mut gzip = builder.into_inner().map_err(unwritable)?;
-        gzip.flush().map_err(unwritable)?;
-        gzip.finish().map_err(unwritable)
+
+        let mut gzip = builder.into_inner().map_err(from_io_error)?;
+        gzip.flush().map_err(from_io_error)?;
+        gzip.finish().map_err(from_io_error)
     }
 }

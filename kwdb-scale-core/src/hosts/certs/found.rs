@@ -17,19 +17,19 @@ use crate::certificate::Certificate;
 ///
 /// If the user cannot read the archive, the function tries sudo, because `deploy.sh` opens it as root.
 pub(crate) fn function() -> String {
-    LOOK.replace("@PACKED@", &(PACKED_MAX + 1).to_string()).replace("@FILE@", &FILE_MAX.to_string())
+    SCRIPT.replace("@PACKED@", &(PACKED_MAX + 1).to_string()).replace("@FILE@", &FILE_MAX.to_string())
 }
 
-const LOOK: &str = include_str!("found.sh");
+const SCRIPT: &str = include_str!("found.sh");
 
 /// The line for `./` in the listing of an archive.
-const DIRECTORY: &str = "d ";
+const DIRECTORY_ENTRY: &str = "d ";
 /// The other lines that the listing must have.
-const WANTED: [&str; 2] = ["- ca.crt", "- ca.key"];
+const REQUIRED_ENTRIES: [&str; 2] = ["- ca.crt", "- ca.key"];
 /// The exit codes of a command that `timeout` has ended.
-const TOO_LONG: [&str; 3] = ["124", "137", "143"];
+const TIMEOUT_EXIT_CODES: [&str; 3] = ["124", "137", "143"];
 /// Number of entries that an error names.
-const SHOWN: usize = 5;
+const MAX_NAMED_ENTRIES: usize = 5;
 
 /// The state of the archive on a host.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -49,46 +49,59 @@ pub(crate) enum ArchiveState {
 impl ArchiveState {
     /// Parses the items of [`function`], and ignores others.
     pub(crate) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Self {
-        let one = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
-        let alone =
-            |what: &str| Self::Unusable(format!("is not an archive of only ca.crt and ca.key: {what}"));
-        let listing = match one('A') {
+        let item = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
+        let listing = match item('A') {
             None | Some("absent") => return Self::Absent,
-            Some("other") => return alone("it is not a file"),
+            Some("other") => return Self::not_a_ca_archive("it is not a file"),
             Some("denied") => return Self::Unknown("it is not readable".to_owned()),
             Some("tools") => return Self::Unknown("the host has no tar or no gzip".to_owned()),
             Some(listing) => listing,
         };
-        let mut lines: Vec<&str> = listing.lines().collect();
-        let code = lines.pop().unwrap_or_default();
-        if TOO_LONG.contains(&code) {
+
+        let mut entries: Vec<&str> = listing.lines().collect();
+        let exit_code = entries.pop().unwrap_or_default();
+        if TIMEOUT_EXIT_CODES.contains(&exit_code) {
             return Self::Unknown("unpacking it timed out".to_owned());
         }
-        lines.retain(|line| *line != DIRECTORY);
-        lines.sort_unstable();
-        if lines != WANTED {
-            let names = lines.iter().take(SHOWN).map(|line| {
-                let name: String = line.chars().skip(2).take(80).collect();
-                name.escape_debug().to_string()
-            });
-            let names: Vec<String> = names.collect();
-            return match names.len() {
-                0 => alone("tar finds nothing in it"),
-                _ => alone(&format!("it holds {}", names.join(", "))),
-            };
+
+        entries.retain(|entry| *entry != DIRECTORY_ENTRY);
+        entries.sort_unstable();
+        if entries != REQUIRED_ENTRIES {
+            return Self::not_a_ca_archive(&describe_entries(&entries));
         }
-        if code != "0" {
-            return alone("it is damaged");
+        if exit_code != "0" {
+            return Self::not_a_ca_archive("it is damaged");
         }
-        match (Certificate::from_pem(one('C').unwrap_or_default()), one('B')) {
-            (Ok(_), Some("no")) => {
-                Self::Unusable("holds a ca.key that is not the key of its ca.crt".to_owned())
-            }
-            (Ok(_), Some("none")) => Self::Unusable("holds a ca.key that is not a private key".to_owned()),
-            (Ok(certificate), _) => Self::Of(Box::new(certificate)),
-            (Err(e), _) => Self::Unusable(format!("holds an invalid ca.crt: {e}")),
+
+        let certificate = match Certificate::from_pem(item('C').unwrap_or_default()) {
+            Ok(certificate) => certificate,
+            Err(e) => return Self::Unusable(format!("holds an invalid ca.crt: {e}")),
+        };
+        match item('B') {
+            Some("no") => Self::Unusable("holds a ca.key that is not the key of its ca.crt".to_owned()),
+            Some("none") => Self::Unusable("holds a ca.key that is not a private key".to_owned()),
+            _ => Self::Of(Box::new(certificate)),
         }
     }
+
+    fn not_a_ca_archive(why: &str) -> Self {
+        Self::Unusable(format!("is not an archive of only ca.crt and ca.key: {why}"))
+    }
+}
+
+/// Names the first entries of a listing, for an error message.
+fn describe_entries(entries: &[&str]) -> String {
+    if entries.is_empty() {
+        return "tar finds nothing in it".to_owned();
+    }
+
+    let mut names = Vec::new();
+    for entry in entries.iter().take(MAX_NAMED_ENTRIES) {
+        // The kind of the entry and a space precede its name.
+        let name: String = entry.chars().skip(2).take(80).collect();
+        names.push(name.escape_debug().to_string());
+    }
+    format!("it holds {}", names.join(", "))
 }
 
 #[cfg(test)]
@@ -113,7 +126,8 @@ mod tests {
 
     /// Creates the certificate and key of a new CA. `None` if openssl is missing.
     fn authority(dir: &Path) -> Option<[Vec<u8>; 2]> {
-        let (crt, key) = (dir.join("made.crt"), dir.join("made.key"));
+        let crt = dir.join("made.crt");
+        let key = dir.join("made.key");
         let made = Command::new("openssl")
             .args([
                 "req",

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::found::{self, ArchiveState};
-use super::on_host::{answer, content};
+use super::on_host::{answer, content, leftover_paths};
 use super::{Archive, CertificateSet, IssueOrder, archive, brief, check_tag};
 use crate::certificate::Certificate;
 use crate::host_facts::key_damage;
@@ -52,36 +52,36 @@ pub(crate) struct Look {
 }
 
 impl Look {
-    fn of(host: &KwbaseHost, dir: &str, reply: &Reply<'_>) -> Result<Self, PortError> {
+    fn from_reply(host: &KwbaseHost, dir: &str, reply: &Reply<'_>) -> Result<Self, PortError> {
         if reply.has("D") {
             let text = format!("{dir} on host {} is not readable by the user that runs kwbase", host.name);
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
-        let state = reply.one('J');
-        let split = |text: &str| text.split_once(' ').map(|(mode, name)| (name.to_owned(), mode.to_owned()));
+
+        let state = match reply.one('J') {
+            Some("untouched") => CertificateState::Untouched,
+            Some("installed") => CertificateState::Installed,
+            Some("half") => CertificateState::Half,
+            other => {
+                let reported = other.unwrap_or("nothing").escape_debug();
+                let text = format!("host {} reported '{reported}' for {dir}", host.name);
+                return Err(PortError::new(PortErrorKind::Malformed, text));
+            }
+        };
+        let files = reply
+            .all('P')
+            .filter_map(|item| item.split_once(' '))
+            .map(|(mode, name)| (name.to_owned(), mode.to_owned()))
+            .collect();
+
         Ok(Self {
-            state: match state {
-                Some("untouched") => CertificateState::Untouched,
-                Some("installed") => CertificateState::Installed,
-                Some("half") => CertificateState::Half,
-                other => {
-                    let text = format!(
-                        "host {} reported '{}' for {dir}",
-                        host.name,
-                        other.unwrap_or("nothing").escape_debug()
-                    );
-                    return Err(PortError::new(PortErrorKind::Malformed, text));
-                }
-            },
-            leftovers: reply
-                .all('L')
-                .map(|path| format!("{} on host {}", path.escape_debug(), host.name))
-                .collect(),
-            files: reply.all('P').filter_map(split).collect(),
+            state,
+            leftovers: leftover_paths(host, reply),
+            files,
             ca: content(reply, "ca.crt").map(str::to_owned),
             node: content(reply, "node.crt").map(str::to_owned),
             root: content(reply, "client.root.crt").map(str::to_owned),
-            mismatches: mismatches(reply),
+            mismatches: key_mismatches(reply),
             missing: reply.one('M').map(str::to_owned),
         })
     }
@@ -94,20 +94,19 @@ impl Look {
     /// Returns one line for each private key that kwbase would reject: it is missing, accessible to other
     /// users, or does not match its certificate.
     pub(crate) fn key_faults(&self) -> Vec<String> {
-        let key = |name: &str| match self.files.iter().find(|(n, _)| n == name) {
-            None => Some(format!("{name} is not there")),
-            Some((_, mode)) => {
-                let others = mode.chars().skip(4).take(6);
-                let open = others.clone().any(|c| c != '-') || others.count() != 6;
-                open.then(|| {
-                    format!(
-                        "{name} is accessible to users other than its owner ({mode}), so kwbase rejects it"
-                    )
-                })
-            }
+        let file_faults =
+            ["node.key", "client.root.key"].into_iter().filter_map(|name| self.key_file_fault(name));
+        file_faults.chain(self.mismatches.iter().cloned()).collect()
+    }
+
+    fn key_file_fault(&self, name: &str) -> Option<String> {
+        let Some((_, mode)) = self.files.iter().find(|(file, _)| file == name) else {
+            return Some(format!("{name} is not there"));
         };
-        let keys = ["node.key", "client.root.key"].into_iter().filter_map(key);
-        keys.chain(self.mismatches.iter().cloned()).collect()
+        if is_owner_only(mode) {
+            return None;
+        }
+        Some(format!("{name} is accessible to users other than its owner ({mode}), so kwbase rejects it"))
     }
 
     /// Returns the certificate in `ca.crt`, if it can be parsed.
@@ -118,12 +117,23 @@ impl Look {
 
 /// Returns one line for each key that the reply shows to be invalid or not to match. Unknown results are left
 /// out.
-fn mismatches(reply: &Reply<'_>) -> Vec<String> {
-    let told = reply.items().windows(2).filter_map(|two| match two {
-        [name, told] => Some((name.strip_prefix('Q')?, pair(told.strip_prefix("Kpair ")?))),
-        _ => None,
-    });
-    told.filter_map(|(stem, told)| key_damage(stem, &told)).collect()
+fn key_mismatches(reply: &Reply<'_>) -> Vec<String> {
+    let mut mismatches = Vec::new();
+    for neighbours in reply.items().windows(2) {
+        // The stem of the two file names precedes the result of their comparison.
+        if let [first, second] = neighbours
+            && let Some(stem) = first.strip_prefix('Q')
+            && let Some(comparison) = second.strip_prefix("Kpair ")
+        {
+            mismatches.extend(key_damage(stem, &pair(comparison)));
+        }
+    }
+    mismatches
+}
+
+/// Returns `true` if a mode from `ls`, such as `-rw-------`, grants nothing to the group or to others.
+fn is_owner_only(mode: &str) -> bool {
+    mode.chars().skip(4).take(6).eq("------".chars())
 }
 
 /// The certificates that were staged on a host, in PEM.
@@ -172,30 +182,22 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
             );
             return Err(PortError::new(PortErrorKind::Config, text));
         }
+
         let fixed = ["sh", "-c", script, "sh", verb, dir, self.tag];
         let argv = fixed.into_iter().chain(args.iter().copied()).map(str::to_owned);
         let line = self.host.script(verb, argv);
         let mut command = line.command(self.deadline);
         command.stdin = stdin;
         let output = self.transport.run(&self.host.name, &command).await?;
-        let name = match verb {
-            "look" => "inspection of certificates",
-            "stage" => "staging of certificates",
-            "commit" => "installation of certificates",
-            "restore" => "restoration of certificates",
-            "put" => "upload of the archive",
-            "seek" => "inspection of the archive",
-            "remove" => "removal of the archive",
-            other => other,
-        };
-        answer(self.host, name, output)
+
+        answer(self.host, verb_name(verb), output)
     }
 
     /// Inspects the directory. `made` is [`CertifyHost::made`](crate::ports::CertifyHost::made).
     pub(crate) async fn look(&self, made: Option<&str>) -> Result<Look, PortError> {
         let stdout = self.run("look", &[made.unwrap_or_default()], None).await?;
         let reply = Reply::read(&stdout);
-        Look::of(self.host, self.dir, &reply)
+        Look::from_reply(self.host, self.dir, &reply)
     }
 
     /// Stages a set that was issued elsewhere. Returns the certificates as they were written.
@@ -210,8 +212,10 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         ] {
             text.push_str(&format!("file {name}\n{}\n", pem.trim()));
         }
+
         let args = ["issue", owner, "no", "", "", ""];
-        self.staged(&self.run("stage", &args, Some(text.into_bytes())).await?)
+        let stdout = self.run("stage", &args, Some(text.into_bytes())).await?;
+        self.parse_staged(&stdout)
     }
 
     /// Extracts the archive into the staging directory and issues the certificates there, as KWDB's manual
@@ -223,15 +227,17 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         owner: &str,
         keep_ca_key: bool,
     ) -> Result<Staged, PortError> {
-        let packed = packed(archive, "")?;
-        let life = super::lifetime(archive.authority(), order.now).unwrap_or_else(|| "43920h".to_owned());
-        let keep = if keep_ca_key { "yes" } else { "no" };
-        let fixed = ["archive", owner, keep, &self.host.program, &life, archive::NAME];
+        let packed = pack_archive(archive, "")?;
+        let lifetime = super::lifetime(archive.authority(), order.now).unwrap_or_else(|| "43920h".to_owned());
+        let keep = yes_or_no(keep_ca_key);
+        let fixed = ["archive", owner, keep, &self.host.program, &lifetime, archive::NAME];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();
-        self.staged(&self.run("stage", &args, Some(packed)).await?)
+
+        let stdout = self.run("stage", &args, Some(packed)).await?;
+        self.parse_staged(&stdout)
     }
 
-    fn staged(&self, stdout: &str) -> Result<Staged, PortError> {
+    fn parse_staged(&self, stdout: &str) -> Result<Staged, PortError> {
         let reply = &Reply::read(stdout);
         let file = |name: &str| {
             content(reply, name).map(str::to_owned).ok_or_else(|| {
@@ -239,11 +245,12 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
                 PortError::new(PortErrorKind::Malformed, text)
             })
         };
+
         Ok(Staged {
             ca: file("ca.crt")?,
             node: file("node.crt")?,
             root: file("client.root.crt")?,
-            mismatches: mismatches(reply),
+            mismatches: key_mismatches(reply),
         })
     }
 
@@ -252,8 +259,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
     /// With `drop_ca_key`, an existing `ca.key` belongs to another CA, and is moved away with the old set.
     /// With `fresh`, existing files come from an earlier attempt, and no copy of them is kept.
     pub(crate) async fn commit(&self, drop_ca_key: bool, fresh: bool) -> Result<(), PortError> {
-        let yes = |b: bool| if b { "yes" } else { "no" };
-        self.run("commit", &[yes(drop_ca_key), yes(fresh)], None).await.map(|_| ())
+        self.run("commit", &[yes_or_no(drop_ca_key), yes_or_no(fresh)], None).await.map(|_| ())
     }
 
     /// Restores the old set, even after a commit that could not be finished. With `fresh`, there was no old
@@ -264,8 +270,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         keep_ca_key: bool,
         made: Option<&str>,
     ) -> Result<(), PortError> {
-        let yes = |b: bool| if b { "yes" } else { "no" };
-        let args = [yes(fresh), yes(keep_ca_key), made.unwrap_or_default()];
+        let args = [yes_or_no(fresh), yes_or_no(keep_ca_key), made.unwrap_or_default()];
         self.run("restore", &args, None).await.map(|_| ())
     }
 
@@ -276,7 +281,25 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
     }
 }
 
-fn packed(archive: &Archive, owner: &str) -> Result<Vec<u8>, PortError> {
+/// Returns the name of an action for error messages.
+fn verb_name(verb: &'static str) -> &'static str {
+    match verb {
+        "look" => "inspection of certificates",
+        "stage" => "staging of certificates",
+        "commit" => "installation of certificates",
+        "restore" => "restoration of certificates",
+        "put" => "upload of the archive",
+        "seek" => "inspection of the archive",
+        "remove" => "removal of the archive",
+        other => other,
+    }
+}
+
+fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
+}
+
+fn pack_archive(archive: &Archive, owner: &str) -> Result<Vec<u8>, PortError> {
     archive.pack_for(owner).map_err(|e| PortError::new(PortErrorKind::Other, e.to_string()))
 }
 
@@ -296,11 +319,11 @@ pub async fn put_archive<H: HostTransport + ?Sized>(
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    let there = Installation { transport, host, dir, tag, deadline };
-    let packed = packed(archive, owner)?;
+    let directory = Installation { transport, host, dir, tag, deadline };
+    let packed = pack_archive(archive, owner)?;
     // The script checks the size, to detect an upload that a lost connection has truncated.
     let size = packed.len().to_string();
-    there.run("put", &[archive::NAME, &size], Some(packed)).await.map(drop)
+    directory.run("put", &[archive::NAME, &size], Some(packed)).await.map(drop)
 }
 
 /// The state of the file that [`put_archive`] writes.
@@ -322,10 +345,11 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     (tag, authority): (&str, &str),
     deadline: Duration,
 ) -> Result<FoundArchive, PortError> {
-    let there = Installation { transport, host, dir, tag, deadline };
+    let directory = Installation { transport, host, dir, tag, deadline };
     let script = format!("{COMMON}{}{SEEK}", found::function());
-    let stdout = there.run_script(&script, "seek", &[archive::NAME], None).await?;
+    let stdout = directory.run_script(&script, "seek", &[archive::NAME], None).await?;
     let reply = Reply::read(&stdout);
+
     let place = format!("{}/{}", dir.trim_end_matches('/'), archive::NAME);
     let found = ArchiveState::read(reply.items().iter().copied());
     let fault = match &found {
@@ -339,9 +363,12 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
         )),
         ArchiveState::Of(_) => None,
     };
-    let leftovers = reply.all('L');
-    let leftovers = leftovers.map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect();
-    Ok(FoundArchive { there: found != ArchiveState::Absent, faults: fault.into_iter().collect(), leftovers })
+
+    Ok(FoundArchive {
+        there: found != ArchiveState::Absent,
+        faults: fault.into_iter().collect(),
+        leftovers: leftover_paths(host, &reply),
+    })
 }
 
 /// Removes the file of [`put_archive`], and any partial upload. May be repeated.
@@ -355,7 +382,7 @@ pub async fn remove_archive<H: HostTransport + ?Sized>(
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    remove(&Installation { transport, host, dir, tag, deadline }, "all").await
+    remove_uploads(&Installation { transport, host, dir, tag, deadline }, "all").await
 }
 
 /// Removes the partial upload of an interrupted [`put_archive`], but not a complete archive. May be repeated.
@@ -366,9 +393,12 @@ pub(crate) async fn remove_half<H: HostTransport + ?Sized>(
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    remove(&Installation { transport, host, dir, tag, deadline }, "half").await
+    remove_uploads(&Installation { transport, host, dir, tag, deadline }, "half").await
 }
 
-async fn remove<H: HostTransport + ?Sized>(there: &Installation<'_, H>, what: &str) -> Result<(), PortError> {
-    there.run("remove", &[archive::NAME, what], None).await.map(drop)
+async fn remove_uploads<H: HostTransport + ?Sized>(
+    directory: &Installation<'_, H>,
+    what: &str,
+) -> Result<(), PortError> {
+    directory.run("remove", &[archive::NAME, what], None).await.map(drop)
 }

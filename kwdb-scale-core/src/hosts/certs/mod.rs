@@ -136,14 +136,16 @@ pub trait CertificateIssuer: Debug + Send + Sync {
     /// Returns the paths that interrupted orders with this tag have left, each with its host. Changes
     /// nothing. The default returns none.
     async fn leftovers(&self, tag: &str, deadline: Duration) -> Result<Vec<String>, PortError> {
-        let (_, _) = (tag, deadline);
+        let _ = tag;
+        let _ = deadline;
         Ok(Vec::new())
     }
 
     /// Removes the files that interrupted orders with this tag have left. May be repeated. The default does
     /// nothing.
     async fn clean(&self, tag: &str, deadline: Duration) -> Result<(), PortError> {
-        let (_, _) = (tag, deadline);
+        let _ = tag;
+        let _ = deadline;
         Ok(())
     }
 }
@@ -178,18 +180,10 @@ pub(crate) fn faults(
     now: Option<Timestamp>,
 ) -> Vec<String> {
     let mut faults = Vec::new();
-    let mut read = |file: &str, text: Option<&str>| match text.map(Certificate::from_pem) {
-        None => {
-            faults.push(format!("{file} is not there"));
-            None
-        }
-        Some(Err(e)) => {
-            faults.push(format!("{file}: {e}"));
-            None
-        }
-        Some(Ok(certificate)) => Some(certificate),
-    };
-    let (ca, node, root) = (read("ca.crt", ca), read("node.crt", node), read("client.root.crt", root));
+    let ca = parse_or_report("ca.crt", ca, &mut faults);
+    let node = parse_or_report("node.crt", node, &mut faults);
+    let root = parse_or_report("client.root.crt", root, &mut faults);
+
     if let Some(ca) = &ca
         && !ca.is_or_has(authority)
     {
@@ -199,27 +193,51 @@ pub(crate) fn faults(
             brief(authority)
         ));
     }
+
     for (file, certificate, user) in [("node.crt", &node, "node"), ("client.root.crt", &root, ROOT)] {
-        let Some(certificate) = certificate else { continue };
-        if let Some(ca) = &ca
-            && !certificate.names_as_issuer(ca)
-        {
-            faults.push(format!("{file} was not signed by the CA in ca.crt"));
-        }
-        if certificate.common_name.as_deref() != Some(user) {
-            let found = certificate.common_name.as_deref().unwrap_or("nobody");
-            faults.push(format!("{file} is for '{}', not for '{user}'", found.escape_debug()));
-        }
-        faults.extend(purpose_fault(file, certificate));
-        if now.is_some_and(|now| certificate.not_after.duration_since(now) < EXPIRES_SOON) {
-            faults.push(format!("{file} expires at {}", certificate.not_after));
+        if let Some(certificate) = certificate {
+            faults.extend(leaf_faults(file, certificate, user, ca.as_ref(), now));
         }
     }
+
     if let Some(node) = &node {
-        let missing: Vec<&str> = names.iter().map(String::as_str).filter(|n| !node.is_for(n)).collect();
+        let missing: Vec<&str> = names.iter().map(String::as_str).filter(|name| !node.is_for(name)).collect();
         if !missing.is_empty() {
             faults.push(format!("node.crt is not valid for {}", missing.join(", ")));
         }
+    }
+    faults
+}
+
+/// Parses a certificate file. If it is absent or invalid, adds a line to `faults` instead.
+fn parse_or_report(file: &str, pem: Option<&str>, faults: &mut Vec<String>) -> Option<Certificate> {
+    match pem.map(Certificate::from_pem) {
+        Some(Ok(certificate)) => return Some(certificate),
+        Some(Err(e)) => faults.push(format!("{file}: {e}")),
+        None => faults.push(format!("{file} is not there")),
+    }
+    None
+}
+
+/// Returns the faults in the issuer, name, purpose and expiry of the certificate of `user`.
+fn leaf_faults(
+    file: &str,
+    certificate: &Certificate,
+    user: &str,
+    ca: Option<&Certificate>,
+    now: Option<Timestamp>,
+) -> Vec<String> {
+    let mut faults = Vec::new();
+    if ca.is_some_and(|ca| !certificate.names_as_issuer(ca)) {
+        faults.push(format!("{file} was not signed by the CA in ca.crt"));
+    }
+    if certificate.common_name.as_deref() != Some(user) {
+        let found = certificate.common_name.as_deref().unwrap_or("nobody");
+        faults.push(format!("{file} is for '{}', not for '{user}'", found.escape_debug()));
+    }
+    faults.extend(purpose_fault(file, certificate));
+    if now.is_some_and(|now| certificate.not_after.duration_since(now) < EXPIRES_SOON) {
+        faults.push(format!("{file} expires at {}", certificate.not_after));
     }
     faults
 }
@@ -235,6 +253,7 @@ impl CertificateSet {
             &order.names,
             None,
         );
+
         for (file, pair) in [("node.key", &self.node), ("client.root.key", &self.root)] {
             if !pair.key.expose().contains("PRIVATE KEY-----") {
                 faults.push(format!("{file} is not a private key in PEM form"));
@@ -253,11 +272,16 @@ impl CertificateSet {
 /// assert_eq!(names, ["10.0.0.5", "127.0.0.1", "localhost", "db5"]);
 /// ```
 pub fn node_names(wanted: impl IntoIterator<Item = String>, extra: &[String]) -> Vec<String> {
-    let own = ["127.0.0.1", "localhost"].map(str::to_owned);
-    let is_any = |n: &String| n.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    let wanted = wanted.into_iter().chain(own).map(bare).filter(|n| !n.is_empty() && !is_any(n));
+    let loopback = ["127.0.0.1", "localhost"].map(str::to_owned);
+    let wanted = wanted
+        .into_iter()
+        .chain(loopback)
+        .map(strip_brackets)
+        .filter(|name| !name.is_empty() && !is_wildcard_address(name));
+    let extra = extra.iter().cloned().map(strip_brackets);
+
     let mut names: Vec<String> = Vec::new();
-    for name in wanted.chain(extra.iter().cloned().map(bare)) {
+    for name in wanted.chain(extra) {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -265,8 +289,12 @@ pub fn node_names(wanted: impl IntoIterator<Item = String>, extra: &[String]) ->
     names
 }
 
+fn is_wildcard_address(name: &str) -> bool {
+    name.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
 /// Removes the brackets of an IPv6 address.
-fn bare(name: String) -> String {
+fn strip_brackets(name: String) -> String {
     name.trim_start_matches('[').trim_end_matches(']').to_owned()
 }
 
@@ -299,8 +327,8 @@ fn check_order(order: &IssueOrder) -> Result<(), PortError> {
 }
 
 fn check_tag(tag: &str) -> Result<(), PortError> {
-    let good = |c: char| c.is_ascii_alphanumeric() || c == '-';
-    if tag.len() < 4 || tag.len() > 64 || !tag.chars().all(good) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
+    if tag.len() < 4 || tag.len() > 64 || !tag.chars().all(is_allowed) {
         let text = format!(
             "'{}' cannot be used in temporary file names: use letters, digits and dashes",
             tag.escape_debug()
@@ -313,7 +341,7 @@ fn check_tag(tag: &str) -> Result<(), PortError> {
 /// Returns a `--lifetime` that ends an hour before the CA, if kwbase's default of 43920 hours would outlast
 /// it. kwbase refuses a certificate that outlasts its CA.
 fn lifetime(authority: &Certificate, now: Timestamp) -> Option<String> {
-    const DEFAULT: i64 = 43_920;
-    let left = authority.not_after.duration_since(now).as_hours();
-    (left <= DEFAULT).then(|| format!("{}h", (left - 1).max(1)))
+    const DEFAULT_HOURS: i64 = 43_920;
+    let hours_left = authority.not_after.duration_since(now).as_hours();
+    (hours_left <= DEFAULT_HOURS).then(|| format!("{}h", (hours_left - 1).max(1)))
 }

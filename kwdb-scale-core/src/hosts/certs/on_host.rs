@@ -84,19 +84,21 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         let fixed = ["sh", "-c", &script, "sh", what, tag, &self.ca_key, &self.ca_crt];
         let argv = fixed.into_iter().chain(args.iter().copied()).map(str::to_owned);
         let line = self.host.script(what, argv);
+
         let output = self.transport.run(&self.host.name, &line.command(deadline)).await?;
         answer(&self.host, verb_name(what), output)
     }
 
-    /// Validates the order, and checks that the CA is the expected one. Returns the `--lifetime`, if the
-    /// default is too long.
-    async fn ready(&self, order: &IssueOrder) -> Result<Option<String>, PortError> {
+    /// Validates the order, and checks that the CA is the expected one. Returns its certificate.
+    async fn check_order_and_ca(&self, order: &IssueOrder) -> Result<Certificate, PortError> {
         check_order(order)?;
+
         let authority = self.authority(order.deadline).await?;
         let found = &authority.certificate.fingerprint;
         if *found != order.authority {
             let text = format!(
-                "{} on host {} is the certificate of a different CA ({}) than the cluster's ({}); nothing was created",
+                "{} on host {} is the certificate of a different CA ({}) than the cluster's ({}); nothing \
+                 was created",
                 self.ca_crt,
                 self.host.name,
                 brief(found),
@@ -104,7 +106,20 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
             );
             return Err(PortError::new(PortErrorKind::Config, text));
         }
-        Ok(lifetime(&authority.certificate, order.now))
+        Ok(authority.certificate)
+    }
+
+    fn issued_file(&self, reply: &Reply<'_>, name: &str) -> Result<String, PortError> {
+        content(reply, name).map(str::to_owned).ok_or_else(|| {
+            let text = format!("host {} did not return {name}", self.host.name);
+            PortError::new(PortErrorKind::Malformed, text)
+        })
+    }
+
+    fn issued_pair(&self, reply: &Reply<'_>, stem: &str) -> Result<Pair, PortError> {
+        let certificate = self.issued_file(reply, &format!("{stem}.crt"))?;
+        let key = self.issued_file(reply, &format!("{stem}.key"))?;
+        Ok(Pair { certificate, key: Secret::new(key) })
     }
 }
 
@@ -140,6 +155,33 @@ pub(super) fn content<'a>(reply: &Reply<'a>, name: &str) -> Option<&'a str> {
     reply.all('F').find_map(|file| file.strip_prefix(name)?.strip_prefix(':'))
 }
 
+/// Returns the temporary files that a reply lists, each with the name of its host.
+pub(super) fn leftover_paths(host: &KwbaseHost, reply: &Reply<'_>) -> Vec<String> {
+    reply.all('L').map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect()
+}
+
+/// Returns the `ca.crt` in a reply, or the reason why it cannot be used.
+fn parse_ca_certificate(reply: &Reply<'_>) -> Result<Certificate, String> {
+    let pem = content(reply, "ca.crt")
+        .ok_or("the file does not exist, or the user that runs commands there cannot read it (sudo)")?;
+    let certificate = Certificate::from_pem(pem).map_err(|e| e.to_string())?;
+    if !certificate.is_ca {
+        return Err("it is not a CA certificate".to_owned());
+    }
+    Ok(certificate)
+}
+
+/// Returns the archive in a reply, or the reason why it cannot be used.
+fn decode_archive(reply: &Reply<'_>, ca_fingerprint: &str) -> Result<Archive, String> {
+    let base64: String = reply.one('A').unwrap_or_default().split_whitespace().collect();
+    let packed = Base64::decode_vec(&base64).map_err(|e| e.to_string())?;
+    let archive = Archive::open(&packed).map_err(|e| e.to_string())?;
+    if archive.authority().fingerprint != ca_fingerprint {
+        return Err("it holds a different CA than the cluster's".to_owned());
+    }
+    Ok(archive)
+}
+
 #[async_trait]
 impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
     fn place(&self) -> String {
@@ -154,71 +196,49 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         let program = &self.host.program;
         let stdout = self.run("authority", "none", &[program], deadline).await?;
         let reply = Reply::read(&stdout);
-        let fail = |why: String| {
+
+        let certificate = parse_ca_certificate(&reply).map_err(|why| {
             let text = format!("the CA certificate {} on host {}: {why}", self.ca_crt, self.host.name);
             PortError::new(PortErrorKind::NotFound, text)
-        };
-        let pem = content(&reply, "ca.crt").ok_or_else(|| {
-            fail(
-                "the file does not exist, or the user that runs commands there cannot read it (sudo)"
-                    .to_owned(),
-            )
         })?;
-        let certificate = Certificate::from_pem(pem).map_err(|e| fail(e.to_string()))?;
-        if !certificate.is_ca {
-            return Err(fail("it is not a CA certificate".to_owned()));
-        }
         let can_sign = Fact::Known(reply.has("+"));
         let (build, key) = looks(program, reply.items());
-        let mode = reply.one('M').and_then(|mode| u32::from_str_radix(mode, 8).ok());
-        Ok(IssuingAuthority { certificate, can_sign, key, build: Some(build), key_mode: mode })
+        let key_mode = reply.one('M').and_then(|mode| u32::from_str_radix(mode, 8).ok());
+        Ok(IssuingAuthority { certificate, can_sign, key, build: Some(build), key_mode })
     }
 
     async fn issue(&self, order: &IssueOrder) -> Result<CertificateSet, PortError> {
-        let life = self.ready(order).await?.unwrap_or_else(|| "43920h".to_owned());
-        let fixed = [self.host.program.as_str(), life.as_str(), ROOT];
+        let ca = self.check_order_and_ca(order).await?;
+        let lifetime = lifetime(&ca, order.now).unwrap_or_else(|| "43920h".to_owned());
+
+        let fixed = [self.host.program.as_str(), lifetime.as_str(), ROOT];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();
         let stdout = self.run("issue", &order.tag, &args, order.deadline).await?;
         let reply = Reply::read(&stdout);
-        let file = |name: &str| {
-            content(&reply, name).map(str::to_owned).ok_or_else(|| {
-                let text = format!("host {} did not return {name}", self.host.name);
-                PortError::new(PortErrorKind::Malformed, text)
-            })
-        };
-        let pair = |name: &str| {
-            Ok::<_, PortError>(Pair {
-                certificate: file(&format!("{name}.crt"))?,
-                key: Secret::new(file(&format!("{name}.key"))?),
-            })
-        };
-        Ok(CertificateSet { ca: file("ca.crt")?, node: pair("node")?, root: pair("client.root")? })
+
+        Ok(CertificateSet {
+            ca: self.issued_file(&reply, "ca.crt")?,
+            node: self.issued_pair(&reply, "node")?,
+            root: self.issued_pair(&reply, "client.root")?,
+        })
     }
 
     async fn archive(&self, order: &IssueOrder) -> Result<Archive, PortError> {
-        self.ready(order).await?;
+        self.check_order_and_ca(order).await?;
         let stdout = self.run("archive", &order.tag, &[archive::NAME], order.deadline).await?;
         let reply = Reply::read(&stdout);
-        let fail = |why: String| {
+
+        decode_archive(&reply, &order.authority).map_err(|why| {
             let text = format!("the archive made on host {}: {why}", self.host.name);
             PortError::new(PortErrorKind::Malformed, text)
-        };
-        let text = reply.one('A');
-        let text: String = text.unwrap_or_default().split_whitespace().collect();
-        let packed = Base64::decode_vec(&text).map_err(|e| fail(e.to_string()))?;
-        let archive = Archive::open(&packed).map_err(|e| fail(e.to_string()))?;
-        if archive.authority().fingerprint != order.authority {
-            return Err(fail("it holds a different CA than the cluster's".to_owned()));
-        }
-        Ok(archive)
+        })
     }
 
     async fn leftovers(&self, tag: &str, deadline: Duration) -> Result<Vec<String>, PortError> {
         check_tag(tag)?;
         let stdout = self.run("left", tag, &[], deadline).await?;
         let reply = Reply::read(&stdout);
-        let paths = reply.all('L');
-        Ok(paths.map(|p| format!("{} on host {}", p.escape_debug(), self.host.name)).collect())
+        Ok(leftover_paths(&self.host, &reply))
     }
 
     async fn clean(&self, tag: &str, deadline: Duration) -> Result<(), PortError> {

@@ -576,7 +576,8 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
 #[test]
 fn the_installers_full_archive_is_read_and_repacked_with_only_the_ca() {
     use tar::EntryType as Kind;
-    let (ca, node) = (data("ca.crt"), data("node.crt"));
+    let ca = data("ca.crt");
+    let node = data("node.crt");
     // As an installer from V3.1.0 packs it.
     let full = packed(&[
         ("./", Kind::Directory, b""),

@@ -112,13 +112,15 @@ async fn a_failed_installation_removes_the_staged_files() {
     // Puts a file or a dangling link at the path of the certificate directory.
     let in_the_way = |machine: &Machine, link: bool| {
         fs::create_dir(machine.root.join("etc")).unwrap();
-        match link {
-            true => std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap(),
-            false => fs::write(machine.dir(), "somebody's").unwrap(),
+        if link {
+            std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap();
+        } else {
+            fs::write(machine.dir(), "somebody's").unwrap();
         }
     };
     let install = async |machine: &Machine, fails: Here| {
-        let (kwbase, job) = (kwbase(machine, fails), job(Certificates::Issue, true));
+        let kwbase = kwbase(machine, fails);
+        let job = job(Certificates::Issue, true);
         let error = kwbase.install(&job).await.unwrap_err();
         (error, kwbase.look(&job).await.unwrap())
     };

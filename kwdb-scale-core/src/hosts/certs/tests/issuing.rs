@@ -56,9 +56,12 @@ async fn inspecting_the_ca_reports_a_bad_key_or_program() {
     };
     // Without openssl, the result is unknown and names that reason.
     let told = openssl(&["version"]);
-    let expect = |found: Option<Fact<KeyMatch>>, known: KeyMatch| match told {
-        true => assert_eq!(found, Some(Fact::Known(known))),
-        false => assert!(found.unwrap().why_unknown().unwrap().contains("no openssl")),
+    let expect = |found: Option<Fact<KeyMatch>>, known: KeyMatch| {
+        if told {
+            assert_eq!(found, Some(Fact::Known(known)));
+        } else {
+            assert!(found.unwrap().why_unknown().unwrap().contains("no openssl"));
+        }
     };
     let key = machine.root.join("ca/ca.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
