@@ -40,15 +40,15 @@ impl<'a> Reply<'a> {
 
 /// Returns the key and the value of an item of the form `KKEY VALUE`.
 pub(crate) fn keyed(item: &str) -> Option<(&str, &str)> {
-    item.strip_prefix('K').map(first_word)
+    item.strip_prefix('K').map(split_first_word)
 }
 
 /// Returns the word and the text of a line of ours, or `None` for a line of another program.
 pub(crate) fn line(line: &str) -> Option<(&str, &str)> {
-    line.strip_prefix("kwdb-scale ").map(first_word)
+    line.strip_prefix("kwdb-scale ").map(split_first_word)
 }
 
-fn first_word(text: &str) -> (&str, &str) {
+fn split_first_word(text: &str) -> (&str, &str) {
     text.split_once(' ').unwrap_or((text, ""))
 }
 

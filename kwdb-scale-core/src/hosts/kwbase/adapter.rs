@@ -80,6 +80,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 return Err(HostError::twice(twice.name));
             }
         }
+
         Ok(Self {
             transport,
             hosts: map,
@@ -102,6 +103,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 cure: "configure it like the others".to_owned(),
             });
         }
+
         self.control = Some(host);
         Ok(self)
     }
@@ -162,8 +164,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     pub(crate) fn known(&self, name: &HostName) -> Result<&KwbaseHost, PortError> {
-        let message = || format!("host {name} has no configuration for running kwbase; add one");
-        self.hosts.get(name).ok_or_else(|| PortError::new(PortErrorKind::Config, message()))
+        self.hosts.get(name).ok_or_else(|| {
+            let message = format!("host {name} has no configuration for running kwbase; add one");
+            PortError::new(PortErrorKind::Config, message)
+        })
     }
 
     fn installer(
@@ -172,16 +176,17 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         model: &HostName,
         deadline: Duration,
     ) -> Result<Installer<'_, H>, PortError> {
-        let remote = |name| {
-            Ok::<_, PortError>(Remote { transport: &*self.transport, host: self.known(name)?, deadline })
-        };
-        Ok(Installer { host: remote(host)?, model: remote(model)? })
+        let transport = &*self.transport;
+        Ok(Installer {
+            host: Remote { transport, host: self.known(host)?, deadline },
+            model: Remote { transport, host: self.known(model)?, deadline },
+        })
     }
 
     /// Returns the host on which a command through `via` runs.
     pub(crate) fn runner(&self, via: &Gateway) -> Result<&KwbaseHost, PortError> {
-        let named = via.host.iter().chain(&self.control).find_map(|h| self.hosts.get(h));
-        named.ok_or_else(|| {
+        let host = via.host.iter().chain(&self.control).find_map(|h| self.hosts.get(h));
+        host.ok_or_else(|| {
             let message =
                 format!("no host with kwbase is known for {via}; configure its host, or name a control host");
             PortError::new(PortErrorKind::Config, message)
@@ -196,20 +201,24 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<CommandOutput, PortError> {
         tracing::debug!(host = %host.name, command = line.name(), "run");
         let output = self.transport.run(&host.name, &line.command(deadline)).await?;
-        let said = output::diagnostics(&output.stderr);
-        for warning in &said.warnings {
+
+        let diagnostics = output::diagnostics(&output.stderr);
+        for warning in &diagnostics.warnings {
             tracing::info!(host = %host.name, command = line.name(), %warning, "kwbase warns");
         }
-        for text in &said.log {
+        for text in &diagnostics.log {
             tracing::debug!(host = %host.name, command = line.name(), %text, "kwbase logs");
         }
+
         if !output.end.success() {
             return Err(error::classify(&host.name, line.name(), &output));
         }
         Ok(output)
     }
 
-    async fn act(
+    /// Runs `node decommission` or `node recommission`, and returns the last table that it printed. Fails if
+    /// that lacks one of `nodes`.
+    async fn run_marking_command(
         &self,
         host: &KwbaseHost,
         line: &CommandLine,
@@ -217,14 +226,15 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let output = self.run(host, line, deadline).await?;
-        let answer = parse::decommission(&output.stdout)?.last().to_vec();
-        match nodes.iter().find(|n| !answer.iter().any(|s| s.node == **n)) {
-            None => Ok(answer),
-            Some(node) => {
+        let statuses = parse::decommission(&output.stdout)?.last().to_vec();
+
+        for node in nodes {
+            if !statuses.iter().any(|status| status.node == *node) {
                 let message = format!("kwbase {} on {} answered without {node}", line.name(), host.name);
-                Err(PortError::new(PortErrorKind::Malformed, message))
+                return Err(PortError::new(PortErrorKind::Malformed, message));
             }
         }
+        Ok(statuses)
     }
 
     /// Adds the cluster's name to a command that uses the admin RPC.
@@ -232,7 +242,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         line.in_cluster(self.cluster_name.get(host, via).await.as_deref())
     }
 
-    async fn listening(&self, host: &KwbaseHost) -> Fact<Vec<Address>> {
+    /// Connects to each address of the host's node, and returns those that accept.
+    async fn probe_open_addresses(&self, host: &KwbaseHost) -> Fact<Vec<Address>> {
         let mut open = Vec::new();
         let mut unclear = None;
         for address in host.listening_addresses() {
@@ -243,6 +254,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 Err(e) => unclear = Some(e.chain()),
             }
         }
+
         match unclear {
             // One address in use is enough to know that the host is not free.
             Some(why) if open.is_empty() => Fact::Unknown(why),
@@ -271,10 +283,13 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<Option<String>, PortError> {
         let output = self.transport.run(&host.name, &search::command(host, groups).command(LOOK)).await?;
         let pids = search::read(host, &output, accept)?;
+        if pids.is_empty() {
+            return Ok(None);
+        }
+
         let list: Vec<String> = pids.iter().map(u32::to_string).collect();
         let process = if pids.len() == 1 { "process" } else { "processes" };
-        let (name, list) = (&host.name, list.join(", "));
-        Ok((!pids.is_empty()).then(|| format!("{what} on host {name} ({process} {list})")))
+        Ok(Some(format!("{what} on host {} ({process} {})", host.name, list.join(", "))))
     }
 
     /// Searches every host on which a command through one of the gateways may run. A match on any host wins;
@@ -290,11 +305,16 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         for host in via.iter().filter_map(|gateway| self.runner(gateway).ok()) {
             runners.insert(&host.name, host);
         }
-        if let (true, Some(gateway)) = (runners.is_empty(), via.first()) {
+
+        // If there is nowhere to search, fail with the error of the first gateway.
+        if runners.is_empty()
+            && let Some(gateway) = via.first()
+        {
             self.runner(gateway)?;
         }
-        let looks = runners.into_values().map(|host| self.find_running_command(host, what, groups));
-        first_found(join_all(looks).await)
+
+        let searches = runners.into_values().map(|host| self.find_running_command(host, what, groups));
+        first_found(join_all(searches).await)
     }
 
     /// Runs one of our scripts on the machine itself, without its `exec_prefix`.
@@ -306,6 +326,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<CommandOutput, PortError> {
         let mut command = Command::new(argv).deadline(deadline);
         command.env = env;
+
         let output = self.transport.run(&host.name, &command).await?;
         if output.end.success() {
             return Ok(output);
@@ -322,56 +343,111 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<(HostFacts, Fact<Vec<String>>), PortError> {
         let host = self.known(name)?;
         let mut found = self.probe(host, also).await?;
-        let unit = found.machine.unit.known().and_then(Option::as_ref);
-        if let Some(user) = unit
-            .filter(|unit| found.setup.is_unstarted && !unit.is_up())
-            .and_then(|unit| unit.user.as_deref())
+
+        if found.setup.is_unstarted
+            && let Some(Some(unit)) = found.machine.unit.known()
+            && !unit.is_up()
+            && let Some(user) = unit.user.as_deref()
         {
             let remote = Remote { transport: &*self.transport, host, deadline: LOOK };
+            let has_mapping = found.setup.mapping.is_some();
             found.setup.obstacles =
-                install::before_start(&remote, user, &found.command.words, found.setup.mapping.is_some())
-                    .await;
+                install::before_start(&remote, user, &found.command.words, has_mapping).await;
         }
+
+        // A later start of the node needs this.
         self.logouts.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone(), found.setup.logout);
-        let told = found.also.clone();
+
+        let extra_items = found.also.clone();
         let mut facts = inspect::facts(host, found);
+
         // Connect to the ports only if the machine lacks Linux's table of sockets. Not with a prefix: its
         // container may have its own network, and a connection from outside would reach the engine's proxy
         // instead.
         if facts.listening.known().is_none() && host.exec_prefix.is_empty() {
-            facts.listening = self.listening(host).await;
+            facts.listening = self.probe_open_addresses(host).await;
         }
-        Ok((facts, told))
+        Ok((facts, extra_items))
     }
 
+    /// Runs the probe script on a host. If the script fails there, the facts of the report are unknown.
     pub(super) async fn probe(
         &self,
         host: &KwbaseHost,
         also: Option<ExtraScript>,
     ) -> Result<read::Report, PortError> {
-        let name = &host.name;
-        let key = self.authority.as_ref().and_then(|a| a.issuer.key_file());
-        let key = key.filter(|(at, _)| *at == name).map(|(_, path)| path);
-        let question = inspect::question(host, key, also);
+        let question = inspect::question(host, self.ca_key_path_on(&host.name), also);
+
         let now = || self.clock.as_ref().map(|clock| clock.now());
         if self.clock.is_some() {
             // Connect first, so that the handshake and the login do not inflate the round trip that measures
             // the clock offset.
-            self.transport.connect(name).await?;
+            self.transport.connect(&host.name).await?;
         }
+
         let sent = now();
-        Ok(match self.run(host, &inspect::command(host, &question), LOOK).await {
-            Ok(output) if output.truncated => read::nothing(&question, "the answer of the host was too long"),
-            Ok(output) => {
-                let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
-                read::read(&question, &output.stdout, &output.stderr, trip)
-            }
+        let output = match self.run(host, &inspect::command(host, &question), LOOK).await {
+            Ok(output) => output,
             // The host is reachable, and only the probe failed.
             Err(e) if matches!(e.kind(), PortErrorKind::CommandFailed | PortErrorKind::NotFound) => {
-                read::nothing(&question, &e.chain())
+                return Ok(read::nothing(&question, &e.chain()));
             }
             Err(e) => return Err(e),
-        })
+        };
+        if output.truncated {
+            return Ok(read::nothing(&question, "the answer of the host was too long"));
+        }
+
+        let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
+        Ok(read::read(&question, &output.stdout, &output.stderr, trip))
+    }
+
+    /// Returns the path of the CA's private key, if it is a file on this host.
+    fn ca_key_path_on(&self, host: &HostName) -> Option<&str> {
+        let (key_host, path) = self.authority.as_ref()?.issuer.key_file()?;
+        (key_host == host).then_some(path)
+    }
+
+    /// Asks the unit or container of a host for its process. Changes nothing.
+    pub(super) async fn owner_process(&self, host: &KwbaseHost) -> Result<owner::OwnerProcess, PortError> {
+        let argv = owner::start(host, false, 0);
+        let output = self.script(host, (argv, host.env.clone()), LOOK).await?;
+        owner::read_start(&host.name, &host.owner, &output.stdout)
+    }
+
+    /// Finds a start that is still running on a host, or the node that it has started.
+    async fn find_running_start(&self, host: &KwbaseHost) -> Result<Option<String>, PortError> {
+        let Some(start_script) = search::starting_owned(host) else {
+            // Without a unit or container, the start command is the node itself.
+            let uses_own_store = |words: &[&str]| host.has_store_of(&Arguments::parse(words));
+            let what = "the node that was started";
+            return self.find_running_command_if(host, what, &search::starting(), uses_own_store).await;
+        };
+
+        let KwbaseHost { name, owner, .. } = host;
+        let what = format!("the start of {owner}");
+        if let Some(found) = self.find_running_command(host, &what, &start_script).await? {
+            return Ok(Some(found));
+        }
+
+        let process = self.owner_process(host).await?;
+        if process.restarts {
+            return Ok(Some(format!("{owner} on host {name}, which systemd keeps restarting,")));
+        }
+        match process.pid {
+            None | Some(0) => Ok(None),
+            Some(pid) => Ok(Some(format!("the node of {owner} on host {name} (process {pid})"))),
+        }
+    }
+
+    /// Finds a drain or stop of a node that is still running, through a gateway or through the node's owner.
+    async fn find_running_stop(&self, node: &StopNode, via: &[Gateway]) -> Result<Option<String>, PortError> {
+        let what = format!("the drain or stop of {}", node.node);
+        let by_gateway = self.find_running_command_via(via, &what, &search::stopping(&node.address)).await;
+        let Some(host) = self.owner_of(node) else { return by_gateway };
+
+        let by_owner = self.find_running_command(host, &what, &search::stopping_owned(&node.address)).await;
+        first_found(vec![by_gateway, by_owner])
     }
 }
 
@@ -383,11 +459,11 @@ impl From<CommandError> for PortError {
 
 /// Returns the first match of several searches. If there is none and a search failed, returns its error.
 pub(crate) fn first_found(
-    looks: Vec<Result<Option<String>, PortError>>,
+    searches: Vec<Result<Option<String>, PortError>>,
 ) -> Result<Option<String>, PortError> {
     let mut result = Ok(None);
-    for look in looks {
-        match look {
+    for search in searches {
+        match search {
             Ok(Some(what)) => return Ok(Some(what)),
             Ok(None) => {}
             Err(e) => result = Err(e),
@@ -406,7 +482,8 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let host = self.runner(via)?;
         let line = host.node_decommission(&via.address, nodes, Wait::None)?;
-        self.act(host, &self.named(host, via, line).await, nodes, deadline).await
+        let line = self.named(host, via, line).await;
+        self.run_marking_command(host, &line, nodes, deadline).await
     }
 
     async fn recommission(
@@ -417,7 +494,8 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let host = self.runner(via)?;
         let line = host.node_recommission(&via.address, nodes)?;
-        self.act(host, &self.named(host, via, line).await, nodes, deadline).await
+        let line = self.named(host, via, line).await;
+        self.run_marking_command(host, &line, nodes, deadline).await
     }
 
     // kwbase cannot read the decommission status without marking the node, so `status` keeps its default,
@@ -433,7 +511,8 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
 #[async_trait]
 impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     async fn inspect(&self, name: &HostName) -> Result<HostFacts, PortError> {
-        Ok(self.inspect_also(name, None).await?.0)
+        let (facts, _) = self.inspect_also(name, None).await?;
+        Ok(facts)
     }
 
     fn owned(&self) -> BTreeSet<HostName> {
@@ -456,8 +535,11 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     ) -> Result<Vec<Fact<PortState>>, PortError> {
         let host = self.known(name)?;
         let attempts = to.iter().map(|address| self.transport.probe(&host.name, address, deadline));
-        let told = join_all(attempts).await;
-        Ok(told.into_iter().map(|r| r.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known)).collect())
+        let states = join_all(attempts).await;
+        Ok(states
+            .into_iter()
+            .map(|state| state.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
+            .collect())
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
@@ -471,12 +553,14 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
         let installer = self.installer(&job.host, &job.installation.model, job.deadline)?;
         let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+
         // Removing an installation uses the list of files on the new host, so it must work even if the model
         // host is down.
         if job.action != InstallAction::Remove && verified().get(&job.host) != Some(&job.installation) {
             installer.verify(job).await?;
             verified().insert(job.host.clone(), job.installation.clone());
         }
+
         installer.perform(job).await
     }
 
@@ -492,8 +576,9 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let host = self.known(&job.host)?;
-        let config = |e: HostError| PortError::new(PortErrorKind::Config, e.to_string());
-        let line = clear::command(host, &job.directories).map_err(config)?;
+        let line = clear::command(host, &job.directories)
+            .map_err(|e| PortError::new(PortErrorKind::Config, e.to_string()))?;
+
         tracing::debug!(host = %host.name, directories = ?job.directories, "clear old data");
         let output = self.transport.run(&host.name, &line.command(job.deadline)).await?;
         clear::read(host, &output)
@@ -523,44 +608,12 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         match begun {
-            BegunWork::Start(name) => {
-                let host = self.known(name)?;
-                if let Some(groups) = search::starting_owned(host) {
-                    let what = format!("the start of {}", host.owner);
-                    if let Some(found) = self.find_running_command(host, &what, &groups).await? {
-                        return Ok(Some(found));
-                    }
-                    let look = (owner::start(host, false, 0), host.env.clone());
-                    let output = self.script(host, look, LOOK).await?;
-                    let found = owner::read_start(&host.name, &host.owner, &output.stdout)?;
-                    if found.restarts {
-                        return Ok(Some(format!(
-                            "{} on host {name}, which systemd keeps restarting,",
-                            host.owner
-                        )));
-                    }
-                    return Ok(found
-                        .pid
-                        .filter(|pid| *pid != 0)
-                        .map(|pid| format!("the node of {} on host {name} (process {pid})", host.owner)));
-                }
-                let is_own = |words: &[&str]| host.has_store_of(&Arguments::parse(words));
-                self.find_running_command_if(host, "the node that was started", &search::starting(), is_own)
-                    .await
-            }
+            BegunWork::Start(name) => self.find_running_start(self.known(name)?).await,
             BegunWork::ClearData(job) => {
                 let host = self.known(&job.host)?;
                 self.find_running_command(host, "the clearing of old data", &search::clearing(job)).await
             }
-            BegunWork::Stop { node, via } => {
-                let what = format!("the drain or stop of {}", node.node);
-                let through =
-                    self.find_running_command_via(via, &what, &search::stopping(&node.address)).await;
-                let Some(host) = self.owner_of(node) else { return through };
-                let by_owner =
-                    self.find_running_command(host, &what, &search::stopping_owned(&node.address)).await;
-                first_found(vec![through, by_owner])
-            }
+            BegunWork::Stop { node, via } => self.find_running_stop(node, via).await,
         }
     }
 
@@ -572,17 +625,19 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     /// may have the address by now, and a packet filter refuses connections too.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = self.host_of(node) {
-            let told = match self.script(host, running::look(host), LOOK).await {
+            let is_running = match self.script(host, running::look(host), LOOK).await {
                 Ok(output) => running::read(host, node, &output.stdout)?,
                 Err(e) if e.kind().is_transient() => return Ok(ProcessState::Unknown),
                 Err(e) => return Err(e),
             };
-            match told {
+            match is_running {
                 Some(true) => return Ok(ProcessState::Running),
                 Some(false) => return Ok(ProcessState::Stopped),
                 None => {}
             }
         }
+
+        // Connect from the gateway's host, or else from the node's own, or else from the control host.
         let from = node.via.host.iter().chain(&node.host).chain(&self.control).next();
         let Some(from) = from else { return Ok(ProcessState::Unknown) };
         match self.transport.probe(from, &node.address, PROBE).await {

@@ -29,7 +29,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    fn installation<'a>(
+    fn certificate_directory<'a>(
         &'a self,
         job: &'a CertifyHost,
         deadline: Duration,
@@ -45,7 +45,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(crate) fn order(&self, job: &CertifyHost, deadline: Duration) -> Result<IssueOrder, PortError> {
         let host = self.known(&job.host)?;
         let names =
-            node_names(job.names.iter().cloned().chain(own_names(host)), &self.issuing()?.extra_names);
+            node_names(job.names.iter().cloned().chain(configured_names(host)), &self.issuing()?.extra_names);
         Ok(IssueOrder {
             names,
             authority: job.authority.clone(),
@@ -56,9 +56,9 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Obtains certificates from the issuer, stages them on the host, and verifies that they match the order.
-    async fn stage(
+    async fn stage_certificates(
         &self,
-        there: &Installation<'_, H>,
+        directory: &Installation<'_, H>,
         job: &CertifyHost,
         order: &IssueOrder,
     ) -> Result<(), PortError> {
@@ -73,13 +73,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             );
             Err(PortError::new(PortErrorKind::Malformed, text))
         };
+
         let staged = match job.method {
             Certificates::Archive => {
                 let archive = authority.issuer.archive(order).await?;
                 if archive.authority().fingerprint != order.authority {
                     return refuse(vec!["the archive holds a different CA".to_owned()]);
                 }
-                there.stage_archive(&archive, order, owner, authority.keep_ca_key).await?
+                directory.stage_archive(&archive, order, owner, authority.keep_ca_key).await?
             }
             _ => {
                 let set = authority.issuer.issue(order).await?;
@@ -87,28 +88,79 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 if !faults.is_empty() {
                     return refuse(faults);
                 }
-                there.stage(&set, owner).await?
+                directory.stage(&set, owner).await?
             }
         };
-        let (ca, node, root) = (Some(&*staged.ca), Some(&*staged.node), Some(&*staged.root));
-        let mut found = faults(ca, node, root, &order.authority, &order.names, Some(order.now));
-        found.extend(staged.mismatches);
-        if found.is_empty() { Ok(()) } else { refuse(found) }
+
+        // Check the files as they arrived on the host.
+        let mut staged_faults = faults(
+            Some(&staged.ca),
+            Some(&staged.node),
+            Some(&staged.root),
+            &order.authority,
+            &order.names,
+            Some(order.now),
+        );
+        staged_faults.extend(staged.mismatches);
+        if !staged_faults.is_empty() {
+            return refuse(staged_faults);
+        }
+        Ok(())
+    }
+
+    /// Installs the staged certificates. If that fails and the host is reachable, restores the old ones.
+    async fn commit_or_roll_back(
+        &self,
+        directory: &Installation<'_, H>,
+        job: &CertifyHost,
+        drop_ca_key: bool,
+    ) -> Result<(), PortError> {
+        let Err(error) = directory.commit(drop_ca_key, job.fresh).await else { return Ok(()) };
+        if error.kind().is_transient() {
+            return Err(error);
+        }
+
+        let keep_ca_key = self.issuing()?.keep_ca_key;
+        match directory.restore(job.fresh, keep_ca_key, job.made.as_deref()).await {
+            Ok(()) => Err(error),
+            Err(rollback) => Err(failed_rollback_error(&error, &rollback)),
+        }
+    }
+
+    /// Reads the `ca.crt` of a member, and returns its [`trusted_fingerprint`].
+    async fn read_trusted_ca(&self, host: &KwbaseHost, issuing_ca: &str) -> Fact<String> {
+        let Security::Certs { certs_dir } = &host.security else {
+            return Fact::unknown("it is configured insecure");
+        };
+
+        let directory =
+            Installation { transport: &self.transport, host, dir: certs_dir, tag: "none", deadline: LOOK };
+        let contents = match directory.look(None).await {
+            Ok(contents) => contents,
+            Err(e) => return Fact::Unknown(e.chain()),
+        };
+        match contents.authority() {
+            Some(ca) => Fact::Known(trusted_fingerprint(ca, issuing_ca)),
+            None => Fact::unknown(format!("{certs_dir}/ca.crt cannot be read")),
+        }
     }
 }
 
 /// Returns the error for an installation whose rollback failed too, so that the state of the directory is
 /// unknown.
-fn half_done(installing: &PortError, back: &PortError) -> PortError {
-    let kind = match back.kind().is_transient() {
-        true => PortErrorKind::ConnectionLost,
-        false => PortErrorKind::Other,
-    };
-    PortError::new(kind, format!("{}; the rollback also failed: {}", installing.chain(), back.chain()))
+fn failed_rollback_error(install: &PortError, rollback: &PortError) -> PortError {
+    let kind =
+        if rollback.kind().is_transient() { PortErrorKind::ConnectionLost } else { PortErrorKind::Other };
+    PortError::new(kind, format!("{}; the rollback also failed: {}", install.chain(), rollback.chain()))
+}
+
+/// Returns the fingerprint of the CA in a `ca.crt`. If it has several, the issuing CA takes precedence.
+fn trusted_fingerprint(ca: Certificate, issuing_ca: &str) -> String {
+    if ca.is_or_has(issuing_ca) { issuing_ca.to_owned() } else { ca.fingerprint }
 }
 
 /// Returns the host names and IP addresses that are configured for the host's node.
-fn own_names(host: &KwbaseHost) -> Vec<String> {
+fn configured_names(host: &KwbaseHost) -> Vec<String> {
     let addresses =
         [&host.advertise_addr, &host.listen_addr, &host.advertise_sql_addr, &host.sql_addr].into_iter();
     let named = addresses.flatten().map(|a: &Address| a.host().to_owned());
@@ -124,37 +176,22 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError> {
         let authority = self.issuing()?;
         let found = authority.issuer.authority(LOOK).await?;
-        let own = &found.certificate.fingerprint;
-        // If a `ca.crt` has several CAs, report the issuing one if it is among them.
-        let trusts = |ca: Certificate| if ca.is_or_has(own) { own.clone() } else { ca.fingerprint };
-        let looks = members.iter().filter_map(|name| self.host(name)).map(|host| async move {
-            let Security::Certs { certs_dir } = &host.security else {
-                return (format!("host {}", host.name), Fact::unknown("it is configured insecure"));
-            };
-            let there = Installation {
-                transport: &self.transport,
-                host,
-                dir: certs_dir,
-                tag: "none",
-                deadline: LOOK,
-            };
-            let said = match there.look(None).await {
-                Ok(look) => match look.authority() {
-                    Some(certificate) => Fact::Known(trusts(certificate)),
-                    None => Fact::unknown(format!("{certs_dir}/ca.crt cannot be read")),
-                },
-                Err(e) => Fact::Unknown(e.chain()),
-            };
-            (format!("host {}", host.name), said)
+        let issuing_ca = &found.certificate.fingerprint;
+
+        // Find out which CA each member and each other party trusts.
+        let reads = members.iter().filter_map(|name| self.host(name)).map(|host| async move {
+            let fingerprint = self.read_trusted_ca(host, issuing_ca).await;
+            (format!("host {}", host.name), fingerprint)
         });
-        let mut trusted: BTreeMap<String, Fact<String>> = join_all(looks).await.into_iter().collect();
-        for (who, pem) in &authority.trusted {
-            let said = match Certificate::from_pem(pem) {
-                Ok(certificate) => Fact::Known(trusts(certificate)),
+        let mut trusted: BTreeMap<String, Fact<String>> = join_all(reads).await.into_iter().collect();
+        for (party, pem) in &authority.trusted {
+            let fingerprint = match Certificate::from_pem(pem) {
+                Ok(ca) => Fact::Known(trusted_fingerprint(ca, issuing_ca)),
                 Err(e) => Fact::Unknown(e.to_string()),
             };
-            trusted.insert(who.clone(), said);
+            trusted.insert(party.clone(), fingerprint);
         }
+
         Ok(AuthorityFacts {
             place: authority.issuer.place(),
             fingerprint: found.certificate.fingerprint,
@@ -173,76 +210,76 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        let there = self.installation(job, LOOK)?;
+        let directory = self.certificate_directory(job, LOOK)?;
         let order = self.order(job, LOOK)?;
-        let look = there.look(job.made.as_deref()).await?;
-        let mut wrong = faults(
-            look.ca.as_deref(),
-            look.node.as_deref(),
-            look.root.as_deref(),
+        let contents = directory.look(job.made.as_deref()).await?;
+
+        let mut faults = faults(
+            contents.ca.as_deref(),
+            contents.node.as_deref(),
+            contents.root.as_deref(),
             &order.authority,
             &order.names,
             Some(job.now),
         );
-        wrong.extend(look.key_faults());
-        let mut leftovers = look.leftovers.clone();
+        faults.extend(contents.key_faults());
+
+        let mut leftovers = contents.leftovers.clone();
         leftovers.extend(self.issuing()?.issuer.leftovers(&job.tag, LOOK).await?);
+
         Ok(CertificateFacts {
             remains: Vec::new(),
             joining: None,
-            missing: look.missing.clone(),
-            state: look.state,
-            present: look.files.iter().map(|(name, _)| name.clone()).collect(),
-            faults: wrong,
+            missing: contents.missing.clone(),
+            state: contents.state,
+            present: contents.files.iter().map(|(name, _)| name.clone()).collect(),
+            faults,
             leftovers,
-            kept: format!("{}.old-{} on host {}", there.dir.trim_end_matches('/'), job.tag, job.host),
+            kept: format!("{}.old-{} on host {}", directory.dir.trim_end_matches('/'), job.tag, job.host),
         })
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
         // Generating keys is slow on a busy machine. All other commands are quick.
-        let (share, making) = (job.deadline / 12, job.deadline / 4);
-        let there = self.installation(job, share)?;
-        let order = self.order(job, making)?;
-        self.issuing()?.issuer.clean(&job.tag, share).await?;
-        let before = there.look(job.made.as_deref()).await?;
+        let command_limit = job.deadline / 12;
+        let issue_limit = job.deadline / 4;
+        let directory = self.certificate_directory(job, command_limit)?;
+        let order = self.order(job, issue_limit)?;
+
+        // Clean up after an interrupted attempt.
+        self.issuing()?.issuer.clean(&job.tag, command_limit).await?;
+        let before = directory.look(job.made.as_deref()).await?;
         if before.state == CertificateState::Half {
-            there.clean().await?;
+            directory.clean().await?;
         }
-        if let Err(e) = self.stage(&self.installation(job, making)?, job, &order).await {
+
+        let staging = self.certificate_directory(job, issue_limit)?;
+        if let Err(e) = self.stage_certificates(&staging, job, &order).await {
             // Remove the staged files. If the host is unreachable, the next inspection reports them as
             // leftovers.
             if !e.kind().is_transient() {
-                there.clean().await?;
+                directory.clean().await?;
             }
             return Err(e);
         }
-        let other = before.authority().is_none_or(|ca| !ca.is_or_has(&job.authority));
-        match there.commit(before.has("ca.key") && other && !job.fresh, job.fresh).await {
-            Ok(()) => Ok(()),
-            // The command failed but the host is reachable, so roll back at once.
-            Err(e) if !e.kind().is_transient() => {
-                let keep = self.issuing()?.keep_ca_key;
-                match there.restore(job.fresh, keep, job.made.as_deref()).await {
-                    Ok(()) => Err(e),
-                    Err(back) => Err(half_done(&e, &back)),
-                }
-            }
-            Err(e) => Err(e),
-        }
+
+        // An old `ca.key` that belongs to another CA must not stay beside the new `ca.crt`.
+        let had_cluster_ca = before.authority().is_some_and(|ca| ca.is_or_has(&job.authority));
+        let drop_ca_key = before.has("ca.key") && !had_cluster_ca && !job.fresh;
+        self.commit_or_roll_back(&directory, job, drop_ca_key).await
     }
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
-        let share = job.deadline / 2;
+        let command_limit = job.deadline / 2;
         let authority = self.issuing()?;
-        let there = self.installation(job, share)?;
-        there.restore(job.fresh, authority.keep_ca_key, job.made.as_deref()).await?;
-        authority.issuer.clean(&job.tag, share).await
+        let directory = self.certificate_directory(job, command_limit)?;
+        directory.restore(job.fresh, authority.keep_ca_key, job.made.as_deref()).await?;
+        authority.issuer.clean(&job.tag, command_limit).await
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
-        let share = job.deadline / 2;
-        self.installation(job, share)?.clean().await?;
-        self.issuing()?.issuer.clean(&job.tag, share).await
+        let command_limit = job.deadline / 2;
+        self.certificate_directory(job, command_limit)?.clean().await?;
+        self.issuing()?.issuer.clean(&job.tag, command_limit).await
     }
 }

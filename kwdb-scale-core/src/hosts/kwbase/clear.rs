@@ -18,10 +18,10 @@ use crate::plan::OldDirectory;
 use crate::ports::{CommandOutput, PortError, PortErrorKind};
 
 /// The shell functions that both scripts use.
-const SAY: &str = include_str!("say.sh");
+const REPLY_FUNCTIONS: &str = include_str!("say.sh");
 
 /// Arguments: the [places](users::places) of the directories, and the command line of the other script.
-const UNUSED: &str = include_str!("unused.sh");
+const CHECK_UNUSED_SCRIPT: &str = include_str!("unused.sh");
 
 const SCRIPT: &str = include_str!("clear.sh");
 
@@ -30,12 +30,14 @@ const SCRIPT: &str = include_str!("clear.sh");
 /// # Errors
 /// A directory is not among the host's configured data directories.
 pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<CommandLine, HostError> {
-    let named = |script: String| ["sh".to_owned(), "-c".to_owned(), script, search::CLEAR.to_owned()];
-    let mut argv: Vec<String> = named([SEES_ALL, users::USERS, SAY, UNUSED].concat()).into();
+    let mut argv: Vec<String> =
+        script_argv([SEES_ALL, users::USERS, REPLY_FUNCTIONS, CHECK_UNUSED_SCRIPT].concat()).into();
     // If one directory is in use, none is cleared.
     argv.push(users::places(&host.prefix(), host.data_directories()));
+
+    // The remaining arguments are the command that the first script runs.
     argv.extend(host.prefix());
-    argv.extend(named([SAY, MOUNTS, SCRIPT].concat()));
+    argv.extend(script_argv([REPLY_FUNCTIONS, MOUNTS, SCRIPT].concat()));
     for directory in directories {
         if !host.data_directories().contains(&directory.path.as_str()) {
             return Err(HostError {
@@ -49,7 +51,13 @@ pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result
         argv.push(directory.aside.clone().unwrap_or_default());
         argv.push(directory.digest());
     }
+
     Ok(host.on_machine("clear", argv))
+}
+
+/// Returns the command that runs a script under the name by which a resumed operation finds it.
+fn script_argv(script: String) -> [String; 4] {
+    ["sh".to_owned(), "-c".to_owned(), script, search::CLEAR.to_owned()]
 }
 
 /// Parses the reply, and returns what was done in one line.
@@ -57,19 +65,21 @@ pub(super) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<String, 
     let reply = Reply::read(&output.stdout);
     let done: Vec<&str> = reply.all('C').collect();
     let before = if done.is_empty() { String::new() } else { format!(" (before that {})", done.join(", ")) };
-    let words = output.stderr.trim().lines().last().unwrap_or_default();
+    let last_error = output.stderr.trim().lines().last().unwrap_or_default();
+
     if let Some(why) = reply.one('F') {
-        let words = if words.is_empty() { String::new() } else { format!(": {words}") };
-        let message = format!("host {}: {}{words}{before}", host.name, why.escape_debug());
+        let detail = if last_error.is_empty() { String::new() } else { format!(": {last_error}") };
+        let message = format!("host {}: {}{detail}{before}", host.name, why.escape_debug());
         return Err(PortError::new(PortErrorKind::CommandFailed, message));
     }
     if !reply.is_complete() || !output.end.success() {
         let message = format!(
-            "host {} did not confirm that it cleared the data ({}: {words}){before}",
+            "host {} did not confirm that it cleared the data ({}: {last_error}){before}",
             host.name, output.end
         );
         return Err(PortError::new(PortErrorKind::Other, message));
     }
+
     Ok(if done.is_empty() { "nothing was left to clear".to_owned() } else { done.join(", ") })
 }
 
@@ -179,7 +189,9 @@ mod tests {
     fn deleting_empties_the_store_and_keeps_its_directory() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let (a, b, other) = (store(&dir, "a"), store(&dir, "b"), store(&dir, "other"));
+        let a = store(&dir, "a");
+        let b = store(&dir, "b");
+        let other = store(&dir, "other");
         std::os::unix::fs::symlink(&other, a.join("link")).unwrap();
         run(&host(&[&a, &b]), &[directory(&a, None), directory(&b, None)]).unwrap();
         assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
@@ -209,7 +221,8 @@ mod tests {
     fn nothing_is_cleared_if_one_path_is_unsafe() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let (a, b) = (store(&dir, "a"), store(&dir, "b"));
+        let a = store(&dir, "a");
+        let b = store(&dir, "b");
         let link = dir.join("link");
         std::os::unix::fs::symlink(&b, &link).unwrap();
         fs::create_dir(dir.join("sub")).unwrap();
@@ -237,7 +250,8 @@ mod tests {
     fn nothing_is_touched_when_something_is_mounted_below() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let (a, b) = (store(&dir, "a"), store(&dir, "b c"));
+        let a = store(&dir, "a");
+        let b = store(&dir, "b c");
         fs::create_dir_all(b.join("ts db/deep")).unwrap();
         let mount = |at: &Path| format!("mount -t tmpfs none '{}'", at.display());
         let aside = dir.join("aside");
@@ -248,7 +262,8 @@ mod tests {
             // A mount point in an unrelated directory is no obstacle.
             (store(&dir, "b"), ""),
         ] {
-            for aside in [None, Some(&*aside)].into_iter().filter(|_| !why.is_empty()) {
+            let refused = if why.is_empty() { vec![] } else { vec![None, Some(&*aside)] };
+            for aside in refused {
                 let Some(done) = run_mounted(&mount(&at), &host(&[&a, &b]), &both(aside)) else { return };
                 let error = done.unwrap_err();
                 assert!(error.contains(&format!("{why} {}; unmount it first", at.display())), "{error}");
@@ -260,7 +275,8 @@ mod tests {
             }
         }
         // A directory that is bind-mounted on itself has the same device as its parent.
-        let (a, b) = (store(&dir, "a"), store(&dir, "b c"));
+        let a = store(&dir, "a");
+        let b = store(&dir, "b c");
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
         let error = run_mounted(&bind, &host(&[&a, &b]), &both(Some(&aside))).unwrap().unwrap_err();
         assert!(error.contains("is a mount point and cannot be moved"), "{error}");
@@ -274,7 +290,8 @@ mod tests {
     fn a_store_with_files_added_after_the_consent_is_not_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let (a, b) = (store(&dir, "a"), store(&dir, "b"));
+        let a = store(&dir, "a");
+        let b = store(&dir, "b");
         for job in [[directory(&a, None)], [directory(&a, Some(&dir.join("a.aside")))]] {
             fs::write(a.join("precious.doc"), "x").unwrap();
             let error = run(&host(&[&a]), &job).unwrap_err();
@@ -298,7 +315,8 @@ mod tests {
     fn a_store_that_a_process_uses_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let (a, b) = (store(&dir, "a"), store(&dir, "b"));
+        let a = store(&dir, "a");
+        let b = store(&dir, "b");
         let both = |first: &Path, second: &Path| {
             run(&host(&[first, second]), &[directory(first, None), directory(second, None)])
         };

@@ -10,7 +10,7 @@ use crate::rows::{Query, Rows};
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterName {
     pub(super) facts: Option<Arc<dyn FactSource>>,
-    read: Arc<OnceLock<Option<String>>>,
+    cached: Arc<OnceLock<Option<String>>>,
 }
 
 impl ClusterName {
@@ -23,12 +23,13 @@ impl ClusterName {
         {
             return Some(name.to_owned());
         }
-        if let Some(name) = self.read.get() {
+        if let Some(name) = self.cached.get() {
             return name.clone();
         }
+
         let answer = self.facts.as_ref()?.fetch(&via.sql_address, &Query::StartFlags).await.ok()?;
         let Rows::StartFlags(rows) = answer.rows else { return None };
         let flags = rows.iter().find(|row| row.node_id == via.node)?.flags.known()?;
-        self.read.get_or_init(|| flags.cluster_name.clone()).clone()
+        self.cached.get_or_init(|| flags.cluster_name.clone()).clone()
     }
 }

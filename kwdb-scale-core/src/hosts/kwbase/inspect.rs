@@ -34,6 +34,7 @@ pub(super) fn question(
     let series = host.ts_store.iter().map(|dir| (dir.clone(), DirectoryUse::TimeSeries));
     let external = external_directory(&configured_command(host)).filter(|dir| dir.starts_with('/'));
     let external = external.map(|dir| (dir, DirectoryUse::External));
+
     Question {
         program: host.program.clone(),
         prefix: host.prefix(),
@@ -54,7 +55,11 @@ pub(super) fn question(
 /// Returns the directory that must exist for a configured `output_file`. The start creates that of the
 /// default file.
 fn output_dir(host: &KwbaseHost) -> Option<String> {
-    let file = host.output_file.as_ref().filter(|_| host.owner.is_quit())?;
+    if !host.owner.is_quit() {
+        return None;
+    }
+
+    let file = host.output_file.as_ref()?;
     let (dir, _) = file.rsplit_once('/')?;
     Some(if dir.is_empty() { "/" } else { dir }.to_owned())
 }
@@ -69,23 +74,22 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
     let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));
-    let words = configured_command(host);
-    let exports = found.setup.exports.get_or_insert_default();
-    for dir in [&words, &found.command.words].into_iter().filter_map(|words| external_directory(words)) {
-        if !exports.iter().any(|(probed, _)| same_path(probed, &dir)) {
-            let why = "the extra_flags of the host do not name this --external-io-dir by its absolute path";
-            exports.push((text(&dir), Fact::unknown(why)));
-        }
-    }
-    let (start_flags, placement) = if host.owner.is_service() {
-        // A unit that is yet to be installed gets the configured values.
-        (
-            found.command.shared_flags(&host.program),
-            Placement::of(&found.command.words).or_else(|| Placement::of(&words)),
-        )
+
+    let configured = configured_command(host);
+    add_unprobed_exports(&mut found, &configured);
+
+    let start_flags = if host.owner.is_service() {
+        found.command.shared_flags(&host.program)
     } else {
-        (SharedFlags::parse(&words), Placement::of(&words))
+        SharedFlags::parse(&configured)
     };
+    let placement = if host.owner.is_service() {
+        // A unit that is yet to be installed gets the configured values.
+        Placement::of(&found.command.words).or_else(|| Placement::of(&configured))
+    } else {
+        Placement::of(&configured)
+    };
+
     let mut facts = HostFacts {
         placement,
         start_flags: Some(start_flags),
@@ -109,6 +113,20 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     facts
 }
 
+/// Reports an `--external-io-dir` as unknown if the probe did not cover it, whether it is in the configured
+/// command or in the one that was found.
+fn add_unprobed_exports(found: &mut Report, configured: &[String]) {
+    let exports = found.setup.exports.get_or_insert_default();
+    for command in [configured, &found.command.words] {
+        if let Some(dir) = external_directory(command)
+            && !exports.iter().any(|(probed, _)| same_path(probed, &dir))
+        {
+            let why = "the extra_flags of the host do not name this --external-io-dir by its absolute path";
+            exports.push((text(&dir), Fact::unknown(why)));
+        }
+    }
+}
+
 /// Returns the RPC and brpc listen addresses. The command of an existing unit takes precedence over the configuration.
 fn peer_listeners(host: &KwbaseHost, unit_command: &[String]) -> Vec<Address> {
     if !host.owner.is_service() || unit_command.is_empty() {
@@ -124,12 +142,15 @@ fn peer_listeners(host: &KwbaseHost, unit_command: &[String]) -> Vec<Address> {
 /// block another. For a host name, or for the loopback address that represents a wildcard, every listener on
 /// the port counts.
 pub(super) fn listening(addresses: Vec<Address>, ports: &[Listener]) -> Vec<Address> {
-    let held = |address: &Address| {
-        let own: Option<IpAddr> = address.host().parse().ok().filter(|ip: &IpAddr| !ip.is_loopback());
-        ports.iter().any(|p| {
-            Some(p.port) == address.port()
-                && (p.ip.is_unspecified() || own.is_none_or(|own| own.to_canonical() == p.ip))
-        })
-    };
-    addresses.into_iter().filter(held).collect()
+    addresses.into_iter().filter(|address| is_in_use(address, ports)).collect()
+}
+
+fn is_in_use(address: &Address, listeners: &[Listener]) -> bool {
+    let mut on_port = listeners.iter().filter(|listener| Some(listener.port) == address.port());
+    match address.host().parse::<IpAddr>() {
+        Ok(ip) if !ip.is_loopback() => {
+            on_port.any(|listener| listener.ip.is_unspecified() || listener.ip == ip.to_canonical())
+        }
+        _ => on_port.next().is_some(),
+    }
 }

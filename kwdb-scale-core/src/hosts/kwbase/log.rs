@@ -7,30 +7,43 @@ use crate::ports::{HostTransport, PortError};
 
 const SCRIPT: &str = include_str!("log.sh");
 /// Number of last lines, and of last warnings and errors, that are shown.
-const LINES: usize = 3;
-const LINE_LENGTH: usize = 400;
+const EXCERPT_LINES: usize = 3;
+const MAX_LINE_LENGTH: usize = 400;
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// Reads KWDB's own log. A node that ended before it opened that has only its output.
     pub(super) async fn read_log(&self, host: &KwbaseHost) -> Result<Vec<String>, PortError> {
-        let tail =
-            |file: String| ["sh".to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "sh".to_owned(), file];
-        let in_store = || format!("{}/logs", host.stores.first().map_or("", |store| &store.path));
-        let directory = host.extra_flags.iter().find_map(|flag| flag.strip_prefix("--log-dir="));
-        let file = format!("{}/kwbase.log", directory.map_or_else(in_store, str::to_owned));
+        let line = host.script("log", tail_argv(log_file(host)));
         // This fails if the command runs in the node's container, and that has exited.
-        if let Ok(log) = self.run(host, &host.script("log", tail(file)), LOOK).await
+        if let Ok(log) = self.run(host, &line, LOOK).await
             && !log.stdout.trim().is_empty()
         {
             return Ok(excerpt(&log.stdout));
         }
+
         let argv = if host.owner.is_service() {
             owner::action(host, "log")
         } else {
-            tail(host.start_output()).into()
+            tail_argv(host.start_output()).into()
         };
-        Ok(excerpt(&self.script(host, (argv, host.env.clone()), LOOK).await?.stdout))
+        let output = self.script(host, (argv, host.env.clone()), LOOK).await?;
+        Ok(excerpt(&output.stdout))
     }
+}
+
+/// Returns the path of KWDB's log, which is in `--log-dir` or else in the first store.
+fn log_file(host: &KwbaseHost) -> String {
+    if let Some(directory) = host.extra_flags.iter().find_map(|flag| flag.strip_prefix("--log-dir=")) {
+        return format!("{directory}/kwbase.log");
+    }
+
+    let store = host.stores.first().map_or("", |store| &store.path);
+    format!("{store}/logs/kwbase.log")
+}
+
+/// Returns the command that prints the end of a file.
+fn tail_argv(file: String) -> [String; 5] {
+    ["sh".to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "sh".to_owned(), file]
 }
 
 /// Picks the last lines and the last warnings. KWDB logs statistics every few seconds, which would hide the cause.
@@ -38,13 +51,17 @@ fn excerpt(log: &str) -> Vec<String> {
     let text = output::last_lines(log, usize::MAX);
     // These lines repeat the command line and the environment, which may contain secrets.
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains("[config]")).collect();
-    let mut warnings = LINES;
+
+    let mut warnings_left = EXCERPT_LINES;
     let mut picked: Vec<String> = Vec::new();
-    for (index, line) in lines.iter().rev().enumerate() {
+    for (from_end, line) in lines.iter().rev().enumerate() {
         let is_warning = output::is_log_line(line) && !line.starts_with('I');
-        if index < LINES || is_warning && warnings > 0 {
-            warnings = warnings.saturating_sub(usize::from(is_warning));
-            picked.push(line.chars().take(LINE_LENGTH).collect());
+        let is_recent_warning = is_warning && warnings_left > 0;
+        if is_recent_warning {
+            warnings_left -= 1;
+        }
+        if from_end < EXCERPT_LINES || is_recent_warning {
+            picked.push(line.chars().take(MAX_LINE_LENGTH).collect());
         }
     }
     picked.reverse();

@@ -16,13 +16,13 @@ use crate::start_command::Arguments;
 
 /// Arguments: the [places](users::places) of the node's directories, and the command line that asks the owner, if any; its answer
 /// is item `O`.
-const OWNER: &str = include_str!("running.sh");
+const SCRIPT: &str = include_str!("running.sh");
 
 /// Returns the command and its environment. It runs on the machine itself, which also sees the processes of
 /// its containers.
 pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>) {
-    let mut argv: Vec<String> = sh(&[LISTENERS, SEES_ALL, PROCESSES, users::USERS, OWNER]).into();
-    let directories = if has_paths(host) { host.data_directories() } else { Vec::new() };
+    let mut argv: Vec<String> = sh(&[LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
+    let directories = if node_sees_configured_paths(host) { host.data_directories() } else { Vec::new() };
     argv.push(users::places(&host.prefix(), directories));
     if !host.owner.is_quit() {
         argv.extend(owner::start(host, false, 0));
@@ -40,56 +40,71 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
         let text = format!("host {}: the check for a running node was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
     }
-    let owned = match reply.one('O').map(|said| owner::read_start(&host.name, &host.owner, said)) {
-        Some(Ok(found)) => found.pid.map(|pid| pid != 0),
-        // There is no such unit or container.
-        Some(Err(e)) if e.kind() == PortErrorKind::NotFound => Some(false),
-        _ => None,
-    };
+
     // The lock on the store identifies the node, however its path is spelled. If the store is unreadable,
     // identify the node by its command line.
-    let holds = reply.all('H').any(|holder| holder.starts_with("node "));
-    if owned == Some(true)
-        || holds
-        || command_lines(reply.items()).values().any(|words| is_node(host, node, words))
+    let owner_runs = owner_has_process(host, &reply);
+    let node_holds_lock = reply.all('H').any(|holder| holder.starts_with("node "));
+    if owner_runs == Some(true)
+        || node_holds_lock
+        || command_lines(reply.items()).values().any(|words| is_command_of_node(host, node, words))
     {
         return Ok(Some(true));
     }
+
     // The machine's table does not cover a container that has its own network.
     let same_network = host.exec_prefix.is_empty() && !matches!(host.owner, Owner::Container { .. });
-    let ports: Vec<Listener> = reply.all('L').filter_map(listener).collect();
-    let own = host.listening_addresses().into_iter().take(1).collect();
-    if same_network && !listening(own, &ports).is_empty() {
+    if same_network && has_listener_at_node_address(host, &reply) {
         return Ok(Some(true));
     }
-    if owned != Some(false) && reply.has("Kproc-looked hidden") {
+
+    // Nothing shows a running node. That proves a stop only if no evidence is missing.
+    let owner_is_down = owner_runs == Some(false);
+    if !owner_is_down && reply.has("Kproc-looked hidden") {
         let text = format!(
-            "host {}: cannot determine whether its node is running, because /proc hides the processes of other \
-             users; let commands run as root there (sudo)",
+            "host {}: cannot determine whether its node is running, because /proc hides the processes of \
+             other users; let commands run as root there (sudo)",
             host.name
         );
         return Err(PortError::new(PortErrorKind::Unsupported, text));
     }
-    if !same_network || !reply.has("T") {
-        return Ok(None);
-    }
-    Ok((host.owner.is_quit() || owned == Some(false)).then_some(false))
+
+    let saw_listeners = same_network && reply.has("T");
+    let is_stopped = saw_listeners && (host.owner.is_quit() || owner_is_down);
+    Ok(if is_stopped { Some(false) } else { None })
 }
 
-fn has_paths(host: &KwbaseHost) -> bool {
+/// Returns whether the owner reports a process, or `None` if it was not asked or did not answer.
+fn owner_has_process(host: &KwbaseHost, reply: &Reply<'_>) -> Option<bool> {
+    match owner::read_start(&host.name, &host.owner, reply.one('O')?) {
+        Ok(process) => process.pid.map(|pid| pid != 0),
+        // There is no such unit or container.
+        Err(e) if e.kind() == PortErrorKind::NotFound => Some(false),
+        Err(_) => None,
+    }
+}
+
+fn has_listener_at_node_address(host: &KwbaseHost, reply: &Reply<'_>) -> bool {
+    let listeners: Vec<Listener> = reply.all('L').filter_map(listener).collect();
+    let node_address = host.listening_addresses().into_iter().take(1).collect();
+    !listening(node_address, &listeners).is_empty()
+}
+
+fn node_sees_configured_paths(host: &KwbaseHost) -> bool {
     host.owner.has_paths_of_host(!host.exec_prefix.is_empty())
 }
 
 /// Returns `true` if a command line is that of the host's node: it names one of its stores, which only one
 /// process can use.
-fn is_node(host: &KwbaseHost, node: &StopNode, words: &[&str]) -> bool {
-    let has_prefix = !host.exec_prefix.is_empty();
-    if !has_paths(host) {
+fn is_command_of_node(host: &KwbaseHost, node: &StopNode, words: &[&str]) -> bool {
+    if !node_sees_configured_paths(host) {
         return false;
     }
+
     let arguments = Arguments::parse(words);
     // Two containers may use the same path for different stores, so the address must match too.
     let address = arguments.address().filter(|address| !address.ip().is_some_and(|ip| ip.is_unspecified()));
+    let has_prefix = !host.exec_prefix.is_empty();
     let is_another = has_prefix && address.is_some_and(|address| address != node.address);
     host.has_store_of(&arguments) && !is_another
 }

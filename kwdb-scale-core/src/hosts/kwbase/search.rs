@@ -15,7 +15,7 @@ use crate::topology::Address;
 /// The `$0` of the script that clears data, by which it is found.
 pub(super) const CLEAR: &str = "kwdb-scale-clear";
 /// The `$0` of our other scripts that may outlive their connection.
-const SCRIPTS: &str = "kwdb-scale";
+const SCRIPT_NAME: &str = "kwdb-scale";
 
 const SCRIPT: &str = include_str!("search.sh");
 
@@ -42,71 +42,78 @@ pub(crate) fn read(
     accept: impl Fn(&[&str]) -> bool,
 ) -> Result<Vec<u32>, PortError> {
     let fail = |kind, why: String| Err(PortError::new(kind, format!("host {}: {why}", host.name)));
+
     let reply = Reply::read(&output.stdout);
     if !reply.is_complete() || !output.end.success() {
-        let words = output.stderr.trim().lines().last().unwrap_or_default();
+        let last_error = output.stderr.trim().lines().last().unwrap_or_default();
         return fail(
             PortErrorKind::Malformed,
-            format!("the search for processes ended with {} {}", output.end, words.escape_debug()),
+            format!("the search for processes ended with {} {}", output.end, last_error.escape_debug()),
         );
     }
     if reply.has("U") {
         let why = "its /proc does not show the processes of all users, or its grep cannot search them";
         return fail(PortErrorKind::Unsupported, why.to_owned());
     }
-    let process = |item: &str| {
-        let lines: Vec<&str> = item.lines().collect();
-        let (pid, words) = lines.split_first()?;
-        pid.parse().ok().filter(|_| accept(words))
-    };
-    Ok(reply.all('P').filter_map(process).collect())
+
+    let mut pids = Vec::new();
+    for process in reply.all('P') {
+        let lines: Vec<&str> = process.lines().collect();
+        if let Some((pid, words)) = lines.split_first()
+            && let Ok(pid) = pid.parse()
+            && accept(words)
+        {
+            pids.push(pid);
+        }
+    }
+    Ok(pids)
 }
 
-fn words<const N: usize>(list: [&str; N]) -> Vec<String> {
+fn any_of<const N: usize>(list: [&str; N]) -> Vec<String> {
     list.map(str::to_owned).to_vec()
 }
 
-fn to(addresses: impl IntoIterator<Item = Address>) -> Vec<String> {
+fn host_flags(addresses: impl IntoIterator<Item = Address>) -> Vec<String> {
     addresses.into_iter().map(|address| format!("--host={address}")).collect()
 }
 
 /// Matches `kwbase node decommission` or `recommission` of one of the nodes.
 pub(crate) fn marking(begun: &BegunMark) -> Groups {
     vec![
-        words(["decommission", "recommission"]),
+        any_of(["decommission", "recommission"]),
         begun.nodes.iter().map(|node| node.0.to_string()).collect(),
-        to(begun.via.iter().map(|gateway| gateway.address.clone())),
+        host_flags(begun.via.iter().map(|gateway| gateway.address.clone())),
     ]
 }
 
 /// Matches `kwbase start` of any node, which includes the running node itself.
 pub(super) fn starting() -> Groups {
-    vec![words(["start", "start-single-replica", "start-single-node"])]
+    vec![any_of(["start", "start-single-replica", "start-single-node"])]
 }
 
 /// Matches our script that starts the host's unit or container.
 pub(super) fn starting_owned(host: &KwbaseHost) -> Option<Groups> {
     let name = host.owner.name()?;
-    Some(vec![words([SCRIPTS]), words([name]), words(["start"])])
+    Some(vec![any_of([SCRIPT_NAME]), any_of([name]), any_of(["start"])])
 }
 
 /// Matches `kwbase node drain` or `quit` of the node at an address, and the guard script that precedes
 /// `quit`.
 pub(super) fn stopping(address: &Address) -> Groups {
-    let mut at = to([address.clone()]);
-    at.push(address.to_string());
-    vec![words(["drain", "quit"]), at]
+    let mut target = host_flags([address.clone()]);
+    target.push(address.to_string());
+    vec![any_of(["drain", "quit"]), target]
 }
 
 /// Matches our script that stops the node at an address through its owner.
 pub(super) fn stopping_owned(address: &Address) -> Groups {
-    vec![words([SCRIPTS]), words([address.as_str()])]
+    vec![any_of([SCRIPT_NAME]), any_of([address.as_str()])]
 }
 
 /// Matches the script that clears the directories, and the `find -delete` that it runs.
 pub(super) fn clearing(job: &ClearData) -> Groups {
     let paths = job.directories.iter().map(|d| d.path.trim_end_matches('/').to_owned()).collect();
-    vec![words([CLEAR, "-delete"]), paths]
+    vec![any_of([CLEAR, "-delete"]), paths]
 }
 
 #[cfg(test)]
@@ -139,8 +146,11 @@ mod tests {
     #[test]
     fn a_process_is_found_by_a_word_of_each_group_until_it_ends() {
         let mine = format!("--host=look-{}:26257", std::process::id());
-        let groups =
-            vec![words(["decommission", "recommission"]), words(["5", "6 $(touch canary)"]), words([&mine])];
+        let groups = vec![
+            any_of(["decommission", "recommission"]),
+            any_of(["5", "6 $(touch canary)"]),
+            any_of([&mine]),
+        ];
         assert_eq!(look(&groups), Vec::<u32>::new());
         let mut child = process(&["node", "decommission", "4", "5", "--wait=none", &mine]);
         let others = [

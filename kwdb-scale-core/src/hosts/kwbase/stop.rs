@@ -11,14 +11,14 @@ use crate::ports::{
 
 /// The part of a stop's deadline that is reserved for the time after the drain. kwbase waits 10 s for the
 /// process to end.
-const AFTER_DRAIN: Duration = Duration::from_secs(15);
+const RESERVED_AFTER_DRAIN: Duration = Duration::from_secs(15);
 
 /// The longest drain before a unit is stopped.
-const BEFORE_UNIT_STOP: Duration = Duration::from_secs(90);
+const MAX_DRAIN_BEFORE_UNIT_STOP: Duration = Duration::from_secs(90);
 
 /// Selects between a stop and its read-only part.
 #[derive(Clone, Copy)]
-enum Mode {
+enum StopMode {
     Stop,
     Trial,
 }
@@ -27,22 +27,26 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn drain_node(&self, node: &StopNode) -> Result<(), PortError> {
         let host = self.runner(&node.via)?;
         let line = host.node_drain(&node.address, Some(drain_wait(node.deadline)))?;
-        self.run(host, &self.named(host, &node.via, line).await, node.deadline).await.map(drop)
+        let line = self.named(host, &node.via, line).await;
+        self.run(host, &line, node.deadline).await.map(drop)
     }
 
     pub(super) async fn stop_node(&self, node: &StopNode) -> Result<(), PortError> {
-        self.run_stop(node, Mode::Stop).await
+        self.run_stop(node, StopMode::Stop).await
     }
 
-    async fn run_stop(&self, node: &StopNode, mode: Mode) -> Result<(), PortError> {
+    async fn run_stop(&self, node: &StopNode, mode: StopMode) -> Result<(), PortError> {
         if let Some(owned) = self.owner_of(node) {
-            return self.stop_owned(owned, node, mode).await;
+            return self.stop_through_owner(owned, node, mode).await;
         }
+
         let host = self.runner(&node.via)?;
         let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
         let quit = self.named(host, &node.via, quit).await;
+
         // Check again on the host, because the last proof that the node is empty may be a minute old.
-        let line = host.on_machine("quit", owner::quit(&self.guard(host, node, mode).await?, &quit));
+        let guard = self.stop_guard(host, node, mode).await?;
+        let line = host.on_machine("quit", owner::quit(&guard, &quit));
         match self.run(host, &line, node.deadline).await {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // The node refused the connection, so it is down already, unless its host reports otherwise. A
@@ -58,13 +62,16 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
+    /// Checks that a stop could run. Changes nothing.
     pub(super) async fn try_stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.run_stop(node, Mode::Trial).await?;
+        self.run_stop(node, StopMode::Trial).await?;
+
         // kwbase has no read-only command for the admin RPC, so only its ports are tried.
         let (host, target) = match self.owner_of(node) {
             Some(host) => (host, &node.via.address),
             None => (self.runner(&node.via)?, &node.address),
         };
+
         // A container may have a network of its own.
         if host.exec_prefix.is_empty()
             && let Ok(PortState::Closed | PortState::NoAnswer) =
@@ -77,21 +84,22 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Returns the commands with which `host` asks a remaining member before a stop.
-    async fn guard<'a>(
+    async fn stop_guard<'a>(
         &self,
         host: &KwbaseHost,
         node: &'a StopNode,
-        mode: Mode,
+        mode: StopMode,
     ) -> Result<owner::Guard<'a>, PortError> {
         let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
         let count = host.node_decommission(&node.via.address, &[node.node], Wait::None)?;
+
         Ok(owner::Guard {
             node: node.node,
             address: &node.address,
             status: host.node_status(&node.via.sql_address, options)?,
             count: match mode {
-                Mode::Stop => Some(self.named(host, &node.via, count).await),
-                Mode::Trial => None,
+                StopMode::Stop => Some(self.named(host, &node.via, count).await),
+                StopMode::Trial => None,
             },
         })
     }
@@ -103,11 +111,18 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Stops the node through its owner. The same script first checks with a remaining member that the node
     /// is empty.
-    async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode, mode: Mode) -> Result<(), PortError> {
+    async fn stop_through_owner(
+        &self,
+        host: &KwbaseHost,
+        node: &StopNode,
+        mode: StopMode,
+    ) -> Result<(), PortError> {
         let grace = drain_wait(node.deadline);
-        let drain = host.node_drain(&node.address, Some(BEFORE_UNIT_STOP.min(grace / 2)))?;
+        let drain = host.node_drain(&node.address, Some(MAX_DRAIN_BEFORE_UNIT_STOP.min(grace / 2)))?;
         let drain = self.named(host, &node.via, drain).await;
-        let stop = owner::stop(host, &self.guard(host, node, mode).await?, &drain, grace.as_secs());
+        let guard = self.stop_guard(host, node, mode).await?;
+        let stop = owner::stop(host, &guard, &drain, grace.as_secs());
+
         let output = self.script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
             // A container created with `--rm` is deleted when its process ends, so nothing can start it
@@ -121,6 +136,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             }
             report => report?,
         };
+
         tracing::debug!(host = %host.name, owner = %host.owner, was_down = report.was_down, "stopped");
         if let Some(policy) = report.kept {
             // Only podman below 5.1, without podman-restart.service.
@@ -143,5 +159,5 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
 /// Returns the time limit for a drain, so that the rest of the stop still fits into `deadline`.
 fn drain_wait(deadline: Duration) -> Duration {
-    deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
+    deadline.saturating_sub(RESERVED_AFTER_DRAIN).max(deadline / 2)
 }

@@ -22,25 +22,26 @@ use crate::ports::{PortError, PortErrorKind};
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
 /// Returns the first three arguments of the scripts. `common.sh` describes them.
-fn arguments(host: &KwbaseHost) -> [String; 3] {
-    let text = str::to_owned;
+fn owner_arguments(host: &KwbaseHost) -> [String; 3] {
     match &host.owner {
         Owner::Pid => {
             let store = host.stores.first().map_or("", |store| store.path.trim_end_matches('/'));
-            [text("pid"), text(store), users::places(&[], [store])]
+            ["pid".to_owned(), store.to_owned(), users::places(&[], [store])]
         }
-        Owner::Quit => [text("quit"), String::new(), String::new()],
-        Owner::Systemd { unit } => [text("systemd"), unit.clone(), String::new()],
-        Owner::Container { engine, name } => [text("container"), name.clone(), engine.clone()],
+        Owner::Quit => ["quit".to_owned(), String::new(), String::new()],
+        Owner::Systemd { unit } => ["systemd".to_owned(), unit.clone(), String::new()],
+        Owner::Container { engine, name } => ["container".to_owned(), name.clone(), engine.clone()],
     }
 }
 
 /// Returns the configured values that the start command of the host's unit or container must match.
 pub(crate) fn described(host: &KwbaseHost) -> Described {
     let has_paths = host.owner.has_paths_of_host(!host.exec_prefix.is_empty());
-    let stores = host.stores.iter().filter(|_| has_paths);
+    let stores =
+        if has_paths { host.stores.iter().map(|store| store.path.clone()).collect() } else { Vec::new() };
+
     Described {
-        stores: stores.map(|s| s.path.clone()).collect(),
+        stores,
         certs_dir: match &host.security {
             Security::Certs { certs_dir } if has_paths => Some(certs_dir.clone()),
             _ => None,
@@ -87,7 +88,7 @@ impl Guard<'_> {
     }
 }
 
-fn script(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> Vec<String> {
+fn script_argv(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> Vec<String> {
     let text = format!("{SEES_ALL}{}{}", users::USERS, parts.concat());
     let fixed = ["sh".to_owned(), "-c".to_owned(), text, "kwdb-scale".to_owned()];
     fixed.into_iter().chain(arguments).collect()
@@ -103,12 +104,14 @@ pub(crate) fn stop(
 ) -> (Vec<String>, BTreeMap<String, String>) {
     let stores = described(host).stores;
     // `Owner::Pid` finds its process by the lock, so the lock need not be checked again.
-    let places = match stores.is_empty() || host.owner == Owner::Pid {
-        true => String::new(),
-        false => users::places(&host.prefix(), stores.iter().map(String::as_str)),
+    let places = if stores.is_empty() || host.owner == Owner::Pid {
+        String::new()
+    } else {
+        users::places(&host.prefix(), stores.iter().map(String::as_str))
     };
+
     let more = guard.arguments().into_iter().chain([grace.to_string(), places, quote::line(drain.argv())]);
-    let argv = script(&[COMMON, RETURNS, GUARD, STOP], arguments(host).into_iter().chain(more));
+    let argv = script_argv(&[COMMON, RETURNS, GUARD, STOP], owner_arguments(host).into_iter().chain(more));
     // The variables apply to the script itself. A command that runs through `exec_prefix`, such as `docker
     // exec`, gets them as arguments.
     (argv, host.env.clone())
@@ -120,23 +123,23 @@ pub(crate) fn quit(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
     // finds this script among the running processes.
     let fixed = ["quit".to_owned(), String::new(), String::new()];
     let more = guard.arguments().into_iter().chain([quote::line(quit.argv())]);
-    script(&[COMMON, GUARD, QUIT], fixed.into_iter().chain(more))
+    script_argv(&[COMMON, GUARD, QUIT], fixed.into_iter().chain(more))
 }
 
 /// Returns the command that reports the process of an owner. With `act`, it starts the unit or container, and
 /// watches it for `settle` seconds.
 pub(crate) fn start(host: &KwbaseHost, act: bool, settle: u64) -> Vec<String> {
     let more = [if act { "start" } else { "look" }.to_owned(), settle.to_string()];
-    script(&[COMMON, START], arguments(host).into_iter().chain(more))
+    script_argv(&[COMMON, START], owner_arguments(host).into_iter().chain(more))
 }
 
 /// Returns the command line that prints the last output of a unit or container (`log`), or enables a unit (`enable`).
 pub(crate) fn action(host: &KwbaseHost, action: &str) -> Vec<String> {
-    script(&[COMMON, START], arguments(host).into_iter().chain([action.to_owned()]))
+    script_argv(&[COMMON, START], owner_arguments(host).into_iter().chain([action.to_owned()]))
 }
 
 /// Splits a reply into the word and the text of each of our lines.
-fn lines(stdout: &str) -> Vec<(&str, &str)> {
+fn reply_lines(stdout: &str) -> Vec<(&str, &str)> {
     stdout.lines().filter_map(reply::line).map(|(word, text)| (word, text.trim())).collect()
 }
 
@@ -152,7 +155,7 @@ pub(crate) struct StopReport {
 
 /// Parses the output of [`quit`]. Fails if the guard prevented the stop.
 pub(crate) fn read_quit(host: &HostName, stdout: &str) -> Result<(), PortError> {
-    if lines(stdout).is_empty() { Ok(()) } else { read_stop(host, &"kwbase quit", stdout).map(drop) }
+    if reply_lines(stdout).is_empty() { Ok(()) } else { read_stop(host, &"kwbase quit", stdout).map(drop) }
 }
 
 /// Parses the reply of the stop script.
@@ -161,11 +164,11 @@ pub(crate) fn read_stop(
     owner: &dyn fmt::Display,
     stdout: &str,
 ) -> Result<StopReport, PortError> {
-    let said = lines(stdout);
     let fail = |kind, what: String| Err(PortError::new(kind, format!("{owner} on {host}: {what}")));
+
     let mut report = StopReport { was_down: false, kept: None };
     let mut ended = false;
-    for (word, rest) in said {
+    for (word, rest) in reply_lines(stdout) {
         match word {
             "down" => report.was_down = true,
             "kept" => report.kept = Some(rest.to_owned()),
@@ -185,13 +188,12 @@ pub(crate) fn read_stop(
             _ => {}
         }
     }
-    if ended {
-        return Ok(report);
+
+    if !ended {
+        let what = "the output of the stop command was cut off, so it is unknown whether it stopped";
+        return fail(PortErrorKind::Other, what.to_owned());
     }
-    fail(
-        PortErrorKind::Other,
-        "the output of the stop command was cut off, so it is unknown whether it stopped".to_owned(),
-    )
+    Ok(report)
 }
 
 /// The process of a unit or container, as the start script reports it.
@@ -205,10 +207,11 @@ pub(crate) struct OwnerProcess {
 
 /// Parses the reply of the start script.
 pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result<OwnerProcess, PortError> {
+    let fail = |kind, what: String| Err(PortError::new(kind, format!("{owner} on {host}: {what}")));
+
     let mut found = OwnerProcess::default();
     let mut ended = false;
-    let fail = |kind, what: String| Err(PortError::new(kind, format!("{owner} on {host}: {what}")));
-    for (word, rest) in lines(stdout) {
+    for (word, rest) in reply_lines(stdout) {
         match word {
             "pid" => found.pid = rest.parse().ok(),
             "restarts" => found.restarts = true,
@@ -220,7 +223,11 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
             _ => {}
         }
     }
-    if ended { Ok(found) } else { fail(PortErrorKind::Other, "its answer was cut off".to_owned()) }
+
+    if !ended {
+        return fail(PortErrorKind::Other, "its answer was cut off".to_owned());
+    }
+    Ok(found)
 }
 
 /// Refuses a unit or container whose command line would not make the configured node join.
@@ -263,7 +270,7 @@ mod tests {
         host.owner = Owner::Pid;
         host.stores = vec![StoreSpec::new(format!("{}/", store.display()))];
         let found = || {
-            let argv = script(&[COMMON, "pid"], arguments(&host));
+            let argv = script_argv(&[COMMON, "pid"], owner_arguments(&host));
             let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
@@ -326,9 +333,10 @@ mod tests {
         host.stores = vec![StoreSpec::new("/d/")];
         host.ts_store = vec!["/ts".into()];
         let fits = |host: &KwbaseHost, command: &str| {
-            let launch = match command.starts_with('"') {
-                true => Launch::of_container(command),
-                false => Launch::of_unit(command, Err(String::new())),
+            let launch = if command.starts_with('"') {
+                Launch::of_container(command)
+            } else {
+                Launch::of_unit(command, Err(String::new()))
             };
             fits(host, &StartMode::MultiReplica, StartLine::of(&launch.words).as_ref())
         };
