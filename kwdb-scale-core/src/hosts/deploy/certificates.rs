@@ -2,7 +2,6 @@
 //! the archive is uploaded.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -19,7 +18,7 @@ use crate::request::Certificates;
 use crate::topology::HostName;
 
 /// A `deploy.sh` host that needs the archive.
-struct Archived<'a> {
+struct ArchiveTarget<'a> {
     deploy: &'a DeployHost,
     /// Its configuration without the prefix. The script and the archive are on the machine, never in a
     /// container.
@@ -29,23 +28,24 @@ struct Archived<'a> {
 impl<H: HostTransport + ?Sized> DeployScript<H> {
     /// Returns the job's host, or `None` if it does not use `deploy.sh`. Fails if the script does not support
     /// the job.
-    fn archived(&self, job: &CertifyHost) -> Result<Option<Archived<'_>>, PortError> {
+    fn archive_target(&self, job: &CertifyHost) -> Result<Option<ArchiveTarget<'_>>, PortError> {
         let Some(deploy) = self.hosts.get(&job.host) else { return Ok(None) };
         let fail = |why: &str| {
             let text = format!("host {}: {why}; nothing was done", job.host);
             Err(PortError::new(PortErrorKind::Config, text))
         };
-        let known = self.machines.known(&job.host)?;
-        if !matches!(known.security, Security::Certs { .. }) {
+
+        let machine = self.machines.known(&job.host)?;
+        if !matches!(machine.security, Security::Certs { .. }) {
             return fail("it is configured insecure and needs no certificates");
         }
         if job.method != Certificates::Archive {
             return fail(
-                "deploy.sh join creates the certificates itself from the CA's private key: request certificates \
-                 with the method archive, or join the host with the method kwbase",
+                "deploy.sh join creates the certificates itself from the CA's private key: request \
+                 certificates with the method archive, or join the host with the method kwbase",
             );
         }
-        Ok(Some(Archived { deploy, machine: known.clone() }))
+        Ok(Some(ArchiveTarget { deploy, machine: machine.clone() }))
     }
 
     fn transport(&self) -> &Arc<H> {
@@ -65,19 +65,23 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        let Some(Archived { deploy, machine }) = self.archived(job)? else {
+        let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.look(job).await;
         };
-        let of = (job.tag.as_str(), job.authority.as_str());
+
         // Check for a running join first. If there is none, the files that are found afterwards are real
         // leftovers.
         let joining = match self.joining(deploy).await {
             Ok(found) => found.map(Fact::Known),
             Err(e) => Some(Fact::Unknown(e.chain())),
         };
-        let found = find_archive(self.transport(), &machine, deploy.ca_dir(), of, LOOK).await?;
+
+        let found =
+            find_archive(self.transport(), &machine, deploy.ca_dir(), (&job.tag, &job.authority), LOOK)
+                .await?;
         let mut leftovers = found.leftovers;
         leftovers.extend(self.kwbase.issuing()?.issuer.leftovers(&job.tag, LOOK).await?);
+
         Ok(CertificateFacts {
             state: CertificateState::Untouched,
             present: if found.there { vec![archive::NAME.to_owned()] } else { Vec::new() },
@@ -91,16 +95,21 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        let Some(Archived { deploy, machine }) = self.archived(job)? else {
+        let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.install(job).await;
         };
-        let (share, making): (Duration, Duration) = (job.deadline / 8, job.deadline / 4);
+        let command_limit = job.deadline / 8;
+        let transfer_limit = job.deadline / 4;
         let transport = self.transport();
+
         // The user who issues the certificates there must be able to read the key.
         let mode = self.look(deploy, &machine).await?.usable(deploy)?;
         let user = mode.certificates_owner();
-        let of = (job.tag.as_str(), job.authority.as_str());
-        let found = find_archive(transport, &machine, deploy.ca_dir(), of, share).await?;
+
+        // An existing archive is kept if it is usable. One from before the operation is never replaced.
+        let found =
+            find_archive(transport, &machine, deploy.ca_dir(), (&job.tag, &job.authority), command_limit)
+                .await?;
         if found.there && found.faults.is_empty() {
             return Ok(());
         }
@@ -109,43 +118,48 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
                 format!("host {}: {}; it was left there; move it away", job.host, found.faults.join("; "));
             return Err(PortError::new(PortErrorKind::Config, text));
         }
+
         let issuer = &self.kwbase.issuing()?.issuer;
-        issuer.clean(&job.tag, share).await?;
-        let archive = issuer.archive(&self.kwbase.order(job, making)?).await?;
-        let made = &archive.authority().fingerprint;
-        if *made != job.authority {
+        issuer.clean(&job.tag, command_limit).await?;
+        let order = self.kwbase.order(job, transfer_limit)?;
+        let archive = issuer.archive(&order).await?;
+        let fingerprint = &archive.authority().fingerprint;
+        if *fingerprint != job.authority {
             let text = format!(
-                "the archive that {} made for host {} is from a different CA ({}) than the cluster's ({}); it \
-                 was not uploaded",
+                "the archive that {} made for host {} is from a different CA ({}) than the cluster's ({}); \
+                 it was not uploaded",
                 issuer.place(),
                 job.host,
-                brief(made),
+                brief(fingerprint),
                 brief(&job.authority)
             );
             return Err(PortError::new(PortErrorKind::Malformed, text));
         }
-        put_archive(transport, &machine, deploy.ca_dir(), (&archive, user), &job.tag, making).await
+
+        put_archive(transport, &machine, deploy.ca_dir(), (&archive, user), &job.tag, transfer_limit).await
     }
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
-        let Some(Archived { deploy, machine }) = self.archived(job)? else {
+        let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.restore(job).await;
         };
-        let share = job.deadline / 2;
+
+        let command_limit = job.deadline / 2;
         self.remains(deploy, true).await?;
         // Keep an archive that was there before the operation.
         if job.fresh {
-            remove_archive(self.transport(), &machine, deploy.ca_dir(), &job.tag, share).await?;
+            remove_archive(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
         }
-        self.kwbase.issuing()?.issuer.clean(&job.tag, share).await
+        self.kwbase.issuing()?.issuer.clean(&job.tag, command_limit).await
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
-        let Some(Archived { deploy, machine }) = self.archived(job)? else {
+        let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.clean(job).await;
         };
-        let share = job.deadline / 2;
-        remove_half(self.transport(), &machine, deploy.ca_dir(), &job.tag, share).await?;
-        self.kwbase.issuing()?.issuer.clean(&job.tag, share).await
+
+        let command_limit = job.deadline / 2;
+        remove_half(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
+        self.kwbase.issuing()?.issuer.clean(&job.tag, command_limit).await
     }
 }

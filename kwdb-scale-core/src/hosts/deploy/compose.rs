@@ -17,10 +17,11 @@ use crate::topology::Address;
 /// The node's address inside its container. `deploy.sh` uses it, and so does this module.
 pub(super) const ADDRESS: &str = "127.0.0.1:26257";
 
+const REINSTALL_CURE: &str = "correct it, or install again";
+
 /// Returns the reason and the cure if the file would not start the configured node after the script has added
 /// its `--join`.
 pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
-    const AGAIN: &str = "correct it, or install again";
     let starts: Vec<&str> = text.lines().filter(|line| line.contains(PROGRAM_IN_CONTAINER)).collect();
     let [start] = starts[..] else {
         let what = format!(
@@ -33,11 +34,14 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         let what = "has more text after the kwbase line, to which the script appends its --join".to_owned();
         return Some((what, "write the command line on one line, without quotes around it"));
     }
-    let words = words(start, None);
+
+    let words = expand_start_line(start, None);
     let line = StartLine::of(&words)?;
     if line.start_mode.as_ref() != Some(&mode.start_mode) {
-        return Some((format!("does not run kwbase {}, as MODE says", mode.start_mode), AGAIN));
+        return Some((format!("does not run kwbase {}, as MODE says", mode.start_mode), REINSTALL_CURE));
     }
+
+    // The command names the store and the certificates by their paths in the container.
     let described = owner::described(kwbase);
     let inside = Described {
         stores: vec![STORE.to_owned()],
@@ -48,36 +52,49 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         return Some(fault);
     }
 
-    // Mounts and published ports, in the short form `- OUTSIDE:INSIDE`.
-    let pairs: Vec<(&str, &str)> = text.lines().filter_map(pair).collect();
-    let outside = |inside: &str| pairs.iter().find(|(_, to)| *to == inside).map(|(from, _)| *from);
-    match outside(STORE) {
-        Some(from) if same_path(from, &mode.data_root) => {}
-        from => {
-            let (from, root) = (from.unwrap_or("nothing"), &mode.data_root);
-            return Some((format!("mounts {from} as its store, and the installation has {root}"), AGAIN));
-        }
+    let mappings: Vec<Mapping<'_>> = text.lines().filter_map(parse_mapping).collect();
+    mount_fault(&mappings, mode, kwbase).or_else(|| port_fault(&mappings, mode, &words))
+}
+
+/// Returns the reason and the cure if the store or the certificates are not mounted from the installation.
+fn mount_fault(mappings: &[Mapping<'_>], mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
+    let root = &mode.data_root;
+    let store = host_side(mappings, STORE);
+    if !store.is_some_and(|from| same_path(from, root)) {
+        let from = store.unwrap_or("nothing");
+        return Some((
+            format!("mounts {from} as its store, and the installation has {root}"),
+            REINSTALL_CURE,
+        ));
     }
-    if kwbase.secure() && !outside(CERTS).is_some_and(|from| from.ends_with(CERTS_DIR)) {
+
+    if kwbase.secure() && !host_side(mappings, CERTS).is_some_and(|from| from.ends_with(CERTS_DIR)) {
         let what = format!("does not mount {CERTS_DIR}, where the certificates are made, at {CERTS}");
-        return Some((what, AGAIN));
+        return Some((what, REINSTALL_CURE));
     }
-    let arguments = Arguments::parse(&words);
-    let port = |flag| arguments.get(flag).and_then(|at| Address::new(at).port());
-    let own = Address::new(ADDRESS).port();
-    let published = |inside: Option<u16>| outside(&inside?.to_string())?.parse::<u16>().ok();
-    if port("listen-addr") != own || published(own) != Some(mode.port) {
+    None
+}
+
+/// Returns the reason and the cure if a port of the node is not published where other nodes expect it.
+fn port_fault(mappings: &[Mapping<'_>], mode: &Mode, words: &[String]) -> Option<(String, &'static str)> {
+    let arguments = Arguments::parse(words);
+    let port_of = |flag| arguments.get(flag).and_then(|address| Address::new(address).port());
+
+    let inside = Address::new(ADDRESS).port();
+    let outside = inside.and_then(|port| published_port(mappings, port));
+    if port_of("listen-addr") != inside || outside != Some(mode.port) {
         let what = format!(
             "does not publish port {} of a node that listens at {} in the container",
             mode.port,
-            own.unwrap_or_default()
+            inside.unwrap_or_default()
         );
-        return Some((what, AGAIN));
+        return Some((what, REINSTALL_CURE));
     }
+
     // The node advertises the brpc port that it has in the container.
-    let brpc = port("brpc-addr");
-    if brpc.is_some() && published(brpc) != brpc {
-        let brpc = brpc.unwrap_or_default();
+    if let Some(brpc) = port_of("brpc-addr")
+        && published_port(mappings, brpc) != Some(brpc)
+    {
         let what = format!("does not publish port {brpc} for brpc, where the other nodes expect it");
         return Some((what, "publish the port of --brpc-addr under its own number"));
     }
@@ -87,14 +104,14 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
 /// Returns the shared flags of the node. `environment` is the text of the container's environment file.
 pub(super) fn shared_flags(text: &str, environment: Option<&str>) -> Fact<SharedFlags> {
     let start = text.lines().find(|line| line.contains(PROGRAM_IN_CONTAINER)).unwrap_or_default();
-    SharedFlags::parse(&words(start, environment))
+    SharedFlags::parse(&expand_start_line(start, environment))
 }
 
 /// Returns the words that the container's shell makes of the line that starts kwbase.
 ///
 /// docker-compose replaces `$KAIWUDB_START_ARG` from its own environment, in which the installer does not set it. Only
 /// `$$KAIWUDB_START_ARG` reaches the shell, which has the variable from the environment file. Other variables stay unexpanded.
-fn words(line: &str, environment: Option<&str>) -> Vec<String> {
+fn expand_start_line(line: &str, environment: Option<&str>) -> Vec<String> {
     let value = environment.map(|file| Environment::of_file(file).get("KAIWUDB_START_ARG").to_owned());
     let expand = |word: String| match (word.as_str(), &value) {
         ("$KAIWUDB_START_ARG" | "${KAIWUDB_START_ARG}", _) => Vec::new(),
@@ -104,11 +121,26 @@ fn words(line: &str, environment: Option<&str>) -> Vec<String> {
     split(line).into_iter().flat_map(expand).collect()
 }
 
-/// Parses a list item that is a mount or a published port.
-fn pair(line: &str) -> Option<(&str, &str)> {
+/// A mount or a published port.
+struct Mapping<'a> {
+    outside: &'a str,
+    inside: &'a str,
+}
+
+/// Parses a list item in the short form `- OUTSIDE:INSIDE`.
+fn parse_mapping(line: &str) -> Option<Mapping<'_>> {
     let item = line.trim().strip_prefix("- ")?.trim().trim_matches(['"', '\'']);
-    let (outside, inside) = item.split_once(':')?;
-    Some((outside, inside.split(':').next().unwrap_or(inside)))
+    let mut parts = item.split(':');
+    Some(Mapping { outside: parts.next()?, inside: parts.next()? })
+}
+
+/// Returns the path or port of the machine that appears as `inside` in the container.
+fn host_side<'a>(mappings: &[Mapping<'a>], inside: &str) -> Option<&'a str> {
+    mappings.iter().find(|mapping| mapping.inside == inside).map(|mapping| mapping.outside)
+}
+
+fn published_port(mappings: &[Mapping<'_>], inside: u16) -> Option<u16> {
+    host_side(mappings, &inside.to_string())?.parse().ok()
 }
 
 #[cfg(test)]

@@ -55,47 +55,52 @@ impl DeployHost {
     /// The script uses its own directory and that of the archive unquoted in shell commands, so only harmless
     /// characters are accepted.
     pub fn validate(&self) -> Result<(), HostError> {
-        let check = |field: &str, path: &str| {
-            let fail = |reason: &str, cure: &str| {
-                Err(HostError {
-                    host: self.name.clone(),
-                    field: field.to_owned(),
-                    reason: format!("'{}' {reason}", path.escape_debug()),
-                    cure: cure.to_owned(),
-                })
-            };
-            let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
-            if !path.starts_with('/') {
-                return fail("is not an absolute path", "start it with /");
-            }
-            if path.split('/').any(|part| part == ".." || part.starts_with('-')) {
-                return fail("contains .. or a name that begins with -", "write the intended path");
-            }
-            if !path.chars().all(plain) {
-                return fail(
-                    "contains a character that deploy.sh inserts unquoted into shell commands",
-                    "use a directory of letters, digits and /._-+",
-                );
-            }
-            Ok(())
-        };
-        check("install_dir", &self.install_dir)?;
+        self.check_path("install_dir", &self.install_dir)?;
+
         if let Some(dir) = &self.ca_dir {
-            check("ca_dir", dir)?;
+            self.check_path("ca_dir", dir)?;
             // The script deletes everything there before it opens the archive.
             if Path::new(dir).starts_with(format!("{}{CERTS_DIR}", self.root)) {
                 return Err(HostError {
                     host: self.name.clone(),
                     field: "ca_dir".to_owned(),
                     reason: format!(
-                        "{dir} is inside {CERTS_DIR}, which deploy.sh join empties before it opens the archive"
+                        "{dir} is inside {CERTS_DIR}, which deploy.sh join empties before it opens the \
+                         archive"
                     ),
                     cure: "name another directory, such as install_dir, which is the default".to_owned(),
                 });
             }
         }
+
         if !self.root.is_empty() {
-            check("root", &self.root)?;
+            self.check_path("root", &self.root)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the path in `field` is absolute, and safe in a shell command without quotes.
+    fn check_path(&self, field: &str, path: &str) -> Result<(), HostError> {
+        let fail = |reason: &str, cure: &str| {
+            Err(HostError {
+                host: self.name.clone(),
+                field: field.to_owned(),
+                reason: format!("'{}' {reason}", path.escape_debug()),
+                cure: cure.to_owned(),
+            })
+        };
+
+        if !path.starts_with('/') {
+            return fail("is not an absolute path", "start it with /");
+        }
+        if path.split('/').any(|part| part == ".." || part.starts_with('-')) {
+            return fail("contains .. or a name that begins with -", "write the intended path");
+        }
+        if !path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
+            return fail(
+                "contains a character that deploy.sh inserts unquoted into shell commands",
+                "use a directory of letters, digits and /._-+",
+            );
         }
         Ok(())
     }

@@ -25,33 +25,33 @@ pub(super) struct Installation {
     privileged: bool,
     /// `true` if commands run as root, but sudo is not installed.
     no_sudo: bool,
-    deploy_sh: bool,
-    unit: bool,
+    has_deploy_sh: bool,
+    has_unit: bool,
     /// `ExecStart` in the unit's file, which the script edits. `None` if the file cannot be read.
-    starts: Option<String>,
+    exec_start_in_file: Option<String>,
     /// The environment file of the unit or container, which may contain secrets. `None` if it cannot be read.
     environment: Option<String>,
     /// `ExecStart` as systemd has loaded it.
-    shown: Option<String>,
-    mode: Option<String>,
+    exec_start_loaded: Option<String>,
+    mode_file: Option<String>,
     /// `docker-compose.yml` of a container installation, which the script edits instead of the unit.
-    compose: Option<String>,
+    compose_file: Option<String>,
     /// The status of the container, or empty if it does not run. `None` if docker does not answer.
-    docker: Option<String>,
+    container_status: Option<String>,
     /// The output of `kwbase version` in its image.
-    release: Option<String>,
-    pid: Option<u32>,
+    version_output: Option<String>,
+    unit_pid: Option<u32>,
     /// `true` if the certificate directory exists.
-    certs: bool,
+    has_certs_dir: bool,
     archive: ArchiveState,
-    store_key: bool,
-    terminal: bool,
+    has_store_key: bool,
+    can_provide_terminal: bool,
     /// `true` if the user who will run kwbase exists on the host.
-    user: Option<bool>,
+    user_exists: Option<bool>,
     /// `true` if no file can be created in the install directory.
-    dir_closed: bool,
+    install_dir_unwritable: bool,
     /// `true` if the archive is absent, and no file can be created in its directory.
-    archive_closed: bool,
+    ca_dir_unwritable: bool,
 }
 
 /// Returns the inspection script, to add to the probe or to run alone.
@@ -66,29 +66,33 @@ pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<I
     if items.clone().last() != Some("E") {
         return None;
     }
+
     let mut found = Installation { archive: ArchiveState::read(items.clone()), ..Installation::default() };
     for item in items {
         let mut rest = item.chars();
         let tag = rest.next();
         let value = rest.as_str();
         match tag {
-            Some('S') => (found.privileged, found.no_sudo) = (value != "-", value == "0"),
-            Some('D') => found.deploy_sh = value == "+",
-            Some('I') => found.unit = value == "+",
-            Some('L') => found.starts = Some(value.to_owned()),
+            Some('S') => {
+                found.privileged = value != "-";
+                found.no_sudo = value == "0";
+            }
+            Some('D') => found.has_deploy_sh = value == "+",
+            Some('I') => found.has_unit = value == "+",
+            Some('L') => found.exec_start_in_file = Some(value.to_owned()),
             Some('V' | 'U') => found.environment = Some(value.to_owned()),
-            Some('N') => found.shown = Some(value.to_owned()),
-            Some('F') => found.compose = Some(value.to_owned()),
-            Some('G') => found.docker = Some(value.to_owned()),
-            Some('R') => found.release = Some(value.to_owned()),
-            Some('W') => found.certs = value == "+",
-            Some('M') => found.mode = Some(value.to_owned()),
-            Some('P') => found.pid = value.parse().ok(),
-            Some('K') => found.store_key = value == "+",
-            Some('T') => found.terminal = value == "+",
-            Some('H') => found.user = Some(value == "+"),
-            Some('O') => found.dir_closed = value == "-",
-            Some('Q') => found.archive_closed = value == "-",
+            Some('N') => found.exec_start_loaded = Some(value.to_owned()),
+            Some('F') => found.compose_file = Some(value.to_owned()),
+            Some('G') => found.container_status = Some(value.to_owned()),
+            Some('R') => found.version_output = Some(value.to_owned()),
+            Some('W') => found.has_certs_dir = value == "+",
+            Some('M') => found.mode_file = Some(value.to_owned()),
+            Some('P') => found.unit_pid = value.parse().ok(),
+            Some('K') => found.has_store_key = value == "+",
+            Some('T') => found.can_provide_terminal = value == "+",
+            Some('H') => found.user_exists = Some(value == "+"),
+            Some('O') => found.install_dir_unwritable = value == "-",
+            Some('Q') => found.ca_dir_unwritable = value == "-",
             _ => {}
         }
     }
@@ -101,11 +105,12 @@ type Fault = (PortErrorKind, String);
 impl Installation {
     /// Returns the facts for the checks.
     pub(super) fn facts(&self, host: &DeployHost, kwbase: &KwbaseHost) -> ScriptFacts {
-        let (mode, unusable) = self.faults(host);
-        let mut unfit = mode.as_ref().map_or_else(Vec::new, |mode| self.unfit(mode, kwbase));
-        if self.archive_closed {
-            unfit.push(closed(host.ca_dir(), "the certificate archive is placed"));
+        let (mode, unusable) = self.mode_and_faults(host);
+        let mut unfit = mode.as_ref().map_or_else(Vec::new, |mode| self.join_obstacles(mode, kwbase));
+        if self.ca_dir_unwritable {
+            unfit.push(unwritable_directory_message(host.ca_dir(), "the certificate archive is placed"));
         }
+
         let authority = match &self.archive {
             ArchiveState::Absent | ArchiveState::Unusable(_) => None,
             ArchiveState::Unknown(why) => Some(Fact::Unknown(why.clone())),
@@ -122,9 +127,10 @@ impl Installation {
     }
 
     /// Returns the reason why the script's output file cannot be written. `show` needs no file, so this is
-    /// not among the `faults`.
+    /// not part of `mode_and_faults`.
     fn output_fault(&self, host: &DeployHost) -> Option<String> {
-        self.dir_closed.then(|| closed(&host.install_dir, "the script's output is kept"))
+        self.install_dir_unwritable
+            .then(|| unwritable_directory_message(&host.install_dir, "the script's output is kept"))
     }
 
     /// Returns the reason why the script cannot use the existing archive.
@@ -138,22 +144,23 @@ impl Installation {
     }
 
     /// Returns the parsed MODE file, and the reasons why the script cannot run.
-    fn faults(&self, host: &DeployHost) -> (Option<Mode>, Vec<Fault>) {
+    fn mode_and_faults(&self, host: &DeployHost) -> (Option<Mode>, Vec<Fault>) {
         let mut faults = Vec::new();
-        if !self.deploy_sh {
+        if !self.has_deploy_sh {
             let dir = &host.install_dir;
             let what = format!("{dir}/deploy.sh is not there or cannot be executed; correct install_dir");
             faults.push((PortErrorKind::NotFound, what));
         }
-        if !self.unit {
+        if !self.has_unit {
             let what =
                 "KWDB is not installed by the script there (no kaiwudb.service); run deploy.sh install first";
             faults.push((PortErrorKind::NotFound, what.to_owned()));
         }
+
         if !self.privileged {
             // The script would ask for the password, and then paste it into command lines.
-            let what = "the user may not run sudo without a password, which the script needs; allow it, or run commands \
-                        there as root";
+            let what = "the user may not run sudo without a password, which the script needs; allow it, or \
+                        run commands there as root";
             faults.push((PortErrorKind::Denied, what.to_owned()));
         }
         if self.no_sudo {
@@ -161,7 +168,8 @@ impl Installation {
                 "sudo is not installed, and the script calls it for everything, even as root; install it";
             faults.push((PortErrorKind::NotFound, what.to_owned()));
         }
-        let mode = match self.mode.as_deref().map(installed::mode) {
+
+        let mode = match self.mode_file.as_deref().map(installed::mode) {
             None => {
                 faults.push((PortErrorKind::NotFound, format!("{MODE_FILE} cannot be read")));
                 None
@@ -172,18 +180,20 @@ impl Installation {
             }
             Some(Ok(mode)) => Some(mode),
         };
+
         let container = mode.as_ref().is_some_and(|mode| mode.method == InstallMethod::Container);
-        if container && self.docker.is_none() {
-            let what = "it is a container installation, and docker does not answer there; the script calls it without sudo: \
-                        let commands run as root there, or as a user of the group docker";
+        if container && self.container_status.is_none() {
+            let what = "it is a container installation, and docker does not answer there; the script calls \
+                        it without sudo: let commands run as root there, or as a user of the group docker";
             faults.push((PortErrorKind::Denied, what.to_owned()));
         }
-        if container && !self.terminal {
+        if container && !self.can_provide_terminal {
             let what = "it is a container installation, so the script needs a terminal, but script(1) is \
              missing; install it (util-linux), or give the host the method kwbase with exec_prefix";
             faults.push((PortErrorKind::Unsupported, what.to_owned()));
         }
-        if self.pid.is_none() {
+
+        if self.unit_pid.is_none() {
             let what = format!("systemctl show {UNIT} returned no MainPID; check that the host runs systemd");
             faults.push((PortErrorKind::NotFound, what));
         }
@@ -192,27 +202,30 @@ impl Installation {
 
     /// Returns the parsed MODE file, or the first reason why the script cannot run.
     pub(super) fn usable(&self, host: &DeployHost) -> Result<Mode, PortError> {
-        match self.faults(host) {
-            (Some(mode), faults) if faults.is_empty() => Ok(mode),
-            (_, faults) => {
-                let (kind, what) = faults.into_iter().next().unwrap_or((PortErrorKind::Other, String::new()));
-                Err(PortError::new(kind, format!("deploy.sh on {}: {what}", host.name)))
-            }
+        let (mode, faults) = self.mode_and_faults(host);
+        if let Some(mode) = mode
+            && faults.is_empty()
+        {
+            return Ok(mode);
         }
+
+        let (kind, what) = faults.into_iter().next().unwrap_or((PortErrorKind::Other, String::new()));
+        Err(PortError::new(kind, format!("deploy.sh on {}: {what}", host.name)))
     }
 
     /// Returns `true` if the unit has a process, or the container runs without the unit.
     pub(super) fn runs(&self) -> bool {
-        self.pid.is_some_and(|pid| pid != 0) || self.docker.as_ref().is_some_and(|state| !state.is_empty())
+        self.unit_pid.is_some_and(|pid| pid != 0)
+            || self.container_status.as_ref().is_some_and(|state| !state.is_empty())
     }
 
     /// Returns the release of kwbase in the image.
     pub(super) fn build(&self) -> Fact<String> {
-        let Some(said) = &self.release else { return Fact::unknown("docker does not answer") };
-        match output::version(said) {
+        let Some(printed) = &self.version_output else { return Fact::unknown("docker does not answer") };
+        match output::version(printed) {
             Ok(version) => Fact::Known(version.build),
             Err(_) => {
-                let last = said.trim().lines().last().unwrap_or("nothing").escape_debug();
+                let last = printed.trim().lines().last().unwrap_or("nothing").escape_debug();
                 Fact::Unknown(format!("the image's kwbase version reports '{last}'"))
             }
         }
@@ -220,7 +233,7 @@ impl Installation {
 
     /// Returns the shared flags of the node of a container installation.
     pub(super) fn compose_flags(&self) -> Fact<SharedFlags> {
-        match &self.compose {
+        match &self.compose_file {
             Some(text) => compose::shared_flags(text, self.environment.as_deref()),
             None => Fact::unknown("its docker-compose.yml cannot be read"),
         }
@@ -228,73 +241,41 @@ impl Installation {
 
     /// Returns the reasons why `join` cannot add the configured node. A running node and the archive are
     /// checked elsewhere.
-    fn unfit(&self, mode: &Mode, kwbase: &KwbaseHost) -> Vec<String> {
+    fn join_obstacles(&self, mode: &Mode, kwbase: &KwbaseHost) -> Vec<String> {
         let mut faults = Vec::new();
-        match (mode.security, kwbase.secure()) {
-            (InstallSecurity::Insecure, false) | (InstallSecurity::Tls, true) => {}
-            (InstallSecurity::Tlcp, _) => {
-                faults.push("it is installed with tlcp, which this library does not support".to_owned());
-            }
-            // The script's start would wait for more than an hour.
-            (_, secure) => {
-                let (is, should) = if secure { ("insecure", "secure") } else { ("secure", "insecure") };
-                faults.push(format!(
-                    "it is installed {is} and the cluster is {should}, which join does not change: install it again"
-                ));
-            }
-        }
-        if kwbase.secure() && (self.store_key || mode.encrypted_store == Some(true)) {
+        faults.extend(security_mismatch(mode, kwbase));
+        if kwbase.secure() && (self.has_store_key || mode.encrypted_store == Some(true)) {
             faults.push(
-                "its store is encrypted, and the script would delete the key (sm4.key) with the certificates: give the host \
-                 the method kwbase"
+                "its store is encrypted, and the script would delete the key (sm4.key) with the \
+                 certificates: give the host the method kwbase"
                     .to_owned(),
             );
         }
+        faults.extend(install_method_mismatch(mode, kwbase));
+        faults.extend(store_mismatch(mode, kwbase));
+        faults.extend(address_mismatch(mode, kwbase));
+
         let container = mode.method == InstallMethod::Container;
-        match (container, kwbase.exec_prefix.is_empty()) {
-            (true, true) => faults.push(format!(
-                "it is a container installation, and the host is configured as bare metal: give it exec_prefix \
-                 = [\"docker\", \"exec\", \"-i\", \"{CONTAINER}\"] and program = \"{PROGRAM_IN_CONTAINER}\""
-            )),
-            (false, false) => faults.push(
-                "it is a bare-metal installation, but the host is configured with an exec_prefix: leave that out".to_owned(),
-            ),
-            _ => {}
-        }
-        // The check for old data must have covered the directory that the node will use.
-        if !kwbase.data_directories().contains(&mode.data_root.as_str()) {
+        if !container && self.user_exists == Some(false) {
             faults.push(format!(
-                "it is installed with its data in {} and the host is configured with stores {}: correct one of them",
-                mode.data_root,
-                kwbase.data_directories().join(", ")
-            ));
-        }
-        let planned = kwbase.rpc_address();
-        if planned.as_ref() != Some(&mode.address()) {
-            faults.push(format!(
-                "it is installed for the address {} and the host is configured with {}: correct one of them",
-                mode.address(),
-                planned.map_or("none".to_owned(), |a| a.to_string())
-            ));
-        }
-        if !container && self.user == Some(false) {
-            faults.push(format!(
-                "it is installed for the user '{}', who does not exist on the host: install it again, or create \
-                 the user",
+                "it is installed for the user '{}', who does not exist on the host: install it again, or \
+                 create the user",
                 mode.user.escape_debug()
             ));
         }
+
         // Skip these checks after any of the faults above, because they would report the same mismatch again.
         if faults.is_empty() {
             let fault =
                 if container { self.compose_fault(mode, kwbase) } else { self.unit_fault(mode, kwbase) };
             faults.extend(fault);
         }
-        if kwbase.secure() && !self.certs {
+
+        if kwbase.secure() && !self.has_certs_dir {
             let user = mode.certificates_owner().escape_debug();
             faults.push(format!(
-                "{CERTS_DIR} is not there, and the script makes the certificates in it: make it as the installer does \
-                 (as root: install -d -o {user} -g {user} {CERTS_DIR})"
+                "{CERTS_DIR} is not there, and the script makes the certificates in it: make it as the \
+                 installer does (as root: install -d -o {user} -g {user} {CERTS_DIR})"
             ));
         }
         faults
@@ -303,14 +284,14 @@ impl Installation {
     /// Returns the reason why a container installation would not start the configured node after the script
     /// has added its `--join` to the compose file.
     fn compose_fault(&self, mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
-        let composes =
-            |shown: &String| shown.split_whitespace().any(|word| word.ends_with("/docker-compose"));
-        if !self.shown.as_ref().is_some_and(composes) {
+        if !self.exec_start_loaded.as_deref().is_some_and(runs_docker_compose) {
             return Some(format!(
-                "its unit {UNIT} does not run docker-compose, as the installer's does: correct its ExecStart, or install again"
+                "its unit {UNIT} does not run docker-compose, as the installer's does: correct its \
+                 ExecStart, or install again"
             ));
         }
-        let Some(text) = &self.compose else {
+
+        let Some(text) = &self.compose_file else {
             return Some(
                 "its docker-compose.yml cannot be read: let the user read it (chmod 644)".to_owned(),
             );
@@ -323,21 +304,23 @@ impl Installation {
     /// `--join`.
     fn unit_fault(&self, mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
         let fault = |what: &str, cure: &str| Some(format!("its unit {UNIT} {what}: {cure}"));
-        let Some(text) = &self.starts else {
+
+        let Some(text) = &self.exec_start_in_file else {
             return fault("cannot be read", "let the user read its file (chmod 644)");
         };
-        let unexpanded = |command| StartLine::of(&Launch::of_unit(command, Err(String::new())).words);
-        let Some(line) = unexpanded(text) else {
+        let Some(line) = unexpanded_start_line(text) else {
             return fault("has no line that begins with ExecStart=", "write it, or install again");
         };
+
         // With a missing reload, a drop-in or a continuation line, the script would edit a line that is not
         // in effect.
-        if self.shown.as_deref().and_then(unexpanded).as_ref() != Some(&line) {
+        if self.exec_start_loaded.as_deref().and_then(unexpanded_start_line).as_ref() != Some(&line) {
             return fault(
                 "has a different command line in its file than systemd has loaded",
                 "run systemctl daemon-reload; ExecStart must be set only in that file, on one line",
             );
         }
+
         let words = split(text);
         if is_in_shell(&words) {
             return fault(
@@ -345,6 +328,7 @@ impl Installation {
                 "call kwbase itself",
             );
         }
+
         let expanded = self.environment.as_deref().map(|file| Environment::of_file(file).expand(words));
         let line = expanded.and_then(|words| StartLine::of(&words)).unwrap_or(line);
         if line.start_mode.as_ref() != Some(&mode.start_mode) {
@@ -353,6 +337,7 @@ impl Installation {
                 "correct its ExecStart, or install again",
             );
         }
+
         let (what, cure) = line.differs(&owner::described(kwbase), kwbase.secure(), None)?;
         fault(&what, cure)
     }
@@ -370,40 +355,113 @@ impl Installation {
             let message = format!("deploy.sh join on {}: {what}; nothing was started", host.name);
             Err(PortError::new(PortErrorKind::Config, message))
         };
+
         if self.runs() {
             return fail("KWDB runs there already, and may be a member: use another host".to_owned());
         }
         if mode.start_mode != *start {
-            let (is, should) = (&mode.start_mode, start);
+            let installed = &mode.start_mode;
             return fail(format!(
-                "the installation is for kwbase {is} and the cluster runs kwbase {should}: install it again with the \
-                 cluster's mode"
+                "the installation is for kwbase {installed} and the cluster runs kwbase {start}: install it \
+                 again with the cluster's mode"
             ));
         }
-        let mut unfit = self.unfit(&mode, kwbase);
+
+        let mut unfit = self.join_obstacles(&mode, kwbase);
         unfit.extend(self.output_fault(host));
         if !unfit.is_empty() {
             return fail(unfit.join("; "));
         }
+
         if let Some(fault) = self.archive_fault(host) {
             return fail(format!("{fault}: make it again on the node that holds the CA"));
         }
         if kwbase.secure() && self.archive == ArchiveState::Absent {
             let dir = host.ca_dir();
             return fail(format!(
-                "{dir}/{ARCHIVE} is not there: make the archive of ca.crt and ca.key on the node that holds the CA, and \
-                 put it there under exactly this name"
+                "{dir}/{ARCHIVE} is not there: make the archive of ca.crt and ca.key on the node that holds \
+                 the CA, and put it there under exactly this name"
             ));
         }
         Ok(mode)
     }
 }
 
+fn security_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
+    let (installed, cluster) = match (mode.security, kwbase.secure()) {
+        (InstallSecurity::Insecure, false) | (InstallSecurity::Tls, true) => return None,
+        (InstallSecurity::Tlcp, _) => {
+            return Some("it is installed with tlcp, which this library does not support".to_owned());
+        }
+        (InstallSecurity::Insecure, true) => ("insecure", "secure"),
+        (InstallSecurity::Tls, false) => ("secure", "insecure"),
+    };
+
+    // The script's start would wait for more than an hour.
+    Some(format!(
+        "it is installed {installed} and the cluster is {cluster}, which join does not change: install it \
+         again"
+    ))
+}
+
+/// A container installation needs an `exec_prefix`, and one on bare metal must not have one.
+fn install_method_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
+    let has_prefix = !kwbase.exec_prefix.is_empty();
+    match mode.method {
+        InstallMethod::Container if !has_prefix => Some(format!(
+            "it is a container installation, and the host is configured as bare metal: give it exec_prefix \
+             = [\"docker\", \"exec\", \"-i\", \"{CONTAINER}\"] and program = \"{PROGRAM_IN_CONTAINER}\""
+        )),
+        InstallMethod::Bare if has_prefix => Some(
+            "it is a bare-metal installation, but the host is configured with an exec_prefix: leave that out"
+                .to_owned(),
+        ),
+        _ => None,
+    }
+}
+
+/// The check for old data must have covered the directory that the node will use.
+fn store_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
+    let configured = kwbase.data_directories();
+    if configured.contains(&mode.data_root.as_str()) {
+        return None;
+    }
+
+    Some(format!(
+        "it is installed with its data in {} and the host is configured with stores {}: correct one of them",
+        mode.data_root,
+        configured.join(", ")
+    ))
+}
+
+fn address_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
+    let configured = kwbase.rpc_address();
+    if configured.as_ref() == Some(&mode.address()) {
+        return None;
+    }
+
+    Some(format!(
+        "it is installed for the address {} and the host is configured with {}: correct one of them",
+        mode.address(),
+        configured.map_or("none".to_owned(), |address| address.to_string())
+    ))
+}
+
+fn runs_docker_compose(exec_start: &str) -> bool {
+    exec_start.split_whitespace().any(|word| word.ends_with("/docker-compose"))
+}
+
+/// Parses the `ExecStart` of a unit, and leaves its variables as they are.
+fn unexpanded_start_line(exec_start: &str) -> Option<StartLine> {
+    let no_environment = Err(String::new());
+    StartLine::of(&Launch::of_unit(exec_start, no_environment).words)
+}
+
 /// Returns the message for a directory that is not writable.
-fn closed(dir: &str, what: &str) -> String {
+fn unwritable_directory_message(dir: &str, what: &str) -> String {
     format!(
-        "cannot create a file in {dir}, where {what}; create the directory and let the user write there, or run \
-         commands there as root"
+        "cannot create a file in {dir}, where {what}; create the directory and let the user write there, or \
+         run commands there as root"
     )
 }
 
@@ -580,7 +638,8 @@ mod tests {
 
     #[test]
     fn reports_every_obstacle_to_running_deploy_sh() {
-        let (host, insecure) = (DeployHost::new("n4", "/opt/k"), kwbase(Security::Insecure));
+        let host = DeployHost::new("n4", "/opt/k");
+        let insecure = kwbase(Security::Insecure);
         let good = answer(|t| t).facts(&host, &insecure);
         let address = Some("10.0.0.4".to_owned());
         let none = ScriptFacts {
@@ -627,7 +686,7 @@ mod tests {
         let output =
             std::process::Command::new(&argv[0]).args(&argv[1..]).env("PATH", path).output().unwrap();
         let found = read(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
-        assert!(found.store_key && !found.certs);
+        assert!(found.has_store_key && !found.has_certs_dir);
     }
 
     /// The directories in which the join writes are tested before anything changes.

@@ -13,7 +13,7 @@ use crate::ports::{CommandEnd, CommandOutput, PortError, PortErrorKind};
 use crate::topology::HostName;
 
 /// Number of last lines that an error shows.
-const LINES: usize = 6;
+const ERROR_LINES: usize = 6;
 
 /// A sub-command of `deploy.sh` that scaling uses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -70,14 +70,14 @@ pub struct ScriptOutput {
 /// Parses the output of a run of `command`.
 pub fn read(command: ScriptCommand, text: &str) -> ScriptOutput {
     let clean = clean(text);
-    let mut output = ScriptOutput { last: last_lines(text, LINES), ..ScriptOutput::default() };
+    let mut output = ScriptOutput { last: last_lines(text, ERROR_LINES), ..ScriptOutput::default() };
     for line in clean.lines().map(str::trim) {
         if let Some(rest) = line.strip_prefix(command.marker()) {
             output.completed = Some(rest.trim().to_owned());
         } else if let Some(rest) = line.strip_prefix("[ERROR]") {
-            output.errors.push(undated(rest).to_owned());
+            output.errors.push(strip_timestamp(rest).to_owned());
         } else if let Some(rest) = line.strip_prefix("[WARN]") {
-            output.warnings.push(undated(rest).to_owned());
+            output.warnings.push(strip_timestamp(rest).to_owned());
         } else if line == "Usage:" {
             output.usage = true;
         } else if matches!(line, "Invalid parameter" | "Miss option --addr") {
@@ -88,17 +88,16 @@ pub fn read(command: ScriptCommand, text: &str) -> ScriptOutput {
 }
 
 /// Removes the date and the time that `log_err` puts before its text.
-fn undated(text: &str) -> &str {
+fn strip_timestamp(text: &str) -> &str {
     let text = text.trim();
     let mut words = text.splitn(3, ' ');
-    let numeric = |word: Option<&str>, sign: char| {
-        word.is_some_and(|w| w.contains(sign) && w.chars().all(|c| c.is_ascii_digit() || c == sign))
-    };
-    if numeric(words.next(), '-') && numeric(words.next(), ':') {
-        words.next().unwrap_or_default().trim()
-    } else {
-        text
-    }
+    let has_timestamp = words.next().is_some_and(|date| is_digits_separated_by(date, '-'))
+        && words.next().is_some_and(|time| is_digits_separated_by(time, ':'));
+    if has_timestamp { words.next().unwrap_or_default().trim() } else { text }
+}
+
+fn is_digits_separated_by(word: &str, separator: char) -> bool {
+    word.contains(separator) && word.chars().all(|c| c.is_ascii_digit() || c == separator)
 }
 
 /// The reason why a run of `deploy.sh` failed.
@@ -113,8 +112,8 @@ pub enum DeployError {
     AlreadyRunning,
     /// `decommission` on a host on which KWDB does not run.
     #[error(
-        "KWDB does not run there, and deploy.sh decommission works only on a running node; start it, or give the \
-         host the method kwbase, which marks dead nodes too"
+        "KWDB does not run there, and deploy.sh decommission works only on a running node; start it, or \
+         give the host the method kwbase, which marks dead nodes too"
     )]
     NotRunning,
     /// The mode in line 2 of MODE cannot join a cluster.
@@ -126,14 +125,15 @@ pub enum DeployError {
     #[error("the script rejected the address to join ({0}); it accepts only an IPv4 address and a port")]
     Address(String),
     /// There is no archive, or it could not be used.
-    #[error("the certificates could not be made: {0}{cure}", cure = put_it_there(.0))]
+    #[error("the certificates could not be made: {0}{cure}", cure = missing_archive_cure(.0))]
     Certificates(String),
     /// The service did not start, or did not answer in time.
     #[error("the node did not start or did not answer in time ({0}); see the logs of the node")]
     Start(String),
     /// The node runs, but did not answer when the script checked.
     #[error(
-        "the node runs but had not joined when the script checked ({0}); the cluster's status shows whether it joins"
+        "the node runs but had not joined when the script checked ({0}); the cluster's status shows whether \
+         it joins"
     )]
     NotJoinedYet(String),
     /// kwbase did not mark the nodes.
@@ -148,15 +148,15 @@ pub enum DeployError {
     NumberUntold,
     /// The script could not use sudo.
     #[error(
-        "the script could not use sudo ({0}); let the user run sudo without a password, or run commands as root \
-         (the script waits only one second for passwordless sudo)"
+        "the script could not use sudo ({0}); let the user run sudo without a password, or run commands as \
+         root (the script waits only one second for passwordless sudo)"
     )]
     Sudo(String),
     /// The script could not write to its log, in which case it prints no error.
     #[error(
         "the script failed without a reason, because it could not write to its log {0}; remove that file \
-         (another user's run today may own it), or let the user of deploy.sh write there, and try again to see \
-         the reason"
+         (another user's run today may own it), or let the user of deploy.sh write there, and try again to \
+         see the reason"
     )]
     Unlogged(String),
     /// The script printed its usage, with exit code 0.
@@ -199,59 +199,62 @@ impl DeployError {
     /// been run directly.
     pub fn on(self, host: &HostName, command: ScriptCommand) -> PortError {
         if let Self::Decommission(text) = &self {
-            let said = CommandOutput {
+            let kwbase_output = CommandOutput {
                 end: CommandEnd::Exit(1),
                 stdout: String::new(),
                 stderr: text.clone(),
                 truncated: false,
             };
-            let inner = error::classify(host, "node decommission", &said);
+            let inner = error::classify(host, "node decommission", &kwbase_output);
             return PortError::new(inner.kind(), format!("{command} on {host}: {inner}"))
                 .with_source(Box::new(self));
         }
+
         PortError::new(self.kind(), format!("{command} on {host}: {self}"))
     }
 }
 
 /// Returns the cure if the archive is missing. Other errors come from kwbase, and explain themselves.
-fn put_it_there(why: &str) -> &'static str {
+fn missing_archive_cure(why: &str) -> &'static str {
     let absent = why.contains(ARCHIVE) && why.contains("No such file");
     if absent { "; put kaiwudb_certs.tar.gz with ca.crt and ca.key there" } else { "" }
 }
 
 /// Classifies an error message of the script.
-fn known(command: ScriptCommand, text: &str) -> DeployError {
-    let has = |words: &str| text.contains(words);
-    let text = || text.to_owned();
-    if has("does not exist. Please install KaiwuDB first") {
+fn classify_error(command: ScriptCommand, text: &str) -> DeployError {
+    if text.contains("does not exist. Please install KaiwuDB first") {
         DeployError::NotInstalled
-    } else if has("already running") {
+    } else if text.contains("already running") {
         DeployError::AlreadyRunning
-    } else if has("is not running") {
+    } else if text.contains("is not running") {
         DeployError::NotRunning
-    } else if has("mode is not supported") {
+    } else if text.contains("mode is not supported") {
         DeployError::ModeNotSupported
-    } else if has("Invalid parameter") || has("Miss option --addr") {
-        DeployError::Address(text())
-    } else if has("Incorrect password") || has("Can not use command: 'sudo bash'") {
-        DeployError::Sudo(text())
-    } else if has("Start KaiwuDB failed") {
-        DeployError::Start(text())
-    } else if has("Join to cluster failed") {
-        DeployError::NotJoinedYet(text())
-    } else if let Some((_, why)) =
-        text().split_once("Join failed:").filter(|_| command == ScriptCommand::Join)
+    } else if text.contains("Invalid parameter") || text.contains("Miss option --addr") {
+        DeployError::Address(text.to_owned())
+    } else if text.contains("Incorrect password") || text.contains("Can not use command: 'sudo bash'") {
+        DeployError::Sudo(text.to_owned())
+    } else if text.contains("Start KaiwuDB failed") {
+        DeployError::Start(text.to_owned())
+    } else if text.contains("Join to cluster failed") {
+        DeployError::NotJoinedYet(text.to_owned())
+    } else if command == ScriptCommand::Join
+        && let Some((_, why)) = text.split_once("Join failed:")
     {
         DeployError::Certificates(why.trim().to_owned())
-    } else if let Some((_, why)) = text().split_once("Decommission from cluster failed:") {
-        // The script passes only node ids, so a parse error means that it mistook an error message for one.
-        if why.contains("unable to parse") && why.contains("strconv.ParseInt") {
-            DeployError::NumberUntold
-        } else {
-            DeployError::Decommission(why.trim().to_owned())
-        }
+    } else if let Some((_, why)) = text.split_once("Decommission from cluster failed:") {
+        classify_decommission_error(why)
     } else {
-        DeployError::Failed(text())
+        DeployError::Failed(text.to_owned())
+    }
+}
+
+fn classify_decommission_error(why: &str) -> DeployError {
+    // The script passes only node ids, so a parse error means that it mistook an error message for one.
+    if why.contains("unable to parse") && why.contains("strconv.ParseInt") {
+        DeployError::NumberUntold
+    } else {
+        DeployError::Decommission(why.trim().to_owned())
     }
 }
 
@@ -259,9 +262,10 @@ fn known(command: ScriptCommand, text: &str) -> DeployError {
 pub fn judge(command: ScriptCommand, end: CommandEnd, text: &str) -> Result<String, DeployError> {
     let output = read(command, text);
     if let Some(error) = output.errors.last() {
-        return Err(known(command, error));
+        return Err(classify_error(command, error));
     }
-    match (output.completed, unlogged(text)) {
+
+    match (output.completed, unwritable_log(text)) {
         (Some(words), _) if end.success() => Ok(words),
         _ if output.usage => Err(DeployError::Usage),
         (None, Some(file)) => Err(DeployError::Unlogged(file)),
@@ -271,13 +275,15 @@ pub fn judge(command: ScriptCommand, end: CommandEnd, text: &str) -> Result<Stri
 
 /// Returns the path of the script's daily log if the shell could not open it. The script prints an error only
 /// after it has logged it.
-fn unlogged(text: &str) -> Option<String> {
+fn unwritable_log(text: &str) -> Option<String> {
     let clean = clean(text);
-    let of_a_day = |part: &&str| {
-        let date = part.rsplit_once("/log/").map(|(_, name)| name);
-        date.is_some_and(|d| d.len() == 10 && d.chars().all(|c| c.is_ascii_digit() || c == '-'))
-    };
-    clean.lines().flat_map(|line| line.split(": ")).find(of_a_day).map(str::to_owned)
+    clean.lines().flat_map(|line| line.split(": ")).find(|part| is_daily_log(part)).map(str::to_owned)
+}
+
+/// Returns `true` for a path that ends like `/log/2026-11-27`.
+fn is_daily_log(path: &str) -> bool {
+    let Some((_, date)) = path.rsplit_once("/log/") else { return false };
+    date.len() == 10 && date.chars().all(|c| c.is_ascii_digit() || c == '-')
 }
 
 /// Parses `decommission_progress`, which has a number of replicas. Use it only for display: the script also

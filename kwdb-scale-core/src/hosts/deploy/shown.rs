@@ -24,52 +24,65 @@ pub struct Shown {
 
 /// Parses the output of `show.sh`.
 pub(super) fn shown(stdout: &str) -> Shown {
-    let mut parts: BTreeMap<&str, String> = BTreeMap::new();
-    let (mut part, mut exit) = ("", None);
+    // Each of our lines begins a section, except the one with the exit code of `deploy.sh status`.
+    let mut sections: BTreeMap<&str, String> = BTreeMap::new();
+    let mut current = "";
+    let mut exit_code = None;
     for line in stdout.lines() {
         match reply::line(line) {
-            Some(("exit", code)) => (part, exit) = ("", code.parse().ok()),
-            Some((name, _)) => part = name,
+            Some(("exit", code)) => {
+                current = "";
+                exit_code = code.parse().ok();
+            }
+            Some((name, _)) => current = name,
             None => {
-                let text = parts.entry(part).or_default();
+                let text = sections.entry(current).or_default();
                 text.push_str(line);
                 text.push('\n');
             }
         }
     }
-    let text = |name: &str| parts.get(name).cloned().unwrap_or_default();
-    // A warning or a line of the script may precede the table.
-    let rows = |name: &str| {
-        let clean = plain_table(&clean(&text(name)));
-        let from = clean.find("id\t").or_else(|| clean.find("id,"));
-        from.and_then(|at| parse::node_status(clean.get(at..)?.trim_end()).ok()).unwrap_or_default()
-    };
-    let said = output::judge(ScriptCommand::Status, CommandEnd::Exit(exit.unwrap_or(0)), &text("status"));
+
+    let section = |name: &str| sections.get(name).map_or("", String::as_str);
+    let end = CommandEnd::Exit(exit_code.unwrap_or(0));
+    let status = output::judge(ScriptCommand::Status, end, section("status"));
     Shown {
-        running: said.ok().map(|words| !words.contains(" not ")),
-        cluster: rows("cluster"),
-        kw_status: rows("kw-status"),
-        progress: output::progress(&text("progress")),
+        running: status.ok().map(|words| !words.contains(" not ")),
+        cluster: parse_status_table(section("cluster")).unwrap_or_default(),
+        kw_status: parse_status_table(section("kw-status")).unwrap_or_default(),
+        progress: output::progress(section("progress")),
     }
+}
+
+fn parse_status_table(text: &str) -> Option<Vec<StatusRow>> {
+    let text = bordered_table_to_tsv(&clean(text));
+    // A warning or a line of the script may precede the table.
+    let header = text.find("id\t").or_else(|| text.find("id,"))?;
+    parse::node_status(text.get(header..)?.trim_end()).ok()
 }
 
 /// Converts a table with borders to TSV. kwbase draws borders on a terminal, which the script uses for
 /// containers.
 ///
 /// That terminal may echo the end of the input (`^@`) before the first word.
-fn plain_table(text: &str) -> String {
-    let id = |cell: &str| cell.split_whitespace().next_back().unwrap_or_default().to_owned();
-    if !text.lines().any(|line| line.split_once(" | ").is_some_and(|(first, _)| id(first) == "id")) {
+fn bordered_table_to_tsv(text: &str) -> String {
+    let bordered_rows = text.lines().filter_map(|line| line.split_once(" | "));
+    let has_header = bordered_rows.clone().any(|(first_cell, _)| last_word(first_cell) == "id");
+    if !has_header {
         return text.to_owned();
     }
-    let drawn = text.lines().filter_map(|line| line.split_once(" | "));
-    let lines: Vec<String> = drawn
-        .map(|(first, rest)| {
-            let rest = rest.split('|').map(|cell| cell.trim().to_owned());
-            std::iter::once(id(first)).chain(rest).collect::<Vec<_>>().join("\t")
-        })
-        .collect();
+
+    let mut lines = Vec::new();
+    for (first_cell, rest) in bordered_rows {
+        let mut cells = vec![last_word(first_cell)];
+        cells.extend(rest.split('|').map(str::trim));
+        lines.push(cells.join("\t"));
+    }
     lines.join("\n")
+}
+
+fn last_word(text: &str) -> &str {
+    text.split_whitespace().next_back().unwrap_or_default()
 }
 
 #[cfg(test)]
