@@ -16,7 +16,7 @@ use crate::certificate::Certificate;
 ///   openssl is missing or too old.
 ///
 /// If the user cannot read the archive, the function tries sudo, because `deploy.sh` opens it as root.
-pub(crate) fn function() -> String {
+pub(crate) fn shell_function() -> String {
     SCRIPT.replace("@PACKED@", &(PACKED_MAX + 1).to_string()).replace("@FILE@", &FILE_MAX.to_string())
 }
 
@@ -43,11 +43,11 @@ pub(crate) enum ArchiveState {
     /// sentence that begins with its path.
     Unusable(String),
     /// It has only `ca.crt` and `ca.key`. This is the CA's certificate.
-    Of(Box<Certificate>),
+    Usable(Box<Certificate>),
 }
 
 impl ArchiveState {
-    /// Parses the items of [`function`], and ignores others.
+    /// Parses the items of [`shell_function`], and ignores others.
     pub(crate) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Self {
         let item = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
         let listing = match item('A') {
@@ -80,7 +80,7 @@ impl ArchiveState {
         match item('B') {
             Some("no") => Self::Unusable("holds a ca.key that is not the key of its ca.crt".to_owned()),
             Some("none") => Self::Unusable("holds a ca.key that is not a private key".to_owned()),
-            _ => Self::Of(Box::new(certificate)),
+            _ => Self::Usable(Box::new(certificate)),
         }
     }
 
@@ -166,7 +166,7 @@ mod tests {
             ] {
                 fs::write(&file, packed(&[("./ca.crt", &crt), ("./ca.key", key)])).unwrap();
                 match (found(&shell, file.to_str().unwrap(), ""), fault) {
-                    (ArchiveState::Of(_), None) => {}
+                    (ArchiveState::Usable(_), None) => {}
                     (ArchiveState::Unusable(why), Some(words)) => {
                         assert!(why.contains(words), "{shell:?}: {why}")
                     }
@@ -208,7 +208,7 @@ mod tests {
 
     /// Inspects the archive at `path`, and asserts that the key is not printed.
     fn found(shell: &[&str], path: &str, more: &str) -> ArchiveState {
-        let script = format!("{COMMON}{more}{}archive \"$1\"", function());
+        let script = format!("{COMMON}{more}{}archive \"$1\"", shell_function());
         let output =
             Command::new(shell[0]).args(&shell[1..]).args(["-c", &script, "sh", path]).output().unwrap();
         assert!(output.stderr.is_empty(), "{shell:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -243,7 +243,7 @@ mod tests {
                 packed(&[("ca.crt", &both), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
-                let ArchiveState::Of(of) = found(&shell, path, "") else {
+                let ArchiveState::Usable(of) = found(&shell, path, "") else {
                     panic!("{shell:?}: a good archive")
                 };
                 assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::found::{self, ArchiveState};
-use super::on_host::{answer, content, leftover_paths};
+use super::on_host::{complete_stdout, file_in_reply, leftover_paths};
 use super::{Archive, CertificateSet, IssueOrder, archive, brief, check_tag};
 use crate::certificate::Certificate;
 use crate::host_facts::key_damage;
@@ -37,7 +37,7 @@ const SEEK: &str = include_str!("seek.sh");
 
 /// The contents of a certificate directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Look {
+pub(crate) struct DirectoryContents {
     pub(crate) state: CertificateState,
     pub(crate) leftovers: Vec<String>,
     /// The names of the files, with their modes as `ls` prints them.
@@ -51,7 +51,7 @@ pub(crate) struct Look {
     pub(crate) missing: Option<String>,
 }
 
-impl Look {
+impl DirectoryContents {
     fn from_reply(host: &KwbaseHost, dir: &str, reply: &Reply<'_>) -> Result<Self, PortError> {
         if reply.has("D") {
             let text = format!("{dir} on host {} is not readable by the user that runs kwbase", host.name);
@@ -78,9 +78,9 @@ impl Look {
             state,
             leftovers: leftover_paths(host, reply),
             files,
-            ca: content(reply, "ca.crt").map(str::to_owned),
-            node: content(reply, "node.crt").map(str::to_owned),
-            root: content(reply, "client.root.crt").map(str::to_owned),
+            ca: file_in_reply(reply, "ca.crt").map(str::to_owned),
+            node: file_in_reply(reply, "node.crt").map(str::to_owned),
+            root: file_in_reply(reply, "client.root.crt").map(str::to_owned),
             mismatches: key_mismatches(reply),
             missing: reply.one('M').map(str::to_owned),
         })
@@ -148,7 +148,7 @@ pub(crate) struct Staged {
 
 /// A certificate directory on a host.
 #[derive(Debug)]
-pub(crate) struct Installation<'a, H: HostTransport + ?Sized> {
+pub(crate) struct CertificateDirectory<'a, H: HostTransport + ?Sized> {
     pub(crate) transport: &'a Arc<H>,
     pub(crate) host: &'a KwbaseHost,
     pub(crate) dir: &'a str,
@@ -156,7 +156,7 @@ pub(crate) struct Installation<'a, H: HostTransport + ?Sized> {
     pub(crate) deadline: Duration,
 }
 
-impl<H: HostTransport + ?Sized> Installation<'_, H> {
+impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
     async fn run(
         &self,
         verb: &'static str,
@@ -190,14 +190,14 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         command.stdin = stdin;
         let output = self.transport.run(&self.host.name, &command).await?;
 
-        answer(self.host, verb_name(verb), output)
+        complete_stdout(self.host, verb_name(verb), output)
     }
 
     /// Inspects the directory. `made` is [`CertifyHost::made`](crate::ports::CertifyHost::made).
-    pub(crate) async fn look(&self, made: Option<&str>) -> Result<Look, PortError> {
+    pub(crate) async fn inspect(&self, made: Option<&str>) -> Result<DirectoryContents, PortError> {
         let stdout = self.run("look", &[made.unwrap_or_default()], None).await?;
         let reply = Reply::read(&stdout);
-        Look::from_reply(self.host, self.dir, &reply)
+        DirectoryContents::from_reply(self.host, self.dir, &reply)
     }
 
     /// Stages a set that was issued elsewhere. Returns the certificates as they were written.
@@ -228,7 +228,8 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         keep_ca_key: bool,
     ) -> Result<Staged, PortError> {
         let packed = pack_archive(archive, "")?;
-        let lifetime = super::lifetime(archive.authority(), order.now).unwrap_or_else(|| "43920h".to_owned());
+        let lifetime =
+            super::shortened_lifetime(archive.authority(), order.now).unwrap_or_else(|| "43920h".to_owned());
         let keep = yes_or_no(keep_ca_key);
         let fixed = ["archive", owner, keep, &self.host.program, &lifetime, archive::NAME];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();
@@ -240,7 +241,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
     fn parse_staged(&self, stdout: &str) -> Result<Staged, PortError> {
         let reply = &Reply::read(stdout);
         let file = |name: &str| {
-            content(reply, name).map(str::to_owned).ok_or_else(|| {
+            file_in_reply(reply, name).map(str::to_owned).ok_or_else(|| {
                 let text = format!("host {} did not return the {name} that was staged there", self.host.name);
                 PortError::new(PortErrorKind::Malformed, text)
             })
@@ -319,7 +320,7 @@ pub async fn put_archive<H: HostTransport + ?Sized>(
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    let directory = Installation { transport, host, dir, tag, deadline };
+    let directory = CertificateDirectory { transport, host, dir, tag, deadline };
     let packed = pack_archive(archive, owner)?;
     // The script checks the size, to detect an upload that a lost connection has truncated.
     let size = packed.len().to_string();
@@ -330,7 +331,7 @@ pub async fn put_archive<H: HostTransport + ?Sized>(
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct FoundArchive {
     /// `true` if the path exists.
-    pub(crate) there: bool,
+    pub(crate) exists: bool,
     /// The reasons why `deploy.sh join` could not use it, or would issue certificates of another CA.
     pub(crate) faults: Vec<String>,
     /// Partial uploads that an interruption left.
@@ -345,8 +346,8 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     (tag, authority): (&str, &str),
     deadline: Duration,
 ) -> Result<FoundArchive, PortError> {
-    let directory = Installation { transport, host, dir, tag, deadline };
-    let script = format!("{COMMON}{}{SEEK}", found::function());
+    let directory = CertificateDirectory { transport, host, dir, tag, deadline };
+    let script = format!("{COMMON}{}{SEEK}", found::shell_function());
     let stdout = directory.run_script(&script, "seek", &[archive::NAME], None).await?;
     let reply = Reply::read(&stdout);
 
@@ -356,16 +357,16 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
         ArchiveState::Absent => Some(format!("{place} is not there")),
         ArchiveState::Unknown(why) => Some(format!("{place} could not be inspected: {why}")),
         ArchiveState::Unusable(why) => Some(format!("{place} {why}")),
-        ArchiveState::Of(ca) if !ca.is_or_has(authority) => Some(format!(
+        ArchiveState::Usable(ca) if !ca.is_or_has(authority) => Some(format!(
             "{place} is from a different CA ({}) than the cluster's ({})",
             brief(&ca.fingerprint),
             brief(authority)
         )),
-        ArchiveState::Of(_) => None,
+        ArchiveState::Usable(_) => None,
     };
 
     Ok(FoundArchive {
-        there: found != ArchiveState::Absent,
+        exists: found != ArchiveState::Absent,
         faults: fault.into_iter().collect(),
         leftovers: leftover_paths(host, &reply),
     })
@@ -382,22 +383,22 @@ pub async fn remove_archive<H: HostTransport + ?Sized>(
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    remove_uploads(&Installation { transport, host, dir, tag, deadline }, "all").await
+    remove_uploads(&CertificateDirectory { transport, host, dir, tag, deadline }, "all").await
 }
 
 /// Removes the partial upload of an interrupted [`put_archive`], but not a complete archive. May be repeated.
-pub(crate) async fn remove_half<H: HostTransport + ?Sized>(
+pub(crate) async fn remove_partial_upload<H: HostTransport + ?Sized>(
     transport: &Arc<H>,
     host: &KwbaseHost,
     dir: &str,
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    remove_uploads(&Installation { transport, host, dir, tag, deadline }, "half").await
+    remove_uploads(&CertificateDirectory { transport, host, dir, tag, deadline }, "half").await
 }
 
 async fn remove_uploads<H: HostTransport + ?Sized>(
-    directory: &Installation<'_, H>,
+    directory: &CertificateDirectory<'_, H>,
     what: &str,
 ) -> Result<(), PortError> {
     directory.run("remove", &[archive::NAME, what], None).await.map(drop)

@@ -35,7 +35,7 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 
 pub use archive::{Archive, ArchiveError};
-pub(crate) use install::{Installation, find_archive, remove_half};
+pub(crate) use install::{CertificateDirectory, find_archive, remove_partial_upload};
 pub use install::{put_archive, remove_archive};
 pub use on_host::IssueOnHost;
 
@@ -171,7 +171,7 @@ mockall::mock! {
 ///
 /// `ca`, `node` and `root` are PEM texts, or `None` if the file is absent. Signatures are not verified here;
 /// TLS does that when they are used.
-pub(crate) fn faults(
+pub(crate) fn certificate_faults(
     ca: Option<&str>,
     node: Option<&str>,
     root: Option<&str>,
@@ -245,7 +245,7 @@ fn leaf_faults(
 impl CertificateSet {
     /// Returns one line for each way in which the set does not satisfy an order.
     pub fn faults(&self, order: &IssueOrder) -> Vec<String> {
-        let mut faults = faults(
+        let mut faults = certificate_faults(
             Some(&self.ca),
             Some(&self.node.certificate),
             Some(&self.root.certificate),
@@ -340,7 +340,7 @@ fn check_tag(tag: &str) -> Result<(), PortError> {
 
 /// Returns a `--lifetime` that ends an hour before the CA, if kwbase's default of 43920 hours would outlast
 /// it. kwbase refuses a certificate that outlasts its CA.
-fn lifetime(authority: &Certificate, now: Timestamp) -> Option<String> {
+fn shortened_lifetime(authority: &Certificate, now: Timestamp) -> Option<String> {
     const DEFAULT_HOURS: i64 = 43_920;
     let hours_left = authority.not_after.duration_since(now).as_hours();
     (hours_left <= DEFAULT_HOURS).then(|| format!("{}h", (hours_left - 1).max(1)))

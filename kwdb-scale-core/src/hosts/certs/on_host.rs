@@ -8,7 +8,7 @@ use base64ct::{Base64, Encoding};
 
 use super::{
     Archive, CertificateIssuer, CertificateSet, IssueOrder, IssuingAuthority, Pair, ROOT, archive, brief,
-    check_order, check_tag, lifetime,
+    check_order, check_tag, shortened_lifetime,
 };
 use crate::certificate::Certificate;
 use crate::fact::Fact;
@@ -86,7 +86,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         let line = self.host.script(what, argv);
 
         let output = self.transport.run(&self.host.name, &line.command(deadline)).await?;
-        answer(&self.host, verb_name(what), output)
+        complete_stdout(&self.host, verb_name(what), output)
     }
 
     /// Validates the order, and checks that the CA is the expected one. Returns its certificate.
@@ -110,7 +110,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
     }
 
     fn issued_file(&self, reply: &Reply<'_>, name: &str) -> Result<String, PortError> {
-        content(reply, name).map(str::to_owned).ok_or_else(|| {
+        file_in_reply(reply, name).map(str::to_owned).ok_or_else(|| {
             let text = format!("host {} did not return {name}", self.host.name);
             PortError::new(PortErrorKind::Malformed, text)
         })
@@ -134,7 +134,7 @@ fn verb_name(what: &'static str) -> &'static str {
 
 /// Returns a script's complete reply. The standard output of a failed script is not shown, because it may
 /// contain keys.
-pub(super) fn answer(
+pub(super) fn complete_stdout(
     host: &KwbaseHost,
     what: &'static str,
     output: CommandOutput,
@@ -151,7 +151,7 @@ pub(super) fn answer(
 }
 
 /// Returns the contents of a file in a reply.
-pub(super) fn content<'a>(reply: &Reply<'a>, name: &str) -> Option<&'a str> {
+pub(super) fn file_in_reply<'a>(reply: &Reply<'a>, name: &str) -> Option<&'a str> {
     reply.all('F').find_map(|file| file.strip_prefix(name)?.strip_prefix(':'))
 }
 
@@ -162,7 +162,7 @@ pub(super) fn leftover_paths(host: &KwbaseHost, reply: &Reply<'_>) -> Vec<String
 
 /// Returns the `ca.crt` in a reply, or the reason why it cannot be used.
 fn parse_ca_certificate(reply: &Reply<'_>) -> Result<Certificate, String> {
-    let pem = content(reply, "ca.crt")
+    let pem = file_in_reply(reply, "ca.crt")
         .ok_or("the file does not exist, or the user that runs commands there cannot read it (sudo)")?;
     let certificate = Certificate::from_pem(pem).map_err(|e| e.to_string())?;
     if !certificate.is_ca {
@@ -209,7 +209,7 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
 
     async fn issue(&self, order: &IssueOrder) -> Result<CertificateSet, PortError> {
         let ca = self.check_order_and_ca(order).await?;
-        let lifetime = lifetime(&ca, order.now).unwrap_or_else(|| "43920h".to_owned());
+        let lifetime = shortened_lifetime(&ca, order.now).unwrap_or_else(|| "43920h".to_owned());
 
         let fixed = [self.host.program.as_str(), lifetime.as_str(), ROOT];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();

@@ -149,9 +149,9 @@ impl Machine {
         self.root.join("etc/my certs")
     }
 
-    fn there(&self) -> Installation<'_, Here> {
+    fn there(&self) -> CertificateDirectory<'_, Here> {
         let Security::Certs { certs_dir } = &self.host.security else { unreachable!() };
-        Installation {
+        CertificateDirectory {
             transport: &self.transport,
             host: &self.host,
             dir: certs_dir,
@@ -220,10 +220,10 @@ async fn certificates_are_installed_and_restored() {
         let there = machine.there();
         let ca = there.stage(&set, "").await.unwrap().ca;
         assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, authority());
-        assert_eq!(there.look(None).await.unwrap().leftovers.len(), 1, "staged, nothing replaced");
+        assert_eq!(there.inspect(None).await.unwrap().leftovers.len(), 1, "staged, nothing replaced");
         there.commit(old, !old).await.unwrap();
         machine.is_new();
-        let look = there.look(None).await.unwrap();
+        let look = there.inspect(None).await.unwrap();
         assert_eq!(look.key_faults(), Vec::<String>::new());
         assert!(look.leftovers.is_empty() && look.has("node.crt"));
         if old {
@@ -241,7 +241,7 @@ async fn certificates_are_installed_and_restored() {
         machine.is_new();
         for _ in 0..2 {
             there.restore(!old, false, None).await.unwrap();
-            if old { machine.is_old() } else { assert!(!there.look(None).await.unwrap().has("node.crt")) }
+            if old { machine.is_old() } else { assert!(!there.inspect(None).await.unwrap().has("node.crt")) }
         }
     }
 }
@@ -322,7 +322,7 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
                 fs::rename(new.join("node.crt"), machine.dir().join("node.crt")).unwrap();
             }
-            let look = there.look(None).await.unwrap();
+            let look = there.inspect(None).await.unwrap();
             let half = stop != "staged";
             assert_eq!(look.state == CertificateState::Half, half, "{stop}");
             assert!(!look.leftovers.is_empty(), "{stop}");
@@ -333,7 +333,7 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 there.clean().await.unwrap();
                 if half { machine.is_new() } else { machine.is_old() }
             }
-            assert!(there.look(None).await.unwrap().leftovers.is_empty(), "{stop}");
+            assert!(there.inspect(None).await.unwrap().leftovers.is_empty(), "{stop}");
         }
     }
 }
@@ -352,7 +352,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
                 _ => {}
             }
             let there = machine.there();
-            let made = there.look(None).await.unwrap().missing;
+            let made = there.inspect(None).await.unwrap().missing;
             let topmost = match before {
                 "nothing" => Some(&etc),
                 "above" => Some(&machine.dir()),
@@ -379,7 +379,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
                 assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
                 let _ = made.is_some() && before == "nothing" && fs::remove_dir(machine.dir()).is_ok();
                 // The empty directory is reported as a leftover, or no later run would remove it.
-                let left = there.look(made).await.unwrap().leftovers;
+                let left = there.inspect(made).await.unwrap().leftovers;
                 assert_eq!(left.len(), usize::from(made.is_some()), "{left:?}");
             }
             for _ in 0..2 {
@@ -391,19 +391,19 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
                     "{stop} {before}"
                 );
             }
-            assert_eq!(there.look(made).await.unwrap().leftovers, Vec::<String>::new(), "{stop} {before}");
+            assert_eq!(there.inspect(made).await.unwrap().leftovers, Vec::<String>::new(), "{stop} {before}");
         }
     }
     let machine = Machine::new("made, and used by others");
     let there = machine.there();
-    let made = there.look(None).await.unwrap().missing;
+    let made = there.inspect(None).await.unwrap().missing;
     let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
     there.stage(&set, "").await.unwrap();
     there.commit(false, true).await.unwrap();
     fs::write(machine.dir().join("sm4.key"), "kept").unwrap();
     there.restore(true, false, made.as_deref()).await.unwrap();
     assert_eq!(machine.read("sm4.key"), "kept");
-    let look = there.look(made.as_deref()).await.unwrap();
+    let look = there.inspect(made.as_deref()).await.unwrap();
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
 }
 
@@ -432,7 +432,7 @@ async fn a_second_staging_waits_for_the_first() {
     let made: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(made, ["create-node", "create-client", "create-node", "create-client"]);
     machine.there().commit(false, true).await.unwrap();
-    assert!(machine.there().look(None).await.unwrap().leftovers.is_empty());
+    assert!(machine.there().inspect(None).await.unwrap().leftovers.is_empty());
 }
 
 #[tokio::test]
@@ -449,7 +449,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         there.commit(false, true).await.unwrap();
         assert_eq!(machine.dir().join("ca.key").exists(), keep);
         assert!(!machine.dir().join(archive::NAME).exists());
-        assert_eq!(there.look(None).await.unwrap().key_faults(), Vec::<String>::new());
+        assert_eq!(there.inspect(None).await.unwrap().key_faults(), Vec::<String>::new());
         there.restore(true, keep, None).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
 
@@ -468,7 +468,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
                 find_archive(&machine.transport, &machine.host, dir, (TAG, authority), deadline).await;
             let found = found.unwrap();
             assert_eq!(found.leftovers, Vec::<String>::new());
-            (found.there, found.faults.join("\n"))
+            (found.exists, found.faults.join("\n"))
         };
         assert_eq!(of(&dir, &archive.authority().fingerprint).await, (true, String::new()));
         let (there, faults) = of(&dir, &"cd".repeat(32)).await;
@@ -603,7 +603,7 @@ fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     let names = node_names(wanted, &["0.0.0.0".to_owned()]);
     assert_eq!(names, ["n5.example.com", "::1", "10.0.0.5", "127.0.0.1", "localhost", "0.0.0.0"]);
     let ca = Certificate::from_pem(&data("ca.crt")).unwrap();
-    assert_eq!(lifetime(&ca, ca.not_before), None);
+    assert_eq!(shortened_lifetime(&ca, ca.not_before), None);
     let late = ca.not_after - jiff::SignedDuration::from_hours(100);
-    assert_eq!(lifetime(&ca, late).as_deref(), Some("99h"));
+    assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
 }

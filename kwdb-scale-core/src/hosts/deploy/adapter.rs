@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use super::host::DeployHost;
 use super::look::{self, Installation};
 use super::output::{self, DeployError, ScriptCommand};
-use super::shown::{Shown, shown};
+use super::shown::{Shown, parse_shown};
 use super::{CERTS_DIR, UNIT, compose};
 use crate::fact::Fact;
 use crate::host_facts::{CONTAINER, InstallMethod, Owner};
@@ -41,7 +41,7 @@ const SHOW_SCRIPT: &str = include_str!("show.sh");
 const LEFTOVERS_SCRIPT: &str = include_str!("leftovers.sh");
 
 /// Time limit of a read-only command.
-pub(super) const LOOK: Duration = Duration::from_secs(30);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The script prints some hundred bytes.
 const OUTPUT_MAX: usize = 1 << 20;
 /// Marking a node has three parts: the inspection, the script, and the count of replicas. They share the
@@ -90,7 +90,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
                     compose::CERTS.clone_into(certs_dir);
                 }
             }
-            kwbase.describe(configured);
+            kwbase.replace_host(configured);
 
             if let Some(twice) = map.insert(host.name.clone(), host) {
                 return Err(HostError::twice(twice.name));
@@ -99,7 +99,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
 
         let mut on_machines = kwbase.clone();
         for host in machines {
-            on_machines.describe(host);
+            on_machines.replace_host(host);
         }
         Ok(Self { kwbase, machines: on_machines, hosts: map })
     }
@@ -120,21 +120,21 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             return Err(PortError::new(PortErrorKind::Config, message));
         };
 
-        let kwbase = self.kwbase.known(host)?;
-        let mode = self.look(deploy, kwbase).await?.usable(deploy)?;
+        let kwbase = self.kwbase.require_host(host)?;
+        let mode = self.inspect_installation(deploy, kwbase).await?.check_usable(deploy)?;
         let argv = script_argv(SHOW_SCRIPT, [deploy.install_dir.clone(), terminal_argument(mode.method)]);
-        let output = self.kwbase.script(kwbase, (argv, kwbase.env.clone()), 2 * LOOK).await?;
-        Ok(shown(&output.stdout))
+        let output = self.kwbase.run_script(kwbase, argv, 2 * READ_TIMEOUT).await?;
+        Ok(parse_shown(&output.stdout))
     }
 
-    pub(super) async fn look(
+    pub(super) async fn inspect_installation(
         &self,
         host: &DeployHost,
         kwbase: &KwbaseHost,
     ) -> Result<Installation, PortError> {
-        let argv = look::also(host, kwbase).alone();
-        let output = self.kwbase.script(kwbase, (argv, kwbase.env.clone()), LOOK).await?;
-        look::read(Reply::read(&output.stdout).items().iter().copied()).ok_or_else(|| {
+        let argv = look::inspection_script(host, kwbase).alone();
+        let output = self.kwbase.run_script(kwbase, argv, READ_TIMEOUT).await?;
+        look::parse_installation(Reply::read(&output.stdout).items().iter().copied()).ok_or_else(|| {
             let message = format!("the inspection of the installation on {} was cut off", host.name);
             PortError::new(PortErrorKind::Malformed, message)
         })
@@ -142,16 +142,18 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
 
     /// Returns the paths that an interrupted join left on a host, each with the host's name. With
     /// `take_back`, cleans them up first.
-    pub(super) async fn remains(&self, host: &DeployHost, take_back: bool) -> Result<Vec<String>, PortError> {
-        let kwbase = self.kwbase.known(&host.name)?;
+    pub(super) async fn join_leftovers(
+        &self,
+        host: &DeployHost,
+        take_back: bool,
+    ) -> Result<Vec<String>, PortError> {
+        let kwbase = self.kwbase.require_host(&host.name)?;
         let verb = if take_back { "take-back" } else { "look" };
         let keep = if host.keep_ca_key { "keep" } else { "" };
         let dir = host.install_dir.trim_end_matches('/');
         let arguments = [verb, dir, host.root.as_str(), keep].map(str::to_owned);
-        let output = self
-            .kwbase
-            .script(kwbase, (script_argv(LEFTOVERS_SCRIPT, arguments), kwbase.env.clone()), LOOK)
-            .await?;
+        let output =
+            self.kwbase.run_script(kwbase, script_argv(LEFTOVERS_SCRIPT, arguments), READ_TIMEOUT).await?;
 
         let reply = Reply::read(&output.stdout);
         if !reply.is_complete() {
@@ -162,9 +164,9 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     }
 
     /// Finds a running `deploy.sh join` on a host, or our script around it.
-    pub(super) async fn joining(&self, deploy: &DeployHost) -> Result<Option<String>, PortError> {
+    pub(super) async fn find_running_join(&self, deploy: &DeployHost) -> Result<Option<String>, PortError> {
         let groups = script_search_words(deploy, ScriptCommand::Join);
-        let host = self.kwbase.known(&deploy.name)?;
+        let host = self.kwbase.require_host(&deploy.name)?;
         self.kwbase.find_running_command(host, "deploy.sh join", &groups).await
     }
 
@@ -191,7 +193,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let transport = self.kwbase.transport();
         let text = transport.get(&host.name, file, OUTPUT_MAX).await?;
 
-        let rm = Command::new(["rm", "-f", file]).deadline(LOOK);
+        let rm = Command::new(["rm", "-f", file]).deadline(READ_TIMEOUT);
         if let Err(e) = transport.run(&host.name, &rm).await {
             tracing::info!(host = %host.name, file, error = %e.chain(), "an output file was left");
         }
@@ -213,12 +215,13 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let targets = self.unmarked_deploy_hosts(via, nodes, &rows)?;
 
         // Check all hosts before any node is marked.
-        let installations = join_all(targets.iter().map(|(deploy, host)| self.look(deploy, host))).await;
+        let installations =
+            join_all(targets.iter().map(|(deploy, host)| self.inspect_installation(deploy, host))).await;
         let mut checked = Vec::new();
         for ((deploy, host), installation) in targets.into_iter().zip(installations) {
             let installation = installation?;
-            let mode = installation.usable(deploy)?;
-            if !installation.runs() {
+            let mode = installation.check_usable(deploy)?;
+            if !installation.is_running() {
                 return Err(DeployError::NotRunning.on(&deploy.name, ScriptCommand::Decommission));
             }
             check_marks_only_targets(deploy, &mode.host, &rows, nodes)?;
@@ -296,9 +299,9 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         begun: &BegunMark,
     ) -> Result<Option<String>, PortError> {
         const WHAT: &str = "deploy.sh decommission";
-        let host = self.kwbase.known(&deploy.name)?;
+        let host = self.kwbase.require_host(&deploy.name)?;
 
-        let mut groups = search::marking(begun);
+        let mut groups = search::for_mark(begun);
         // Do not match `--host`: the script connects to the node itself, by the loopback address.
         groups.truncate(2);
         if let Some(found) = self.kwbase.find_running_command(host, WHAT, &groups).await? {
@@ -326,9 +329,9 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     /// only logged.
     async fn tidy_after_decommission<'a>(&self, hosts: impl Iterator<Item = &'a DeployHost>) {
         let tidied = hosts.map(|deploy| async move {
-            let kwbase = self.kwbase.known(&deploy.name)?;
+            let kwbase = self.kwbase.require_host(&deploy.name)?;
             let argv = script_argv(TIDY_SCRIPT, [deploy.install_dir.clone()]);
-            self.kwbase.script(kwbase, (argv, kwbase.env.clone()), LOOK).await
+            self.kwbase.run_script(kwbase, argv, READ_TIMEOUT).await
         });
         for error in join_all(tidied).await.into_iter().filter_map(Result::err) {
             tracing::info!(error = %error.chain(), "the loop of deploy.sh decommission may still be running");
@@ -372,7 +375,7 @@ fn output_file(deploy: &DeployHost, command: ScriptCommand) -> String {
 }
 
 /// Matches a run of `deploy.sh`, or our script around it.
-fn script_search_words(deploy: &DeployHost, command: ScriptCommand) -> search::Groups {
+fn script_search_words(deploy: &DeployHost, command: ScriptCommand) -> search::WordGroups {
     let dir = deploy.install_dir.trim_end_matches('/');
     let file = output_file(deploy, command);
     let program = [format!("{dir}/deploy.sh"), format!("{}/deploy.sh", deploy.install_dir), file.clone()];
@@ -537,7 +540,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
         let statuses = self.kwbase.recommission(via, nodes, deadline).await?;
 
         if !self.hosts.is_empty() {
-            let rows = self.kwbase.status_rows(via, LOOK).await.unwrap_or_default();
+            let rows = self.kwbase.status_rows(via, READ_TIMEOUT).await.unwrap_or_default();
             let hosts = rows
                 .iter()
                 .filter(|row| nodes.contains(&row.node_id))
@@ -571,19 +574,19 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         let Some(deploy) = self.hosts.get(host) else { return self.kwbase.inspect(host).await };
-        let kwbase = self.kwbase.known(host)?;
+        let kwbase = self.kwbase.require_host(host)?;
 
         // Also inspect what the script needs, in the same command.
-        let extra = look::also(deploy, kwbase);
-        let (mut facts, extra_items) = self.machines.inspect_also(host, Some(extra)).await?;
+        let extra = look::inspection_script(deploy, kwbase);
+        let (mut facts, extra_items) = self.machines.inspect_with_script(host, Some(extra)).await?;
         let script = match extra_items {
             Fact::Known(items) => {
-                let found = look::read(items.iter().map(String::as_str));
+                let found = look::parse_installation(items.iter().map(String::as_str));
                 // The probe ran outside the container, so these come from the image and the compose file.
                 if let Some(found) = &found
                     && !kwbase.exec_prefix.is_empty()
                 {
-                    facts.build = found.build();
+                    facts.build = found.image_release();
                     facts.start_flags = Some(found.compose_flags());
                 }
                 let script_facts = found.map(|found| found.facts(deploy, kwbase));
@@ -598,10 +601,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         let Some(deploy) = self.hosts.get(&node.host) else { return self.kwbase.start(node).await };
-        let kwbase = self.kwbase.known(&node.host)?;
+        let kwbase = self.kwbase.require_host(&node.host)?;
         let seeds = usable_seeds(kwbase, &node.join)?;
-        let installation = self.look(deploy, kwbase).await?;
-        let mode = installation.fit_to_join(deploy, kwbase, &node.mode)?;
+        let installation = self.inspect_installation(deploy, kwbase).await?;
+        let mode = installation.check_can_join(deploy, kwbase, &node.mode)?;
 
         let argv = join_argv(deploy, kwbase, &mode, seeds, node.deadline)?;
         let file = output_file(deploy, ScriptCommand::Join);
@@ -662,11 +665,11 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let Some(deploy) = self.hosts.get(&job.host) else { return self.kwbase.clear_data(job).await };
-        let kwbase = self.kwbase.known(&job.host)?;
+        let kwbase = self.kwbase.require_host(&job.host)?;
 
         // A node in a container names its store by another path, so the clearing script might not recognise
         // it.
-        if !kwbase.exec_prefix.is_empty() && self.look(deploy, kwbase).await?.runs() {
+        if !kwbase.exec_prefix.is_empty() && self.inspect_installation(deploy, kwbase).await?.is_running() {
             let message = format!("KWDB runs on host {}, and may be a member; nothing was cleared", job.host);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
@@ -700,7 +703,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         if let BegunWork::Start(host) = begun
             && let Some(deploy) = self.hosts.get(host)
-            && let Some(found) = self.joining(deploy).await?
+            && let Some(found) = self.find_running_join(deploy).await?
         {
             return Ok(Some(found));
         }

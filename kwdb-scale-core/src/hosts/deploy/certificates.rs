@@ -6,9 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::DeployHost;
-use super::adapter::{DeployScript, LOOK};
+use super::adapter::{DeployScript, READ_TIMEOUT};
 use crate::fact::Fact;
-use crate::hosts::certs::{archive, brief, find_archive, put_archive, remove_archive, remove_half};
+use crate::hosts::certs::{archive, brief, find_archive, put_archive, remove_archive, remove_partial_upload};
 use crate::hosts::command::{KwbaseHost, Security};
 use crate::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, CertificateState, CertifyHost, HostTransport,
@@ -35,7 +35,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             Err(PortError::new(PortErrorKind::Config, text))
         };
 
-        let machine = self.machines.known(&job.host)?;
+        let machine = self.machines.require_host(&job.host)?;
         if !matches!(machine.security, Security::Certs { .. }) {
             return fail("it is configured insecure and needs no certificates");
         }
@@ -71,23 +71,28 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
 
         // Check for a running join first. If there is none, the files that are found afterwards are real
         // leftovers.
-        let joining = match self.joining(deploy).await {
+        let joining = match self.find_running_join(deploy).await {
             Ok(found) => found.map(Fact::Known),
             Err(e) => Some(Fact::Unknown(e.chain())),
         };
 
-        let found =
-            find_archive(self.transport(), &machine, deploy.ca_dir(), (&job.tag, &job.authority), LOOK)
-                .await?;
+        let found = find_archive(
+            self.transport(),
+            &machine,
+            deploy.ca_dir(),
+            (&job.tag, &job.authority),
+            READ_TIMEOUT,
+        )
+        .await?;
         let mut leftovers = found.leftovers;
-        leftovers.extend(self.kwbase.issuing()?.issuer.leftovers(&job.tag, LOOK).await?);
+        leftovers.extend(self.kwbase.require_authority()?.issuer.leftovers(&job.tag, READ_TIMEOUT).await?);
 
         Ok(CertificateFacts {
             state: CertificateState::Untouched,
-            present: if found.there { vec![archive::NAME.to_owned()] } else { Vec::new() },
+            present: if found.exists { vec![archive::NAME.to_owned()] } else { Vec::new() },
             faults: found.faults,
             leftovers,
-            remains: self.remains(deploy, false).await?,
+            remains: self.join_leftovers(deploy, false).await?,
             joining,
             missing: None,
             kept: format!("{}/etc/kaiwudb/before-join on host {}", deploy.root, job.host),
@@ -103,25 +108,25 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         let transport = self.transport();
 
         // The user who issues the certificates there must be able to read the key.
-        let mode = self.look(deploy, &machine).await?.usable(deploy)?;
+        let mode = self.inspect_installation(deploy, &machine).await?.check_usable(deploy)?;
         let user = mode.certificates_owner();
 
         // An existing archive is kept if it is usable. One from before the operation is never replaced.
         let found =
             find_archive(transport, &machine, deploy.ca_dir(), (&job.tag, &job.authority), command_limit)
                 .await?;
-        if found.there && found.faults.is_empty() {
+        if found.exists && found.faults.is_empty() {
             return Ok(());
         }
-        if found.there && !job.fresh {
+        if found.exists && !job.fresh {
             let text =
                 format!("host {}: {}; it was left there; move it away", job.host, found.faults.join("; "));
             return Err(PortError::new(PortErrorKind::Config, text));
         }
 
-        let issuer = &self.kwbase.issuing()?.issuer;
+        let issuer = &self.kwbase.require_authority()?.issuer;
         issuer.clean(&job.tag, command_limit).await?;
-        let order = self.kwbase.order(job, transfer_limit)?;
+        let order = self.kwbase.issue_order(job, transfer_limit)?;
         let archive = issuer.archive(&order).await?;
         let fingerprint = &archive.authority().fingerprint;
         if *fingerprint != job.authority {
@@ -145,12 +150,12 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         };
 
         let command_limit = job.deadline / 2;
-        self.remains(deploy, true).await?;
+        self.join_leftovers(deploy, true).await?;
         // Keep an archive that was there before the operation.
         if job.fresh {
             remove_archive(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
         }
-        self.kwbase.issuing()?.issuer.clean(&job.tag, command_limit).await
+        self.kwbase.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
@@ -159,7 +164,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         };
 
         let command_limit = job.deadline / 2;
-        remove_half(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
-        self.kwbase.issuing()?.issuer.clean(&job.tag, command_limit).await
+        remove_partial_upload(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
+        self.kwbase.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
 }

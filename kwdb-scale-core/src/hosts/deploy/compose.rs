@@ -21,7 +21,7 @@ const REINSTALL_CURE: &str = "correct it, or install again";
 
 /// Returns the reason and the cure if the file would not start the configured node after the script has added
 /// its `--join`.
-pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
+pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
     let starts: Vec<&str> = text.lines().filter(|line| line.contains(PROGRAM_IN_CONTAINER)).collect();
     let [start] = starts[..] else {
         let what = format!(
@@ -42,7 +42,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
     }
 
     // The command names the store and the certificates by their paths in the container.
-    let described = owner::described(kwbase);
+    let described = owner::expected_start_values(kwbase);
     let inside = Described {
         stores: vec![STORE.to_owned()],
         certs_dir: kwbase.secure().then(|| CERTS.to_owned()),
@@ -198,7 +198,7 @@ services:
         let mode = installed::mode(mode).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: CERTS.into() });
         host.advertise_addr = Some("10.0.0.4:26258".into());
-        let told = |text: &str, host: &KwbaseHost| fault(text, &mode, host);
+        let told = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
         assert_eq!(told(FILE, &host), None);
         for (from, to, words) in [
             ("/kaiwudb/bin/kwbase  start", "/bin/true", "has 0 lines with"),

@@ -55,14 +55,14 @@ pub(super) struct Installation {
 }
 
 /// Returns the inspection script, to add to the probe or to run alone.
-pub(super) fn also(host: &DeployHost, kwbase: &KwbaseHost) -> ExtraScript {
+pub(super) fn inspection_script(host: &DeployHost, kwbase: &KwbaseHost) -> ExtraScript {
     let archive = if kwbase.secure() { host.ca_dir().trim_end_matches('/') } else { "" };
     let paths = [&host.install_dir, archive, &host.root].map(str::to_owned);
-    ExtraScript { script: format!("{}{SCRIPT}", found::function()), arguments: paths.into() }
+    ExtraScript { script: format!("{}{SCRIPT}", found::shell_function()), arguments: paths.into() }
 }
 
 /// Parses the items of the reply. Returns `None` if it is truncated.
-pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<Installation> {
+pub(super) fn parse_installation<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<Installation> {
     if items.clone().last() != Some("E") {
         return None;
     }
@@ -114,7 +114,7 @@ impl Installation {
         let authority = match &self.archive {
             ArchiveState::Absent | ArchiveState::Unusable(_) => None,
             ArchiveState::Unknown(why) => Some(Fact::Unknown(why.clone())),
-            ArchiveState::Of(ca) => Some(Fact::Known(ca.fingerprint.clone())),
+            ArchiveState::Usable(ca) => Some(Fact::Known(ca.fingerprint.clone())),
         };
         ScriptFacts {
             unusable: unusable.into_iter().map(|(_, what)| what).chain(self.output_fault(host)).collect(),
@@ -139,7 +139,7 @@ impl Installation {
             ArchiveState::Unusable(why) => {
                 Some(format!("{}/{ARCHIVE} {why}", host.ca_dir().trim_end_matches('/')))
             }
-            ArchiveState::Absent | ArchiveState::Unknown(_) | ArchiveState::Of(_) => None,
+            ArchiveState::Absent | ArchiveState::Unknown(_) | ArchiveState::Usable(_) => None,
         }
     }
 
@@ -201,7 +201,7 @@ impl Installation {
     }
 
     /// Returns the parsed MODE file, or the first reason why the script cannot run.
-    pub(super) fn usable(&self, host: &DeployHost) -> Result<Mode, PortError> {
+    pub(super) fn check_usable(&self, host: &DeployHost) -> Result<Mode, PortError> {
         let (mode, faults) = self.mode_and_faults(host);
         if let Some(mode) = mode
             && faults.is_empty()
@@ -214,13 +214,13 @@ impl Installation {
     }
 
     /// Returns `true` if the unit has a process, or the container runs without the unit.
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.unit_pid.is_some_and(|pid| pid != 0)
             || self.container_status.as_ref().is_some_and(|state| !state.is_empty())
     }
 
     /// Returns the release of kwbase in the image.
-    pub(super) fn build(&self) -> Fact<String> {
+    pub(super) fn image_release(&self) -> Fact<String> {
         let Some(printed) = &self.version_output else { return Fact::unknown("docker does not answer") };
         match output::version(printed) {
             Ok(version) => Fact::Known(version.build),
@@ -296,7 +296,7 @@ impl Installation {
                 "its docker-compose.yml cannot be read: let the user read it (chmod 644)".to_owned(),
             );
         };
-        let (what, cure) = compose::fault(text, mode, kwbase)?;
+        let (what, cure) = compose::file_fault(text, mode, kwbase)?;
         Some(format!("its docker-compose.yml {what}: {cure}"))
     }
 
@@ -338,25 +338,25 @@ impl Installation {
             );
         }
 
-        let (what, cure) = line.differs(&owner::described(kwbase), kwbase.secure(), None)?;
+        let (what, cure) = line.differs(&owner::expected_start_values(kwbase), kwbase.secure(), None)?;
         fault(&what, cure)
     }
 
     /// Returns the parsed MODE file if `deploy.sh join` can start the configured node, and otherwise the
     /// reason.
-    pub(super) fn fit_to_join(
+    pub(super) fn check_can_join(
         &self,
         host: &DeployHost,
         kwbase: &KwbaseHost,
         start: &StartMode,
     ) -> Result<Mode, PortError> {
-        let mode = self.usable(host)?;
+        let mode = self.check_usable(host)?;
         let fail = |what: String| {
             let message = format!("deploy.sh join on {}: {what}; nothing was started", host.name);
             Err(PortError::new(PortErrorKind::Config, message))
         };
 
-        if self.runs() {
+        if self.is_running() {
             return fail("KWDB runs there already, and may be a member: use another host".to_owned());
         }
         if mode.start_mode != *start {
@@ -485,7 +485,7 @@ mod tests {
         );
         let text =
             ["S+", "D+", "I+", &unit, &format!("M{MODE}"), "P0", "W+", "Aabsent", "K-", "T+", "H+", "E"];
-        read(change(text.join("\0")).split('\0')).unwrap()
+        parse_installation(change(text.join("\0")).split('\0')).unwrap()
     }
 
     /// Adds an archive of the test CA to a reply.
@@ -504,11 +504,11 @@ mod tests {
         let multi = StartMode::MultiReplica;
         let insecure = kwbase(Security::Insecure);
         let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-        assert!(answer(|t| t).fit_to_join(&host, &insecure, &multi).is_ok());
+        assert!(answer(|t| t).check_can_join(&host, &insecure, &multi).is_ok());
         let tls = |t: String| {
             t.replace("\ninsecure", "\ntls").replace("--insecure", "--certs-dir=/etc/kaiwudb/certs")
         };
-        assert!(answer(|t| archived(tls(t))).fit_to_join(&host, &secure, &multi).is_ok());
+        assert!(answer(|t| archived(tls(t))).check_can_join(&host, &secure, &multi).is_ok());
         type Case<'a> = (&'a dyn Fn(String) -> String, &'a KwbaseHost, &'a str);
         let cases: [Case<'_>; 18] = [
             (&|t| t.replace("/var/lib/kaiwudb", "/data"), &insecure, "data in /data"),
@@ -535,12 +535,12 @@ mod tests {
             (&|t| tls(t).replace("Aabsent", "A2"), &secure, "/opt/k/kaiwudb_certs.tar.gz is not an archive"),
         ];
         for (change, kwbase, words) in cases {
-            let error = answer(change).fit_to_join(&host, kwbase, &multi).unwrap_err();
+            let error = answer(change).check_can_join(&host, kwbase, &multi).unwrap_err();
             assert!(error.to_string().contains(words), "{words}: {error}");
         }
         let container = |t: String| t.replace("Mbare", "Mcontainer");
         for (more, kind) in [("T+", PortErrorKind::Denied), ("T-\0G", PortErrorKind::Unsupported)] {
-            let error = answer(|t| container(t).replace("T+", more)).fit_to_join(&host, &insecure, &multi);
+            let error = answer(|t| container(t).replace("T+", more)).check_can_join(&host, &insecure, &multi);
             assert_eq!(error.unwrap_err().kind(), kind);
         }
     }
@@ -562,10 +562,10 @@ mod tests {
             t.replace("\0T+", &format!("\0T+{FILE}"))
         };
         let good = answer(container);
-        assert!(good.fit_to_join(&host, &inside, &StartMode::MultiReplica).is_ok());
-        assert_eq!(good.build(), Fact::Known("V3.2.1".to_owned()));
+        assert!(good.check_can_join(&host, &inside, &StartMode::MultiReplica).is_ok());
+        assert_eq!(good.image_release(), Fact::Known("V3.2.1".to_owned()));
         let told = answer(|t| container(t).replace("KaiwuDB Version: V3.2.1", "docker: x\nno such image"));
-        assert!(told.build().why_unknown().unwrap().contains("reports 'no such image'"));
+        assert!(told.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
         let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
             answer(|t| change(container(t))).facts(&host, kwbase).unfit.join("; ")
         };
@@ -584,7 +584,7 @@ mod tests {
         }
         // The container runs without its unit, as after a manual `docker-compose up`.
         let error = answer(|t| container(t).replace("\0G", "\0GUp 3 days"));
-        let error = error.fit_to_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
+        let error = error.check_can_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
         assert!(error.to_string().contains("runs there already"), "{error}");
     }
 
@@ -624,7 +624,7 @@ mod tests {
             assert!(told.starts_with("its unit kaiwudb ") && told.contains(words), "{words}: {told}");
             // The inspection just before the join refuses it too.
             let last =
-                answer(|t| t.replace(from, to)).fit_to_join(&host, &insecure, &StartMode::MultiReplica);
+                answer(|t| t.replace(from, to)).check_can_join(&host, &insecure, &StartMode::MultiReplica);
             assert!(last.unwrap_err().to_string().contains(words), "{words}");
         }
         let tls = |t: String| t.replace("\ninsecure", "\ntls");
@@ -681,11 +681,12 @@ mod tests {
         let text = "#!/bin/sh\n[ \"$*\" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]\n";
         crate::programs::write_program(&sudo, text).unwrap();
         let host = DeployHost { root: "/nonexistent".to_owned(), ..DeployHost::new("n4", "/opt/k") };
-        let argv = also(&host, &kwbase(Security::Insecure)).alone();
+        let argv = inspection_script(&host, &kwbase(Security::Insecure)).alone();
         let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
         let output =
             std::process::Command::new(&argv[0]).args(&argv[1..]).env("PATH", path).output().unwrap();
-        let found = read(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
+        let found =
+            parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
         assert!(found.has_store_key && !found.has_certs_dir);
     }
 
@@ -706,9 +707,10 @@ mod tests {
         ] {
             let ca_dir = ca_dir.map(str::to_owned);
             let host = DeployHost { ca_dir, root: "/none".into(), ..DeployHost::new("n4", install_dir) };
-            let argv = also(&host, &secure).alone();
+            let argv = inspection_script(&host, &secure).alone();
             let output = std::process::Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
-            let found = read(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
+            let found =
+                parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
             let facts = found.facts(&host, &secure);
             let count =
                 |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
@@ -720,7 +722,7 @@ mod tests {
     #[test]
     fn a_truncated_reply_is_rejected() {
         for text in ["", "S+\0D+\0", "noise"] {
-            assert!(read(text.split_terminator('\0')).is_none());
+            assert!(parse_installation(text.split_terminator('\0')).is_none());
         }
     }
 }

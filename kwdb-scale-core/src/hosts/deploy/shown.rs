@@ -23,7 +23,7 @@ pub struct Shown {
 }
 
 /// Parses the output of `show.sh`.
-pub(super) fn shown(stdout: &str) -> Shown {
+pub(super) fn parse_shown(stdout: &str) -> Shown {
     // Each of our lines begins a section, except the one with the exit code of `deploy.sh status`.
     let mut sections: BTreeMap<&str, String> = BTreeMap::new();
     let mut current = "";
@@ -99,7 +99,7 @@ mod tests {
     const TSV: &str = "id\taddress\tis_live\n1\t10.0.0.1:26257\ttrue\n";
 
     fn answer(cluster: &str) -> Shown {
-        shown(&format!(
+        parse_shown(&format!(
             "\nkwdb-scale status\n\u{1b}[1;32m[STATUS COMPLETED]:\u{1b}[0mKaiwuDB is runnning now.\n\nkwdb-scale exit 0\n\n\
              kwdb-scale cluster\n{cluster}\nkwdb-scale kw-status\n{TSV}\nkwdb-scale progress\n17\n\nkwdb-scale end\n"
         ))

@@ -31,9 +31,9 @@ use crate::start_command::Arguments;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
 /// Time limit of a read-only command.
-pub(super) const LOOK: Duration = Duration::from_secs(30);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit of one attempt to connect.
-pub(super) const PROBE: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Scaling with the kwbase command line, run through a [`HostTransport`].
 ///
@@ -142,7 +142,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Replaces the configuration of a host.
-    pub(crate) fn describe(&mut self, host: KwbaseHost) {
+    pub(crate) fn replace_host(&mut self, host: KwbaseHost) {
         self.hosts.insert(host.name.clone(), host);
     }
 
@@ -157,13 +157,13 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         via: &Gateway,
         deadline: Duration,
     ) -> Result<Vec<parse::StatusRow>, PortError> {
-        let host = self.runner(via)?;
+        let host = self.command_host(via)?;
         let options = StatusOptions { decommission: true, ..StatusOptions::default() };
         let output = self.run(host, &host.node_status(&via.sql_address, options)?, deadline).await?;
         Ok(parse::node_status(&output.stdout)?)
     }
 
-    pub(crate) fn known(&self, name: &HostName) -> Result<&KwbaseHost, PortError> {
+    pub(crate) fn require_host(&self, name: &HostName) -> Result<&KwbaseHost, PortError> {
         self.hosts.get(name).ok_or_else(|| {
             let message = format!("host {name} has no configuration for running kwbase; add one");
             PortError::new(PortErrorKind::Config, message)
@@ -178,13 +178,13 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<Installer<'_, H>, PortError> {
         let transport = &*self.transport;
         Ok(Installer {
-            host: Remote { transport, host: self.known(host)?, deadline },
-            model: Remote { transport, host: self.known(model)?, deadline },
+            host: Remote { transport, host: self.require_host(host)?, deadline },
+            model: Remote { transport, host: self.require_host(model)?, deadline },
         })
     }
 
     /// Returns the host on which a command through `via` runs.
-    pub(crate) fn runner(&self, via: &Gateway) -> Result<&KwbaseHost, PortError> {
+    pub(crate) fn command_host(&self, via: &Gateway) -> Result<&KwbaseHost, PortError> {
         let host = via.host.iter().chain(&self.control).find_map(|h| self.hosts.get(h));
         host.ok_or_else(|| {
             let message =
@@ -238,7 +238,12 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Adds the cluster's name to a command that uses the admin RPC.
-    pub(super) async fn named(&self, host: &KwbaseHost, via: &Gateway, line: CommandLine) -> CommandLine {
+    pub(super) async fn add_cluster_name(
+        &self,
+        host: &KwbaseHost,
+        via: &Gateway,
+        line: CommandLine,
+    ) -> CommandLine {
         line.in_cluster(self.cluster_name.get(host, via).await.as_deref())
     }
 
@@ -247,7 +252,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let mut open = Vec::new();
         let mut unclear = None;
         for address in host.listening_addresses() {
-            match self.transport.probe(&host.name, &address, PROBE).await {
+            match self.transport.probe(&host.name, &address, CONNECT_TIMEOUT).await {
                 Ok(PortState::Open) => open.push(address),
                 Ok(PortState::Closed) => {}
                 Ok(PortState::NoAnswer) => unclear = Some(format!("no answer from {address}")),
@@ -268,7 +273,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         &self,
         host: &KwbaseHost,
         what: &str,
-        groups: &search::Groups,
+        groups: &search::WordGroups,
     ) -> Result<Option<String>, PortError> {
         self.find_running_command_if(host, what, groups, |_| true).await
     }
@@ -278,11 +283,12 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         &self,
         host: &KwbaseHost,
         what: &str,
-        groups: &search::Groups,
+        groups: &search::WordGroups,
         accept: impl Fn(&[&str]) -> bool,
     ) -> Result<Option<String>, PortError> {
-        let output = self.transport.run(&host.name, &search::command(host, groups).command(LOOK)).await?;
-        let pids = search::read(host, &output, accept)?;
+        let output =
+            self.transport.run(&host.name, &search::command(host, groups).command(READ_TIMEOUT)).await?;
+        let pids = search::read_pids(host, &output, accept)?;
         if pids.is_empty() {
             return Ok(None);
         }
@@ -298,11 +304,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         &self,
         via: &[Gateway],
         what: &str,
-        groups: &search::Groups,
+        groups: &search::WordGroups,
     ) -> Result<Option<String>, PortError> {
         let mut runners: BTreeMap<&HostName, &KwbaseHost> = BTreeMap::new();
         // No command can have run through a gateway that has no known host.
-        for host in via.iter().filter_map(|gateway| self.runner(gateway).ok()) {
+        for host in via.iter().filter_map(|gateway| self.command_host(gateway).ok()) {
             runners.insert(&host.name, host);
         }
 
@@ -310,7 +316,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         if runners.is_empty()
             && let Some(gateway) = via.first()
         {
-            self.runner(gateway)?;
+            self.command_host(gateway)?;
         }
 
         let searches = runners.into_values().map(|host| self.find_running_command(host, what, groups));
@@ -318,10 +324,23 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Runs one of our scripts on the machine itself, without its `exec_prefix`.
-    pub(crate) async fn script(
+    ///
+    /// The host's variables apply to the script itself. A command that runs through `exec_prefix`, such as
+    /// `docker exec`, gets them as arguments.
+    pub(crate) async fn run_script(
         &self,
         host: &KwbaseHost,
-        (argv, env): (Vec<String>, BTreeMap<String, String>),
+        argv: Vec<String>,
+        deadline: Duration,
+    ) -> Result<CommandOutput, PortError> {
+        self.run_script_with_env(host, argv, host.env.clone(), deadline).await
+    }
+
+    pub(super) async fn run_script_with_env(
+        &self,
+        host: &KwbaseHost,
+        argv: Vec<String>,
+        env: BTreeMap<String, String>,
         deadline: Duration,
     ) -> Result<CommandOutput, PortError> {
         let mut command = Command::new(argv).deadline(deadline);
@@ -336,12 +355,12 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Like [`inspect`](NodeLifecycle::inspect), but also runs an extra script in the same command, and
     /// returns its items.
-    pub(crate) async fn inspect_also(
+    pub(crate) async fn inspect_with_script(
         &self,
         name: &HostName,
         also: Option<ExtraScript>,
     ) -> Result<(HostFacts, Fact<Vec<String>>), PortError> {
-        let host = self.known(name)?;
+        let host = self.require_host(name)?;
         let mut found = self.probe(host, also).await?;
 
         if found.setup.is_unstarted
@@ -349,7 +368,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             && !unit.is_up()
             && let Some(user) = unit.user.as_deref()
         {
-            let remote = Remote { transport: &*self.transport, host, deadline: LOOK };
+            let remote = Remote { transport: &*self.transport, host, deadline: READ_TIMEOUT };
             let has_mapping = found.setup.mapping.is_some();
             found.setup.obstacles =
                 install::before_start(&remote, user, &found.command.words, has_mapping).await;
@@ -386,7 +405,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
 
         let sent = now();
-        let output = match self.run(host, &inspect::command(host, &question), LOOK).await {
+        let output = match self.run(host, &inspect::command(host, &question), READ_TIMEOUT).await {
             Ok(output) => output,
             // The host is reachable, and only the probe failed.
             Err(e) if matches!(e.kind(), PortErrorKind::CommandFailed | PortErrorKind::NotFound) => {
@@ -410,18 +429,18 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Asks the unit or container of a host for its process. Changes nothing.
     pub(super) async fn owner_process(&self, host: &KwbaseHost) -> Result<owner::OwnerProcess, PortError> {
-        let argv = owner::start(host, false, 0);
-        let output = self.script(host, (argv, host.env.clone()), LOOK).await?;
-        owner::read_start(&host.name, &host.owner, &output.stdout)
+        let argv = owner::inspect_argv(host);
+        let output = self.run_script(host, argv, READ_TIMEOUT).await?;
+        owner::read_process(&host.name, &host.owner, &output.stdout)
     }
 
     /// Finds a start that is still running on a host, or the node that it has started.
     async fn find_running_start(&self, host: &KwbaseHost) -> Result<Option<String>, PortError> {
-        let Some(start_script) = search::starting_owned(host) else {
+        let Some(start_script) = search::for_owner_start(host) else {
             // Without a unit or container, the start command is the node itself.
             let uses_own_store = |words: &[&str]| host.has_store_of(&Arguments::parse(words));
             let what = "the node that was started";
-            return self.find_running_command_if(host, what, &search::starting(), uses_own_store).await;
+            return self.find_running_command_if(host, what, &search::for_start(), uses_own_store).await;
         };
 
         let KwbaseHost { name, owner, .. } = host;
@@ -443,10 +462,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// Finds a drain or stop of a node that is still running, through a gateway or through the node's owner.
     async fn find_running_stop(&self, node: &StopNode, via: &[Gateway]) -> Result<Option<String>, PortError> {
         let what = format!("the drain or stop of {}", node.node);
-        let by_gateway = self.find_running_command_via(via, &what, &search::stopping(&node.address)).await;
-        let Some(host) = self.owner_of(node) else { return by_gateway };
+        let by_gateway = self.find_running_command_via(via, &what, &search::for_stop(&node.address)).await;
+        let Some(host) = self.host_with_owner(node) else { return by_gateway };
 
-        let by_owner = self.find_running_command(host, &what, &search::stopping_owned(&node.address)).await;
+        let by_owner = self.find_running_command(host, &what, &search::for_owner_stop(&node.address)).await;
         first_found(vec![by_gateway, by_owner])
     }
 }
@@ -480,9 +499,9 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        let host = self.runner(via)?;
+        let host = self.command_host(via)?;
         let line = host.node_decommission(&via.address, nodes, Wait::None)?;
-        let line = self.named(host, via, line).await;
+        let line = self.add_cluster_name(host, via, line).await;
         self.run_marking_command(host, &line, nodes, deadline).await
     }
 
@@ -492,9 +511,9 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        let host = self.runner(via)?;
+        let host = self.command_host(via)?;
         let line = host.node_recommission(&via.address, nodes)?;
-        let line = self.named(host, via, line).await;
+        let line = self.add_cluster_name(host, via, line).await;
         self.run_marking_command(host, &line, nodes, deadline).await
     }
 
@@ -504,14 +523,14 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let what =
             format!("kwbase node decommission or recommission of {}", crate::topology::ids(&begun.nodes));
-        self.find_running_command_via(&begun.via, &what, &search::marking(begun)).await
+        self.find_running_command_via(&begun.via, &what, &search::for_mark(begun)).await
     }
 }
 
 #[async_trait]
 impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     async fn inspect(&self, name: &HostName) -> Result<HostFacts, PortError> {
-        let (facts, _) = self.inspect_also(name, None).await?;
+        let (facts, _) = self.inspect_with_script(name, None).await?;
         Ok(facts)
     }
 
@@ -533,7 +552,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         to: &[Address],
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        let host = self.known(name)?;
+        let host = self.require_host(name)?;
         let attempts = to.iter().map(|address| self.transport.probe(&host.name, address, deadline));
         let states = join_all(attempts).await;
         Ok(states
@@ -547,7 +566,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
-        self.installer(host, model, LOOK)?.plan().await
+        self.installer(host, model, READ_TIMEOUT)?.plan().await
     }
 
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
@@ -565,23 +584,23 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
-        let host = self.known(host)?;
-        let output = self.script(host, (owner::action(host, "enable"), host.env.clone()), deadline).await?;
-        owner::read_start(&host.name, &host.owner, &output.stdout).map(drop)
+        let host = self.require_host(host)?;
+        let output = self.run_script(host, owner::action_argv(host, "enable"), deadline).await?;
+        owner::read_process(&host.name, &host.owner, &output.stdout).map(drop)
     }
 
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
-        self.read_log(self.known(host)?).await
+        self.read_log(self.require_host(host)?).await
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
-        let host = self.known(&job.host)?;
+        let host = self.require_host(&job.host)?;
         let line = clear::command(host, &job.directories)
             .map_err(|e| PortError::new(PortErrorKind::Config, e.to_string()))?;
 
         tracing::debug!(host = %host.name, directories = ?job.directories, "clear old data");
         let output = self.transport.run(&host.name, &line.command(job.deadline)).await?;
-        clear::read(host, &output)
+        clear::read_summary(host, &output)
     }
 
     async fn write_start_mode(
@@ -590,7 +609,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         mode: &StartMode,
         deadline: Duration,
     ) -> Result<(), PortError> {
-        let host = self.known(host)?;
+        let host = self.require_host(host)?;
         self.run(host, &start_mode::command(host, mode), deadline).await.map(drop)
     }
 
@@ -603,15 +622,15 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.try_stop(node).await
+        self.dry_run_stop(node).await
     }
 
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         match begun {
-            BegunWork::Start(name) => self.find_running_start(self.known(name)?).await,
+            BegunWork::Start(name) => self.find_running_start(self.require_host(name)?).await,
             BegunWork::ClearData(job) => {
-                let host = self.known(&job.host)?;
-                self.find_running_command(host, "the clearing of old data", &search::clearing(job)).await
+                let host = self.require_host(&job.host)?;
+                self.find_running_command(host, "the clearing of old data", &search::for_clear(job)).await
             }
             BegunWork::Stop { node, via } => self.find_running_stop(node, via).await,
         }
@@ -625,8 +644,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     /// may have the address by now, and a packet filter refuses connections too.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = self.host_of(node) {
-            let is_running = match self.script(host, running::look(host), LOOK).await {
-                Ok(output) => running::read(host, node, &output.stdout)?,
+            let is_running = match self.run_script(host, running::check_argv(host), READ_TIMEOUT).await {
+                Ok(output) => running::read_is_running(host, node, &output.stdout)?,
                 Err(e) if e.kind().is_transient() => return Ok(ProcessState::Unknown),
                 Err(e) => return Err(e),
             };
@@ -640,7 +659,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         // Connect from the gateway's host, or else from the node's own, or else from the control host.
         let from = node.via.host.iter().chain(&node.host).chain(&self.control).next();
         let Some(from) = from else { return Ok(ProcessState::Unknown) };
-        match self.transport.probe(from, &node.address, PROBE).await {
+        match self.transport.probe(from, &node.address, CONNECT_TIMEOUT).await {
             Ok(PortState::Open) => Ok(ProcessState::Running),
             Ok(PortState::Closed) => Ok(ProcessState::Stopped),
             Ok(PortState::NoAnswer) => Ok(ProcessState::Unknown),

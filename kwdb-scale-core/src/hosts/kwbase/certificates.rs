@@ -7,11 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 
-use super::adapter::{Kwbase, LOOK};
+use super::adapter::{Kwbase, READ_TIMEOUT};
 use super::authority::Authority;
 use crate::certificate::Certificate;
 use crate::fact::Fact;
-use crate::hosts::certs::{Installation, IssueOrder, faults, node_names};
+use crate::hosts::certs::{CertificateDirectory, IssueOrder, certificate_faults, node_names};
 use crate::hosts::command::{KwbaseHost, Security};
 use crate::ports::{
     AuthorityFacts, AuthorityKeyFile, CertificateControl, CertificateFacts, CertificateState, CertifyHost,
@@ -21,7 +21,7 @@ use crate::request::Certificates;
 use crate::topology::{Address, HostName};
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
-    pub(crate) fn issuing(&self) -> Result<&Authority, PortError> {
+    pub(crate) fn require_authority(&self) -> Result<&Authority, PortError> {
         self.authority.as_ref().ok_or_else(|| {
             let text = "no certificate issuer is configured; configure a CA, or put the certificates on the \
              host yourself";
@@ -33,19 +33,21 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         &'a self,
         job: &'a CertifyHost,
         deadline: Duration,
-    ) -> Result<Installation<'a, H>, PortError> {
-        let host = self.known(&job.host)?;
+    ) -> Result<CertificateDirectory<'a, H>, PortError> {
+        let host = self.require_host(&job.host)?;
         let Security::Certs { certs_dir } = &host.security else {
             let text = format!("host {} is configured insecure: it needs no certificates", host.name);
             return Err(PortError::new(PortErrorKind::Config, text));
         };
-        Ok(Installation { transport: &self.transport, host, dir: certs_dir, tag: &job.tag, deadline })
+        Ok(CertificateDirectory { transport: &self.transport, host, dir: certs_dir, tag: &job.tag, deadline })
     }
 
-    pub(crate) fn order(&self, job: &CertifyHost, deadline: Duration) -> Result<IssueOrder, PortError> {
-        let host = self.known(&job.host)?;
-        let names =
-            node_names(job.names.iter().cloned().chain(configured_names(host)), &self.issuing()?.extra_names);
+    pub(crate) fn issue_order(&self, job: &CertifyHost, deadline: Duration) -> Result<IssueOrder, PortError> {
+        let host = self.require_host(&job.host)?;
+        let names = node_names(
+            job.names.iter().cloned().chain(configured_names(host)),
+            &self.require_authority()?.extra_names,
+        );
         Ok(IssueOrder {
             names,
             authority: job.authority.clone(),
@@ -58,11 +60,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// Obtains certificates from the issuer, stages them on the host, and verifies that they match the order.
     async fn stage_certificates(
         &self,
-        directory: &Installation<'_, H>,
+        directory: &CertificateDirectory<'_, H>,
         job: &CertifyHost,
         order: &IssueOrder,
     ) -> Result<(), PortError> {
-        let authority = self.issuing()?;
+        let authority = self.require_authority()?;
         let owner = authority.owner.as_deref().unwrap_or_default();
         let refuse = |faults: Vec<String>| {
             let text = format!(
@@ -93,7 +95,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         };
 
         // Check the files as they arrived on the host.
-        let mut staged_faults = faults(
+        let mut staged_faults = certificate_faults(
             Some(&staged.ca),
             Some(&staged.node),
             Some(&staged.root),
@@ -111,7 +113,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// Installs the staged certificates. If that fails and the host is reachable, restores the old ones.
     async fn commit_or_roll_back(
         &self,
-        directory: &Installation<'_, H>,
+        directory: &CertificateDirectory<'_, H>,
         job: &CertifyHost,
         drop_ca_key: bool,
     ) -> Result<(), PortError> {
@@ -120,7 +122,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             return Err(error);
         }
 
-        let keep_ca_key = self.issuing()?.keep_ca_key;
+        let keep_ca_key = self.require_authority()?.keep_ca_key;
         match directory.restore(job.fresh, keep_ca_key, job.made.as_deref()).await {
             Ok(()) => Err(error),
             Err(rollback) => Err(failed_rollback_error(&error, &rollback)),
@@ -133,9 +135,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             return Fact::unknown("it is configured insecure");
         };
 
-        let directory =
-            Installation { transport: &self.transport, host, dir: certs_dir, tag: "none", deadline: LOOK };
-        let contents = match directory.look(None).await {
+        let directory = CertificateDirectory {
+            transport: &self.transport,
+            host,
+            dir: certs_dir,
+            tag: "none",
+            deadline: READ_TIMEOUT,
+        };
+        let contents = match directory.inspect(None).await {
             Ok(contents) => contents,
             Err(e) => return Fact::Unknown(e.chain()),
         };
@@ -174,8 +181,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     }
 
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError> {
-        let authority = self.issuing()?;
-        let found = authority.issuer.authority(LOOK).await?;
+        let authority = self.require_authority()?;
+        let found = authority.issuer.authority(READ_TIMEOUT).await?;
         let issuing_ca = &found.certificate.fingerprint;
 
         // Find out which CA each member and each other party trusts.
@@ -210,11 +217,11 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        let directory = self.certificate_directory(job, LOOK)?;
-        let order = self.order(job, LOOK)?;
-        let contents = directory.look(job.made.as_deref()).await?;
+        let directory = self.certificate_directory(job, READ_TIMEOUT)?;
+        let order = self.issue_order(job, READ_TIMEOUT)?;
+        let contents = directory.inspect(job.made.as_deref()).await?;
 
-        let mut faults = faults(
+        let mut faults = certificate_faults(
             contents.ca.as_deref(),
             contents.node.as_deref(),
             contents.root.as_deref(),
@@ -225,7 +232,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         faults.extend(contents.key_faults());
 
         let mut leftovers = contents.leftovers.clone();
-        leftovers.extend(self.issuing()?.issuer.leftovers(&job.tag, LOOK).await?);
+        leftovers.extend(self.require_authority()?.issuer.leftovers(&job.tag, READ_TIMEOUT).await?);
 
         Ok(CertificateFacts {
             remains: Vec::new(),
@@ -244,11 +251,11 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         let command_limit = job.deadline / 12;
         let issue_limit = job.deadline / 4;
         let directory = self.certificate_directory(job, command_limit)?;
-        let order = self.order(job, issue_limit)?;
+        let order = self.issue_order(job, issue_limit)?;
 
         // Clean up after an interrupted attempt.
-        self.issuing()?.issuer.clean(&job.tag, command_limit).await?;
-        let before = directory.look(job.made.as_deref()).await?;
+        self.require_authority()?.issuer.clean(&job.tag, command_limit).await?;
+        let before = directory.inspect(job.made.as_deref()).await?;
         if before.state == CertificateState::Half {
             directory.clean().await?;
         }
@@ -271,7 +278,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
         let command_limit = job.deadline / 2;
-        let authority = self.issuing()?;
+        let authority = self.require_authority()?;
         let directory = self.certificate_directory(job, command_limit)?;
         directory.restore(job.fresh, authority.keep_ca_key, job.made.as_deref()).await?;
         authority.issuer.clean(&job.tag, command_limit).await
@@ -280,6 +287,6 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
         let command_limit = job.deadline / 2;
         self.certificate_directory(job, command_limit)?.clean().await?;
-        self.issuing()?.issuer.clean(&job.tag, command_limit).await
+        self.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
 }

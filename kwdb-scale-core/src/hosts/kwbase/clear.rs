@@ -61,7 +61,7 @@ fn script_argv(script: String) -> [String; 4] {
 }
 
 /// Parses the reply, and returns what was done in one line.
-pub(super) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<String, PortError> {
+pub(super) fn read_summary(host: &KwbaseHost, output: &CommandOutput) -> Result<String, PortError> {
     let reply = Reply::read(&output.stdout);
     let done: Vec<&str> = reply.all('C').collect();
     let before = if done.is_empty() { String::new() } else { format!(" (before that {})", done.join(", ")) };
@@ -115,7 +115,7 @@ mod tests {
     fn run(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<String, String> {
         let line = command(host, directories).unwrap();
         let output = Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap();
-        read(host, &said(output)).map_err(|e| e.to_string())
+        read_summary(host, &said(output)).map_err(|e| e.to_string())
     }
 
     fn said(output: Output) -> CommandOutput {
@@ -147,7 +147,7 @@ mod tests {
             return None;
         }
         let output = Command::new("unshare").args(shell).args(line.argv()).output().unwrap();
-        Some(read(host, &said(output)).map_err(|e| e.to_string()))
+        Some(read_summary(host, &said(output)).map_err(|e| e.to_string()))
     }
 
     fn store(dir: &Path, name: &str) -> std::path::PathBuf {
@@ -362,9 +362,9 @@ mod tests {
             truncated: false,
         };
         for (stdout, code) in [("", 0), ("C/d/a was moved", 0), ("C/d/a\0", 0), ("E", 1)] {
-            assert!(read(&host, &output(stdout, code)).is_err(), "{stdout}");
+            assert!(read_summary(&host, &output(stdout, code)).is_err(), "{stdout}");
         }
-        let error = read(&host, &output("Cone\0Ftwo\0", 1)).unwrap_err().to_string();
+        let error = read_summary(&host, &output("Cone\0Ftwo\0", 1)).unwrap_err().to_string();
         assert_eq!(error, "host n5: two: no space (before that one)");
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn question(
         program: host.program.clone(),
         prefix: host.prefix(),
         owner: host.owner.clone(),
-        described: host.owner.is_service().then(|| owner::described(host)),
+        described: host.owner.is_service().then(|| owner::expected_start_values(host)),
         binds: host.binds(),
         output_dir: output_dir(host),
         certs_dir: match &host.security {
@@ -73,7 +73,8 @@ pub(super) fn command(host: &KwbaseHost, question: &Question) -> CommandLine {
 pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
-    let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));
+    let listening =
+        found.machine.ports.as_ref().map(|ports| addresses_in_use(host.listening_addresses(), ports));
 
     let configured = configured_command(host);
     add_unprobed_exports(&mut found, &configured);
@@ -141,7 +142,7 @@ fn peer_listeners(host: &KwbaseHost, unit_command: &[String]) -> Vec<Address> {
 /// Returns the `addresses` that are in use by a listener in `ports`. A listener on one IP address does not
 /// block another. For a host name, or for the loopback address that represents a wildcard, every listener on
 /// the port counts.
-pub(super) fn listening(addresses: Vec<Address>, ports: &[Listener]) -> Vec<Address> {
+pub(super) fn addresses_in_use(addresses: Vec<Address>, ports: &[Listener]) -> Vec<Address> {
     addresses.into_iter().filter(|address| is_in_use(address, ports)).collect()
 }
 

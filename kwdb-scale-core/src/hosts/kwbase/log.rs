@@ -1,6 +1,6 @@
 //! Reads the end of a node's log.
 
-use super::adapter::{Kwbase, LOOK};
+use super::adapter::{Kwbase, READ_TIMEOUT};
 use crate::hosts::command::{KwbaseHost, output};
 use crate::hosts::owner;
 use crate::ports::{HostTransport, PortError};
@@ -15,18 +15,18 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn read_log(&self, host: &KwbaseHost) -> Result<Vec<String>, PortError> {
         let line = host.script("log", tail_argv(log_file(host)));
         // This fails if the command runs in the node's container, and that has exited.
-        if let Ok(log) = self.run(host, &line, LOOK).await
+        if let Ok(log) = self.run(host, &line, READ_TIMEOUT).await
             && !log.stdout.trim().is_empty()
         {
             return Ok(excerpt(&log.stdout));
         }
 
         let argv = if host.owner.is_service() {
-            owner::action(host, "log")
+            owner::action_argv(host, "log")
         } else {
             tail_argv(host.start_output()).into()
         };
-        let output = self.script(host, (argv, host.env.clone()), LOOK).await?;
+        let output = self.run_script(host, argv, READ_TIMEOUT).await?;
         Ok(excerpt(&output.stdout))
     }
 }

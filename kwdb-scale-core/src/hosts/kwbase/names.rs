@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::adapter::{Kwbase, LOOK};
+use super::adapter::{Kwbase, READ_TIMEOUT};
 use crate::hosts::probe::sh;
 use crate::hosts::reply;
 use crate::ports::{HostTransport, PortError};
@@ -18,7 +18,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         names: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
         let argv = sh(&[SCRIPT]).into_iter().chain(names.iter().cloned()).collect();
-        let output = self.script(self.known(host)?, (argv, BTreeMap::new()), LOOK).await?;
+        let output =
+            self.run_script_with_env(self.require_host(host)?, argv, BTreeMap::new(), READ_TIMEOUT).await?;
 
         let mut resolved = BTreeMap::new();
         for (name, entries) in output.stdout.lines().filter_map(reply::line) {

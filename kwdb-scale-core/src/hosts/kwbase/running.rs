@@ -1,9 +1,7 @@
 //! Asks a host in one round trip if its node runs. The evidence is the lock of the store, the kernel's table
 //! of listeners, the command lines of processes, and the owner if there is one.
 
-use std::collections::BTreeMap;
-
-use super::inspect::listening;
+use super::inspect::addresses_in_use;
 use crate::host_facts::Listener;
 use crate::hosts::command::KwbaseHost;
 use crate::hosts::owner::{self, Owner};
@@ -18,23 +16,27 @@ use crate::start_command::Arguments;
 /// is item `O`.
 const SCRIPT: &str = include_str!("running.sh");
 
-/// Returns the command and its environment. It runs on the machine itself, which also sees the processes of
+/// Returns the command. It runs on the machine itself, which also sees the processes of
 /// its containers.
-pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>) {
+pub(super) fn check_argv(host: &KwbaseHost) -> Vec<String> {
     let mut argv: Vec<String> = sh(&[LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
     let directories = if node_sees_configured_paths(host) { host.data_directories() } else { Vec::new() };
     argv.push(users::places(&host.prefix(), directories));
     if !host.owner.is_quit() {
-        argv.extend(owner::start(host, false, 0));
+        argv.extend(owner::inspect_argv(host));
     }
-    (argv, host.env.clone())
+    argv
 }
 
 /// Parses the reply. Returns `Some(false)` only if all evidence was available, and `None` if it is
 /// inconclusive.
 ///
 /// Hidden processes are an error, because the caller's fallback, a refused connection, would prove nothing.
-pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<Option<bool>, PortError> {
+pub(super) fn read_is_running(
+    host: &KwbaseHost,
+    node: &StopNode,
+    stdout: &str,
+) -> Result<Option<bool>, PortError> {
     let reply = Reply::read(stdout);
     if !reply.has("E") {
         let text = format!("host {}: the check for a running node was cut off", host.name);
@@ -76,7 +78,7 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
 
 /// Returns whether the owner reports a process, or `None` if it was not asked or did not answer.
 fn owner_has_process(host: &KwbaseHost, reply: &Reply<'_>) -> Option<bool> {
-    match owner::read_start(&host.name, &host.owner, reply.one('O')?) {
+    match owner::read_process(&host.name, &host.owner, reply.one('O')?) {
         Ok(process) => process.pid.map(|pid| pid != 0),
         // There is no such unit or container.
         Err(e) if e.kind() == PortErrorKind::NotFound => Some(false),
@@ -87,7 +89,7 @@ fn owner_has_process(host: &KwbaseHost, reply: &Reply<'_>) -> Option<bool> {
 fn has_listener_at_node_address(host: &KwbaseHost, reply: &Reply<'_>) -> bool {
     let listeners: Vec<Listener> = reply.all('L').filter_map(listener).collect();
     let node_address = host.listening_addresses().into_iter().take(1).collect();
-    !listening(node_address, &listeners).is_empty()
+    !addresses_in_use(node_address, &listeners).is_empty()
 }
 
 fn node_sees_configured_paths(host: &KwbaseHost) -> bool {
@@ -133,8 +135,11 @@ mod tests {
         let deadline = std::time::Duration::ZERO;
         let node = StopNode { node: NodeId(5), address, host: Some("n5".into()), via, deadline };
         let text: String = items.iter().chain(&["E"]).map(|item| format!("{item}\0")).collect();
-        assert!(read(host, &node, text.strip_suffix("E\0").unwrap()).is_err(), "an answer without its end");
-        read(host, &node, &text)
+        assert!(
+            read_is_running(host, &node, text.strip_suffix("E\0").unwrap()).is_err(),
+            "an answer without its end"
+        );
+        read_is_running(host, &node, &text)
     }
 
     const NODE: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
@@ -161,7 +166,7 @@ mod tests {
         let mut node = Command::new("sh");
         let mut child =
             node.args(["start", &store]).current_dir(dir.path()).stdin(Stdio::piped()).spawn().unwrap();
-        let (argv, _) = look(&host());
+        let argv = check_argv(&host());
         let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();

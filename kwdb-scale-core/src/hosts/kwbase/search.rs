@@ -20,11 +20,11 @@ const SCRIPT_NAME: &str = "kwdb-scale";
 const SCRIPT: &str = include_str!("search.sh");
 
 /// The words to search for. A process must have one word of each group.
-pub(crate) type Groups = Vec<Vec<String>>;
+pub(crate) type WordGroups = Vec<Vec<String>>;
 
 /// Returns the search command. It runs on the machine itself, which also sees the processes of its
 /// containers.
-pub(crate) fn command(host: &KwbaseHost, groups: &Groups) -> CommandLine {
+pub(crate) fn command(host: &KwbaseHost, groups: &WordGroups) -> CommandLine {
     let script = [SEES_ALL, SCRIPT].concat();
     let mut argv: Vec<String> = ["sh", "-c", &script, "kwdb-scale-look"].map(str::to_owned).to_vec();
     for group in groups {
@@ -36,7 +36,7 @@ pub(crate) fn command(host: &KwbaseHost, groups: &Groups) -> CommandLine {
 }
 
 /// Returns the ids of the processes that were found and whose words `accept` accepts.
-pub(crate) fn read(
+pub(crate) fn read_pids(
     host: &KwbaseHost,
     output: &CommandOutput,
     accept: impl Fn(&[&str]) -> bool,
@@ -78,7 +78,7 @@ fn host_flags(addresses: impl IntoIterator<Item = Address>) -> Vec<String> {
 }
 
 /// Matches `kwbase node decommission` or `recommission` of one of the nodes.
-pub(crate) fn marking(begun: &BegunMark) -> Groups {
+pub(crate) fn for_mark(begun: &BegunMark) -> WordGroups {
     vec![
         any_of(["decommission", "recommission"]),
         begun.nodes.iter().map(|node| node.0.to_string()).collect(),
@@ -87,31 +87,31 @@ pub(crate) fn marking(begun: &BegunMark) -> Groups {
 }
 
 /// Matches `kwbase start` of any node, which includes the running node itself.
-pub(super) fn starting() -> Groups {
+pub(super) fn for_start() -> WordGroups {
     vec![any_of(["start", "start-single-replica", "start-single-node"])]
 }
 
 /// Matches our script that starts the host's unit or container.
-pub(super) fn starting_owned(host: &KwbaseHost) -> Option<Groups> {
+pub(super) fn for_owner_start(host: &KwbaseHost) -> Option<WordGroups> {
     let name = host.owner.name()?;
     Some(vec![any_of([SCRIPT_NAME]), any_of([name]), any_of(["start"])])
 }
 
 /// Matches `kwbase node drain` or `quit` of the node at an address, and the guard script that precedes
 /// `quit`.
-pub(super) fn stopping(address: &Address) -> Groups {
+pub(super) fn for_stop(address: &Address) -> WordGroups {
     let mut target = host_flags([address.clone()]);
     target.push(address.to_string());
     vec![any_of(["drain", "quit"]), target]
 }
 
 /// Matches our script that stops the node at an address through its owner.
-pub(super) fn stopping_owned(address: &Address) -> Groups {
+pub(super) fn for_owner_stop(address: &Address) -> WordGroups {
     vec![any_of([SCRIPT_NAME]), any_of([address.as_str()])]
 }
 
 /// Matches the script that clears the directories, and the `find -delete` that it runs.
-pub(super) fn clearing(job: &ClearData) -> Groups {
+pub(super) fn for_clear(job: &ClearData) -> WordGroups {
     let paths = job.directories.iter().map(|d| d.path.trim_end_matches('/').to_owned()).collect();
     vec![any_of([CLEAR, "-delete"]), paths]
 }
@@ -124,7 +124,7 @@ mod tests {
     use crate::hosts::command::Security;
     use crate::ports::CommandEnd;
 
-    fn look(groups: &Groups) -> Vec<u32> {
+    fn look(groups: &WordGroups) -> Vec<u32> {
         let host = KwbaseHost::new("n5", Security::Insecure);
         let line = command(&host, groups);
         let output = Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap();
@@ -135,7 +135,7 @@ mod tests {
             stderr: text(&output.stderr),
             truncated: false,
         };
-        read(&host, &output, |_| true).unwrap()
+        read_pids(&host, &output, |_| true).unwrap()
     }
 
     fn process(arguments: &[&str]) -> Child {
@@ -184,9 +184,9 @@ mod tests {
             truncated: false,
         };
         for (stdout, code) in [("", 0), ("P17\0", 0), ("E\0", 1), ("U\0E\0", 0)] {
-            assert!(read(&host, &output(stdout, code), |_| true).is_err(), "{stdout:?}");
+            assert!(read_pids(&host, &output(stdout, code), |_| true).is_err(), "{stdout:?}");
         }
-        assert_eq!(read(&host, &output("P17\0P4\nsh\0E\0", 0), |_| true).unwrap(), [17, 4]);
-        assert_eq!(read(&host, &output("P17\0P4\nsh\0E\0", 0), |words| words == ["sh"]).unwrap(), [4]);
+        assert_eq!(read_pids(&host, &output("P17\0P4\nsh\0E\0", 0), |_| true).unwrap(), [17, 4]);
+        assert_eq!(read_pids(&host, &output("P17\0P4\nsh\0E\0", 0), |words| words == ["sh"]).unwrap(), [4]);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use super::adapter::{Kwbase, LOOK};
+use super::adapter::{Kwbase, READ_TIMEOUT};
 use crate::hosts::command::{KwbaseHost, output};
 use crate::hosts::owner::{self, StartLine};
 use crate::ports::{
@@ -20,7 +20,7 @@ const OUTPUT_LINES: usize = 12;
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn start_node(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        let host = self.known(&node.host)?;
+        let host = self.require_host(&node.host)?;
         // Validate the request before anything runs.
         host.start(&node.mode, &node.join, None)?;
         if host.owner.is_service() {
@@ -66,7 +66,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     async fn create_output_directory(&self, host: &KwbaseHost, dir: &str) -> Result<(), PortError> {
-        let mkdir = Command::new(["mkdir", "-p", "--", dir]).deadline(LOOK);
+        let mkdir = Command::new(["mkdir", "-p", "--", dir]).deadline(READ_TIMEOUT);
         let result = self.transport.run(&host.name, &mkdir).await?;
         if result.end.success() {
             return Ok(());
@@ -86,7 +86,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let owner = &host.owner;
         let process = self.owner_process(host).await?;
         let command = self.probe(host, None).await?.command;
-        owner::fits(host, &node.mode, StartLine::of(&command.words).as_ref())?;
+        owner::check_start_line(host, &node.mode, StartLine::of(&command.words).as_ref())?;
         if process.pid.is_some_and(|pid| pid != 0) {
             let message =
                 format!("{owner} on {} runs already, and may be a member; use another host", host.name);
@@ -94,11 +94,9 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
 
         let watch_seconds = node.deadline.min(EARLY_FAILURE_WAIT).as_secs();
-        let argv = owner::start(host, true, watch_seconds);
-        let output = self
-            .script(host, (argv, host.env.clone()), node.deadline.saturating_add(EARLY_FAILURE_WAIT))
-            .await?;
-        match owner::read_start(&host.name, owner, &output.stdout) {
+        let argv = owner::start_argv(host, watch_seconds);
+        let output = self.run_script(host, argv, node.deadline.saturating_add(EARLY_FAILURE_WAIT)).await?;
+        match owner::read_process(&host.name, owner, &output.stdout) {
             Ok(_) => Ok(StartOutcome::Started),
             Err(e) if e.kind() == PortErrorKind::CommandFailed => Ok(StartOutcome::Failed(e.to_string())),
             Err(e) => Err(e),
@@ -106,7 +104,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     async fn read_version(&self, host: &KwbaseHost) -> Result<String, PortError> {
-        let output = self.run(host, &host.version(), LOOK).await?;
+        let output = self.run(host, &host.version(), READ_TIMEOUT).await?;
         Ok(output::version(&output.stdout)?.build)
     }
 

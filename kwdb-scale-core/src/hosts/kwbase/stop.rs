@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::adapter::{Kwbase, PROBE};
+use super::adapter::{CONNECT_TIMEOUT, Kwbase};
 use crate::hosts::command::{KwbaseHost, StatusOptions, Wait, error};
 use crate::hosts::owner::{self, Owner};
 use crate::ports::{
@@ -25,9 +25,9 @@ enum StopMode {
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn drain_node(&self, node: &StopNode) -> Result<(), PortError> {
-        let host = self.runner(&node.via)?;
+        let host = self.command_host(&node.via)?;
         let line = host.node_drain(&node.address, Some(drain_wait(node.deadline)))?;
-        let line = self.named(host, &node.via, line).await;
+        let line = self.add_cluster_name(host, &node.via, line).await;
         self.run(host, &line, node.deadline).await.map(drop)
     }
 
@@ -36,17 +36,17 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     async fn run_stop(&self, node: &StopNode, mode: StopMode) -> Result<(), PortError> {
-        if let Some(owned) = self.owner_of(node) {
+        if let Some(owned) = self.host_with_owner(node) {
             return self.stop_through_owner(owned, node, mode).await;
         }
 
-        let host = self.runner(&node.via)?;
+        let host = self.command_host(&node.via)?;
         let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
-        let quit = self.named(host, &node.via, quit).await;
+        let quit = self.add_cluster_name(host, &node.via, quit).await;
 
         // Check again on the host, because the last proof that the node is empty may be a minute old.
         let guard = self.stop_guard(host, node, mode).await?;
-        let line = host.on_machine("quit", owner::quit(&guard, &quit));
+        let line = host.on_machine("quit", owner::quit_argv(&guard, &quit));
         match self.run(host, &line, node.deadline).await {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // The node refused the connection, so it is down already, unless its host reports otherwise. A
@@ -63,19 +63,19 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Checks that a stop could run. Changes nothing.
-    pub(super) async fn try_stop(&self, node: &StopNode) -> Result<(), PortError> {
+    pub(super) async fn dry_run_stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.run_stop(node, StopMode::Trial).await?;
 
         // kwbase has no read-only command for the admin RPC, so only its ports are tried.
-        let (host, target) = match self.owner_of(node) {
+        let (host, target) = match self.host_with_owner(node) {
             Some(host) => (host, &node.via.address),
-            None => (self.runner(&node.via)?, &node.address),
+            None => (self.command_host(&node.via)?, &node.address),
         };
 
         // A container may have a network of its own.
         if host.exec_prefix.is_empty()
             && let Ok(PortState::Closed | PortState::NoAnswer) =
-                self.transport.probe(&host.name, target, PROBE).await
+                self.transport.probe(&host.name, target, CONNECT_TIMEOUT).await
         {
             let message = format!("host {} cannot connect to {target}", host.name);
             return Err(PortError::new(PortErrorKind::Unreachable, message));
@@ -98,14 +98,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             address: &node.address,
             status: host.node_status(&node.via.sql_address, options)?,
             count: match mode {
-                StopMode::Stop => Some(self.named(host, &node.via, count).await),
+                StopMode::Stop => Some(self.add_cluster_name(host, &node.via, count).await),
                 StopMode::Trial => None,
             },
         })
     }
 
     /// Returns the node's host, unless the node is stopped with `kwbase quit`.
-    pub(super) fn owner_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
+    pub(super) fn host_with_owner(&self, node: &StopNode) -> Option<&KwbaseHost> {
         self.host_of(node).filter(|h| !h.owner.is_quit())
     }
 
@@ -119,11 +119,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<(), PortError> {
         let grace = drain_wait(node.deadline);
         let drain = host.node_drain(&node.address, Some(MAX_DRAIN_BEFORE_UNIT_STOP.min(grace / 2)))?;
-        let drain = self.named(host, &node.via, drain).await;
+        let drain = self.add_cluster_name(host, &node.via, drain).await;
         let guard = self.stop_guard(host, node, mode).await?;
-        let stop = owner::stop(host, &guard, &drain, grace.as_secs());
+        let stop = owner::stop_argv(host, &guard, &drain, grace.as_secs());
 
-        let output = self.script(host, stop, node.deadline).await?;
+        let output = self.run_script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
             // A container created with `--rm` is deleted when its process ends, so nothing can start it
             // again.

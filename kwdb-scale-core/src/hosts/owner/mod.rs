@@ -11,7 +11,6 @@
 //!
 //! The reply is read line by line. A reply without its last line is an error.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::host_facts::{Described, Owner, StartLine};
@@ -35,7 +34,7 @@ fn owner_arguments(host: &KwbaseHost) -> [String; 3] {
 }
 
 /// Returns the configured values that the start command of the host's unit or container must match.
-pub(crate) fn described(host: &KwbaseHost) -> Described {
+pub(crate) fn expected_start_values(host: &KwbaseHost) -> Described {
     let has_paths = host.owner.has_paths_of_host(!host.exec_prefix.is_empty());
     let stores =
         if has_paths { host.stores.iter().map(|store| store.path.clone()).collect() } else { Vec::new() };
@@ -55,14 +54,14 @@ pub(crate) fn described(host: &KwbaseHost) -> Described {
 /// The shell functions that all scripts use.
 const COMMON: &str = include_str!("common.sh");
 /// Defines the shell function that asks a remaining member whether the node is marked and empty.
-const GUARD: &str = include_str!("guard.sh");
+const GUARD_SCRIPT: &str = include_str!("guard.sh");
 /// Asks a remaining member whether the node is marked and empty, then runs `kwbase quit`.
-const QUIT: &str = include_str!("quit.sh");
+const QUIT_SCRIPT: &str = include_str!("quit.sh");
 /// Finds the process, confirms that the node is empty, stops and disables its unit or container, and verifies
 /// that the process has ended.
-const STOP: &str = include_str!("stop.sh");
+const STOP_SCRIPT: &str = include_str!("stop.sh");
 /// Reports the state of the unit or container, or starts it.
-const START: &str = include_str!("start.sh");
+const START_SCRIPT: &str = include_str!("start.sh");
 
 /// The commands that confirm with a remaining member that a node may be stopped.
 #[derive(Clone, Debug)]
@@ -94,15 +93,15 @@ fn script_argv(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> V
     fixed.into_iter().chain(arguments).collect()
 }
 
-/// Returns the command that stops a node through its owner, and its environment. `grace` is the number of
+/// Returns the command that stops a node through its owner. `grace` is the number of
 /// seconds that a container or process gets to end by itself.
-pub(crate) fn stop(
+pub(crate) fn stop_argv(
     host: &KwbaseHost,
     guard: &Guard<'_>,
     drain: &CommandLine,
     grace: u64,
-) -> (Vec<String>, BTreeMap<String, String>) {
-    let stores = described(host).stores;
+) -> Vec<String> {
+    let stores = expected_start_values(host).stores;
     // `Owner::Pid` finds its process by the lock, so the lock need not be checked again.
     let places = if stores.is_empty() || host.owner == Owner::Pid {
         String::new()
@@ -111,31 +110,33 @@ pub(crate) fn stop(
     };
 
     let more = guard.arguments().into_iter().chain([grace.to_string(), places, quote::line(drain.argv())]);
-    let argv = script_argv(&[COMMON, RETURNS, GUARD, STOP], owner_arguments(host).into_iter().chain(more));
-    // The variables apply to the script itself. A command that runs through `exec_prefix`, such as `docker
-    // exec`, gets them as arguments.
-    (argv, host.env.clone())
+    script_argv(&[COMMON, RETURNS, GUARD_SCRIPT, STOP_SCRIPT], owner_arguments(host).into_iter().chain(more))
 }
 
 /// Returns the command that runs `quit` after a remaining member has confirmed that the node is empty.
-pub(crate) fn quit(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
+pub(crate) fn quit_argv(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
     // The first argument normally names the kind of owner. Here it is "quit", by which a resumed operation
     // finds this script among the running processes.
     let fixed = ["quit".to_owned(), String::new(), String::new()];
     let more = guard.arguments().into_iter().chain([quote::line(quit.argv())]);
-    script_argv(&[COMMON, GUARD, QUIT], fixed.into_iter().chain(more))
+    script_argv(&[COMMON, GUARD_SCRIPT, QUIT_SCRIPT], fixed.into_iter().chain(more))
 }
 
-/// Returns the command that reports the process of an owner. With `act`, it starts the unit or container, and
-/// watches it for `settle` seconds.
-pub(crate) fn start(host: &KwbaseHost, act: bool, settle: u64) -> Vec<String> {
-    let more = [if act { "start" } else { "look" }.to_owned(), settle.to_string()];
-    script_argv(&[COMMON, START], owner_arguments(host).into_iter().chain(more))
+/// Returns the command that reports the process of an owner.
+pub(crate) fn inspect_argv(host: &KwbaseHost) -> Vec<String> {
+    let more = ["look", "0"].map(str::to_owned);
+    script_argv(&[COMMON, START_SCRIPT], owner_arguments(host).into_iter().chain(more))
+}
+
+/// Returns the command that starts the unit or container, and then watches its process.
+pub(crate) fn start_argv(host: &KwbaseHost, watch_seconds: u64) -> Vec<String> {
+    let more = ["start".to_owned(), watch_seconds.to_string()];
+    script_argv(&[COMMON, START_SCRIPT], owner_arguments(host).into_iter().chain(more))
 }
 
 /// Returns the command line that prints the last output of a unit or container (`log`), or enables a unit (`enable`).
-pub(crate) fn action(host: &KwbaseHost, action: &str) -> Vec<String> {
-    script_argv(&[COMMON, START], owner_arguments(host).into_iter().chain([action.to_owned()]))
+pub(crate) fn action_argv(host: &KwbaseHost, action: &str) -> Vec<String> {
+    script_argv(&[COMMON, START_SCRIPT], owner_arguments(host).into_iter().chain([action.to_owned()]))
 }
 
 /// Splits a reply into the word and the text of each of our lines.
@@ -153,7 +154,7 @@ pub(crate) struct StopReport {
     pub(crate) kept: Option<String>,
 }
 
-/// Parses the output of [`quit`]. Fails if the guard prevented the stop.
+/// Parses the output of [`quit_argv`]. Fails if the guard prevented the stop.
 pub(crate) fn read_quit(host: &HostName, stdout: &str) -> Result<(), PortError> {
     if reply_lines(stdout).is_empty() { Ok(()) } else { read_stop(host, &"kwbase quit", stdout).map(drop) }
 }
@@ -206,7 +207,7 @@ pub(crate) struct OwnerProcess {
 }
 
 /// Parses the reply of the start script.
-pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result<OwnerProcess, PortError> {
+pub(crate) fn read_process(host: &HostName, owner: &Owner, stdout: &str) -> Result<OwnerProcess, PortError> {
     let fail = |kind, what: String| Err(PortError::new(kind, format!("{owner} on {host}: {what}")));
 
     let mut found = OwnerProcess::default();
@@ -231,9 +232,13 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
 }
 
 /// Refuses a unit or container whose command line would not make the configured node join.
-pub(crate) fn fits(host: &KwbaseHost, mode: &StartMode, line: Option<&StartLine>) -> Result<(), PortError> {
+pub(crate) fn check_start_line(
+    host: &KwbaseHost,
+    mode: &StartMode,
+    line: Option<&StartLine>,
+) -> Result<(), PortError> {
     // Only the planner knows which members are live, so no address counts as dead here.
-    let fault = StartLine::fault(line, &described(host), host.secure(), Some(mode), |_| false);
+    let fault = StartLine::fault(line, &expected_start_values(host), host.secure(), Some(mode), |_| false);
     match fault {
         None => Ok(()),
         Some((what, cure)) => Err(PortError::new(
@@ -338,7 +343,7 @@ mod tests {
             } else {
                 Launch::of_unit(command, Err(String::new()))
             };
-            fits(host, &StartMode::MultiReplica, StartLine::of(&launch.words).as_ref())
+            check_start_line(host, &StartMode::MultiReplica, StartLine::of(&launch.words).as_ref())
         };
         let check = |command: &str| fits(&host, command);
         for exec in [
