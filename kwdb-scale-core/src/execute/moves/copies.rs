@@ -27,7 +27,7 @@ struct Copy {
 
 /// Copies of the ranges that are left to move.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Copies {
+pub(in crate::execute) struct Copies {
     by_range: BTreeMap<RangeId, Copy>,
     /// Only time-series ranges are left, and none of them is being copied.
     is_idle_series: bool,
@@ -37,7 +37,11 @@ pub(in super::super) struct Copies {
 
 impl Copies {
     /// Updates the copies from the complete list of ranges that are left to move.
-    pub(in super::super) fn seen<'a>(&mut self, at: Timestamp, left: impl IntoIterator<Item = &'a RangeRow>) {
+    pub(in crate::execute) fn seen<'a>(
+        &mut self,
+        at: Timestamp,
+        left: impl IntoIterator<Item = &'a RangeRow>,
+    ) {
         let before = std::mem::take(&mut self.by_range);
         let mut ranges = left.into_iter().peekable();
         self.is_idle_series = ranges.peek().is_some();
@@ -64,7 +68,7 @@ impl Copies {
     }
 
     /// Like [`seen`](Self::seen), for a partial list that includes all ranges with a learner.
-    pub(in super::super) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+    pub(in crate::execute) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
         let before = self.by_range.clone();
         self.seen(at, some);
         self.is_idle_series = false;
@@ -75,48 +79,48 @@ impl Copies {
     }
 
     /// Returns `true` if a copy was seen that has since finished.
-    pub(in super::super) fn has_succeeded(&self) -> bool {
+    pub(in crate::execute) fn has_succeeded(&self) -> bool {
         self.has_succeeded
     }
 
     /// Returns a range whose copy has failed, and the receiving store.
-    pub(in super::super) fn failed(&self) -> Option<(RangeId, StoreId)> {
+    pub(in crate::execute) fn failed(&self) -> Option<(RangeId, StoreId)> {
         let (range, copy) = self.by_range.iter().find(|(_, copy)| copy.given_up > 0)?;
         Some((*range, copy.last_to))
     }
 
     /// Returns the total number of failed copies.
-    pub(in super::super) fn failures(&self) -> u32 {
+    pub(in crate::execute) fn failures(&self) -> u32 {
         self.by_range.values().map(|copy| copy.given_up).sum()
     }
 
     /// Returns `true` if so many copies have failed that further ones will probably fail too.
-    pub(in super::super) fn keep_failing(&self) -> bool {
+    pub(in crate::execute) fn keep_failing(&self) -> bool {
         self.failures() >= TRIES
     }
 
     /// Returns the last time at which a copy was seen that may still succeed.
-    pub(in super::super) fn last_good(&self) -> Option<Timestamp> {
+    pub(in crate::execute) fn last_good(&self) -> Option<Timestamp> {
         let keep_failing = self.keep_failing();
         let is_good = |copy: &&Copy| copy.given_up < TRIES && (copy.to.is_some() || !keep_failing);
         self.by_range.values().filter(is_good).map(|copy| copy.seen).max()
     }
 
     /// Returns a range that is being copied now, and the receiving store.
-    pub(in super::super) fn under_way(&self) -> Option<(RangeId, StoreId)> {
+    pub(in crate::execute) fn under_way(&self) -> Option<(RangeId, StoreId)> {
         let good = self.by_range.iter().filter(|(_, copy)| copy.given_up < TRIES);
         good.filter_map(|(range, copy)| Some((*range, copy.to?))).next()
     }
 
     /// Returns `true` if only time-series ranges are left and none is being copied. If that lasts,
     /// they cannot be requested, and wait for KWDB's scanner.
-    pub(in super::super) fn wait_for_scanner(&self) -> bool {
+    pub(in crate::execute) fn wait_for_scanner(&self) -> bool {
         self.is_idle_series
     }
 
     /// Returns each range with failed copies, the number of failures and the last receiving store. Empty
     /// unless copies [keep failing](Self::keep_failing).
-    pub(in super::super) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
+    pub(in crate::execute) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
         let keep_failing = self.keep_failing();
         let failing = self.by_range.iter().filter(move |(_, copy)| keep_failing && copy.given_up > 0);
         failing.map(|(range, copy)| (*range, copy.given_up, copy.last_to))

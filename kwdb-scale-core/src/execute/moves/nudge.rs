@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{Look, Looked};
 use super::permission::{self, is_balancing_series, may_request};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
 use super::watch::{DrainWatch, LAST};
+use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
@@ -20,7 +20,7 @@ use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
 
 /// Maximum number of ranges in a list. Each costs the server a request or two.
-pub(in super::super) const LISTED: u32 = 256;
+pub(in crate::execute) const LISTED: u32 = 256;
 /// Maximum number of concurrent requests for small ranges.
 const MOST_AT_ONCE: usize = 8;
 /// Time for which a request counts towards the concurrency limit. An older one is only waiting for its
@@ -47,7 +47,7 @@ const LONGEST_WORDS: usize = 300;
 
 /// Schedules the requests of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Nudges {
+pub(in crate::execute) struct Nudges {
     /// `true` once small ranges are requested too, not only large ones.
     on: bool,
     at_once: usize,
@@ -79,7 +79,7 @@ pub(in super::super) struct Nudges {
 
 /// The state of a wait for replicas to move.
 #[derive(Clone, Copy)]
-pub(in super::super) struct Moving<'a> {
+pub(in crate::execute) struct Moving<'a> {
     pub pace: Pace,
     /// Number of replicas that are left to move or to add.
     pub left: u64,
@@ -95,7 +95,7 @@ pub(in super::super) struct Moving<'a> {
 }
 
 /// Returns the list of moving ranges, if the poll has read one.
-pub(in super::super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
+pub(in crate::execute) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
     looked.replies.iter().find_map(|reply| match &reply.result.as_ref().ok()?.rows {
         Rows::Moves(rows) => Some(rows.as_slice()),
         _ => None,
@@ -105,7 +105,7 @@ pub(in super::super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
 impl Nudges {
     /// Adds the queries for a new list to a poll, if one is due. The list covers `ranges` and the ranges on
     /// `stores`.
-    pub(in super::super) fn ask(
+    pub(in crate::execute) fn ask(
         &self,
         at: Timestamp,
         via: &Gateway,
@@ -128,7 +128,7 @@ impl Nudges {
     }
 
     /// Forgets the listed small ranges that are not among `ranges`.
-    pub(in super::super) fn keep_only(&mut self, ranges: &[RangeId]) {
+    pub(in crate::execute) fn keep_only(&mut self, ranges: &[RangeId]) {
         self.small.retain(|(range, _)| ranges.contains(range));
     }
 
@@ -139,7 +139,7 @@ impl Nudges {
     }
 
     /// Processes the result of a poll, and sends the requests that are due.
-    pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
+    pub(in crate::execute) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let at = sender.at;
         self.answers(sender);
         let may_send = moving.pace != Pace::Server && sender.requests.are_possible(sender.looked);
@@ -264,12 +264,12 @@ impl Nudges {
     }
 
     /// Returns the servers' errors for the ranges that did not move.
-    pub(in super::super) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
+    pub(in crate::execute) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
         self.why.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
 
     /// Summarizes the requests, if there were any.
-    pub(in super::super) fn summary(&self) -> Option<String> {
+    pub(in crate::execute) fn summary(&self) -> Option<String> {
         let kinds: Vec<String> = self.errors.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         let of_them = if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };
         (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))

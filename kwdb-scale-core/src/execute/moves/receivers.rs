@@ -28,11 +28,11 @@ const SCAN_ROUND: f64 = 600.0;
 
 /// The speed of copies, in bytes a second.
 #[derive(Clone, Copy)]
-pub(in super::super) struct Speed(u64);
+pub(in crate::execute) struct Speed(u64);
 
 impl Speed {
     /// Returns KWDB's limit for the copies that balance ranges onto `filling`, or for all others if that is empty.
-    pub(in super::super) fn of(obs: &Observation, filling: &[StoreId]) -> Self {
+    pub(in crate::execute) fn of(obs: &Observation, filling: &[StoreId]) -> Self {
         Self(obs.rate(if filling.is_empty() { RECOVERY_RATE } else { REBALANCE_RATE }))
     }
 
@@ -43,14 +43,14 @@ impl Speed {
         row.bytes.map_or(LARGE, |bytes| bytes as f64 / speed as f64)
     }
 
-    pub(in super::super) fn is_large(self, row: &MoveRow) -> bool {
+    pub(in crate::execute) fn is_large(self, row: &MoveRow) -> bool {
         self.seconds(row) >= LARGE
     }
 }
 
 /// A large range to request.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in super::super) struct Choice {
+pub(in crate::execute) struct Choice {
     pub range: RangeId,
     /// The node that holds its lease.
     pub node: NodeId,
@@ -70,7 +70,7 @@ pub(in super::super) struct Choice {
 /// earlier choices that have not ended.
 ///
 /// If `filling` names stores, only they are expected to receive, and there is at most one choice for each of them at a time.
-pub(in super::super) fn choose(
+pub(in crate::execute) fn choose(
     mut wanted: Vec<&MoveRow>,
     rows: &[MoveRow],
     ours: &BTreeMap<RangeId, Choice>,

@@ -17,7 +17,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
+use crate::execute::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::ports::{Enqueued, Gateway, PortErrorKind, Ports};
@@ -26,7 +26,7 @@ use crate::time::later;
 use crate::topology::{Address, NodeId, RangeId};
 
 /// The deadline of a request, not counting the copies that it is expected to wait for. KWDB's own queue allows the same.
-pub(in super::super) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
+pub(in crate::execute) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
 /// The pauses before another request for the same range, by the result of the last one.
 const AFTER_ANSWER: SignedDuration = SignedDuration::from_millis(500);
 const AFTER_ERROR: SignedDuration = SignedDuration::from_secs(2);
@@ -49,7 +49,7 @@ struct Open {
 
 /// The requests of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Requests {
+pub(in crate::execute) struct Requests {
     /// Requests to send with the next poll.
     due: Vec<Nudge>,
     /// Requests to cancel with the next poll.
@@ -63,7 +63,7 @@ pub(in super::super) struct Requests {
 
 impl Requests {
     /// Records the answers of a poll. Returns a note if no further request can succeed.
-    pub(in super::super) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
+    pub(in crate::execute) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
         let mut note = None;
         self.resting.retain(|_, until| at < *until);
         for (range, result) in &looked.nudged {
@@ -102,7 +102,7 @@ impl Requests {
     }
 
     /// Adds the due requests and cancellations to a poll, and the query that detects collisions.
-    pub(in super::super) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
+    pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
         if let Some(via) =
             via.filter(|_| self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER))
         {
@@ -113,40 +113,40 @@ impl Requests {
     }
 
     /// Forgets requests that will get no answer, so that another node can be asked.
-    pub(in super::super) fn expire(&mut self, at: Timestamp, obs: &Observation) {
+    pub(in crate::execute) fn expire(&mut self, at: Timestamp, obs: &Observation) {
         let is_down =
             |node: NodeId| obs.nodes.get(&node).is_some_and(|n| n.is_available == Fact::Known(false));
         self.open.retain(|_, open| at < open.until && !is_down(open.node));
     }
 
-    pub(in super::super) fn are_possible(&self, looked: &Looked) -> bool {
+    pub(in crate::execute) fn are_possible(&self, looked: &Looked) -> bool {
         looked.can_nudge && !self.is_off
     }
 
-    pub(in super::super) fn rest(&mut self, range: RangeId, until: Timestamp) {
+    pub(in crate::execute) fn rest(&mut self, range: RangeId, until: Timestamp) {
         self.resting.entry(range).and_modify(|rest| *rest = until.max(*rest)).or_insert(until);
     }
 
-    pub(in super::super) fn is_open(&self, range: RangeId) -> bool {
+    pub(in crate::execute) fn is_open(&self, range: RangeId) -> bool {
         self.open.contains_key(&range)
     }
 
     /// Returns `true` if a request for `range` may be sent now.
-    pub(in super::super) fn is_free(&self, range: RangeId) -> bool {
+    pub(in crate::execute) fn is_free(&self, range: RangeId) -> bool {
         !self.is_open(range) && !self.resting.contains_key(&range)
     }
 
     /// Returns the unanswered requests, each with the time at which it was sent.
-    pub(in super::super) fn open(&self) -> impl Iterator<Item = (RangeId, Timestamp)> + '_ {
+    pub(in crate::execute) fn open(&self) -> impl Iterator<Item = (RangeId, Timestamp)> + '_ {
         self.open.iter().map(|(range, open)| (*range, open.since))
     }
 
-    pub(in super::super) fn has_due(&self) -> bool {
+    pub(in crate::execute) fn has_due(&self) -> bool {
         !self.due.is_empty() || !self.lost.is_empty()
     }
 
     /// Withdraws the requests that were not sent yet.
-    pub(in super::super) fn withdraw(&mut self) {
+    pub(in crate::execute) fn withdraw(&mut self) {
         for nudge in std::mem::take(&mut self.due) {
             self.open.remove(&nudge.range);
         }
@@ -154,7 +154,7 @@ impl Requests {
 }
 
 /// The result of a poll, and the means to send requests.
-pub(in super::super) struct Sender<'a> {
+pub(in crate::execute) struct Sender<'a> {
     pub at: Timestamp,
     pub looked: &'a Looked,
     pub obs: &'a Observation,
@@ -172,7 +172,7 @@ pub(in super::super) struct Sender<'a> {
 
 impl Sender<'_> {
     /// Asks `node` to process `range` now.
-    pub(in super::super) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
+    pub(in crate::execute) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
         let until = later(self.at, deadline.saturating_add(ACT_MARGIN));
         self.requests.open.insert(range, Open { node, since: self.at, until });
         self.requests.due.push(Nudge { via: self.via.clone(), node, range, deadline });
@@ -183,7 +183,7 @@ type Futures = BTreeMap<RangeId, BoxFuture<'static, Nudged>>;
 
 /// The requests that the driver has sent. Dropping this cancels them.
 #[derive(Default)]
-pub(in super::super) struct Running {
+pub(in crate::execute) struct Running {
     /// The mutex is never locked. It keeps an operation `Sync`.
     futures: Mutex<Futures>,
     answers: Vec<(RangeId, Nudged)>,
@@ -191,7 +191,7 @@ pub(in super::super) struct Running {
 
 impl Running {
     /// Starts and cancels the requests of a poll.
-    pub(in super::super) fn start(&mut self, ports: &Ports, look: &Look) {
+    pub(in crate::execute) fn start(&mut self, ports: &Ports, look: &Look) {
         let Some(queue) = &ports.queue else { return };
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, _| !look.cancelled.contains(range));
@@ -208,7 +208,7 @@ impl Running {
     }
 
     /// Drives all requests. Ready while there are answers to take.
-    pub(in super::super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(in crate::execute) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, future| {
             future.poll_unpin(cx).map(|answer| self.answers.push((*range, answer))).is_pending()
@@ -217,7 +217,7 @@ impl Running {
     }
 
     /// Drives all requests until `future` is done.
-    pub(in super::super) async fn beside<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(in crate::execute) async fn beside<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|cx| {
             let _ = self.poll(cx);
@@ -226,11 +226,11 @@ impl Running {
         .await
     }
 
-    pub(in super::super) fn has_answers(&self) -> bool {
+    pub(in crate::execute) fn has_answers(&self) -> bool {
         !self.answers.is_empty()
     }
 
-    pub(in super::super) fn take_answers(&mut self) -> Vec<(RangeId, Nudged)> {
+    pub(in crate::execute) fn take_answers(&mut self) -> Vec<(RangeId, Nudged)> {
         std::mem::take(&mut self.answers)
     }
 }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::Look;
 use super::nudge::{LISTED, listed};
 use super::permission::{self, may_request};
 use super::receivers::Speed;
 use super::requests::{DEADLINE, Sender};
+use crate::execute::event::Look;
 use crate::fact::Fact;
 use crate::ports::Gateway;
 use crate::rows::{Query, RangeKind, Rows};
@@ -25,14 +25,14 @@ const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
 /// A range to request.
 #[derive(Clone, Debug, PartialEq)]
-pub(in super::super) struct Wanted {
+pub(in crate::execute) struct Wanted {
     pub range: RangeId,
     pub kind: RangeKind,
     pub voters: Vec<StoreId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Urgent {
+pub(in crate::execute) struct Urgent {
     /// Ranges whose lease holders the next poll looks up.
     to_list: Vec<(RangeId, RangeKind)>,
     /// The result of the last lookup, and its time.
@@ -47,7 +47,7 @@ pub(in super::super) struct Urgent {
 
 impl Urgent {
     /// Adds the lookup of lease holders to a poll.
-    pub(in super::super) fn ask(&self, via: &Gateway, look: &mut Look) {
+    pub(in crate::execute) fn ask(&self, via: &Gateway, look: &mut Look) {
         if self.to_list.is_empty() {
             return;
         }
@@ -71,7 +71,7 @@ impl Urgent {
     }
 
     /// Processes the result of a poll, and sends the requests that are due.
-    pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
+    pub(in crate::execute) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
         let (at, obs) = (sender.at, sender.obs);
         if !sender.requests.are_possible(sender.looked) {
             return self.pause();
@@ -125,13 +125,13 @@ impl Urgent {
     }
 
     /// Discards the lookups and requests that have not been sent.
-    pub(in super::super) fn pause(&mut self) {
+    pub(in crate::execute) fn pause(&mut self) {
         self.to_list.clear();
         self.to_ask.clear();
     }
 
     /// Returns `true` if the next poll should not wait.
-    pub(in super::super) fn has_work(&self) -> bool {
+    pub(in crate::execute) fn has_work(&self) -> bool {
         !self.to_list.is_empty()
     }
 }

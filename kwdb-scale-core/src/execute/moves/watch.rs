@@ -9,14 +9,14 @@ use crate::rows::RangeRow;
 
 /// Counts consecutive samples that agree, spaced by the server's clock.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Samples {
+pub(in crate::execute) struct Samples {
     count: u32,
     last: Option<Timestamp>,
 }
 
 impl Samples {
     /// Adds a sample, unless it is too close to the previous one. Returns the number of samples so far.
-    pub(in super::super) fn add(&mut self, server_time: Timestamp, spacing: SignedDuration) -> u32 {
+    pub(in crate::execute) fn add(&mut self, server_time: Timestamp, spacing: SignedDuration) -> u32 {
         let far_enough = self.last.is_none_or(|last| server_time.duration_since(last) >= spacing);
         if far_enough {
             self.count += 1;
@@ -26,7 +26,7 @@ impl Samples {
     }
 
     /// Returns the time from `server_time` until the next sample counts, or zero before the first sample.
-    pub(in super::super) fn next_in(
+    pub(in crate::execute) fn next_in(
         &self,
         server_time: Timestamp,
         spacing: SignedDuration,
@@ -35,7 +35,7 @@ impl Samples {
     }
 
     /// Starts again, after a sample that did not agree.
-    pub(in super::super) fn reset(&mut self) {
+    pub(in crate::execute) fn reset(&mut self) {
         *self = Self::default();
     }
 }
@@ -54,11 +54,11 @@ const FADING_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
 /// Number of remaining replicas from which a decommission counts as nearly done. The servers' scanners are
 /// slow to reach these last ones.
-pub(in super::super) const LAST: u64 = 32;
+pub(in crate::execute) const LAST: u64 = 32;
 
 /// Tracks the number of replicas left over time, and schedules the next count.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct DrainWatch {
+pub(in crate::execute) struct DrainWatch {
     /// The highest count so far.
     most: u64,
     /// The lowest count so far, and the time when it was reached.
@@ -78,23 +78,23 @@ pub(in super::super) struct DrainWatch {
 
 impl DrainWatch {
     /// Returns `true` if the meta ranges may be scanned again.
-    pub(in super::super) fn scan_due(&self, at: Timestamp) -> bool {
+    pub(in crate::execute) fn scan_due(&self, at: Timestamp) -> bool {
         self.next_scan.is_none_or(|next| next <= at)
     }
 
     /// Records a scan, and schedules the next one after `pause`.
-    pub(in super::super) fn scanned(&mut self, at: Timestamp, pause: SignedDuration) {
+    pub(in crate::execute) fn scanned(&mut self, at: Timestamp, pause: SignedDuration) {
         self.next_scan = at.checked_add(pause).ok();
     }
 
     /// Returns the earliest time of the next scan.
-    pub(in super::super) fn next_scan(&self) -> Option<Timestamp> {
+    pub(in crate::execute) fn next_scan(&self) -> Option<Timestamp> {
         self.next_scan
     }
 
     /// Records a count. Only a new minimum resets the stall timer, because the count can rise and fall again
     /// when a move is undone.
-    pub(in super::super) fn counted(&mut self, at: Timestamp, left: u64) {
+    pub(in crate::execute) fn counted(&mut self, at: Timestamp, left: u64) {
         self.most = self.most.max(left);
         if self.lowest.is_none_or(|(lowest, _)| left < lowest) {
             self.lowest = Some((left, at));
@@ -119,7 +119,7 @@ impl DrainWatch {
     }
 
     /// Returns `true` if the rate has fallen below half of its peak, or if nothing has moved at all.
-    pub(in super::super) fn is_fading(&self, at: Timestamp) -> bool {
+    pub(in crate::execute) fn is_fading(&self, at: Timestamp) -> bool {
         self.lately(at).is_some_and(|lately| match self.best > 0.0 {
             true => lately < self.best / 2.0,
             // Nothing has moved yet. Allow time for the mark to reach the stores.
@@ -129,7 +129,7 @@ impl DrainWatch {
 
     /// Returns `true` if the end is near enough to poll more often: few replicas are left, or the rate
     /// between the last two counts would move them all within twice `pause`.
-    pub(in super::super) fn ends_soon(&self, pause: SignedDuration) -> bool {
+    pub(in crate::execute) fn ends_soon(&self, pause: SignedDuration) -> bool {
         let mut counts = self.history.iter().rev();
         let Some((t1, left)) = counts.next() else { return false };
         let soon = counts.next().is_some_and(|(t0, before)| {
@@ -143,18 +143,18 @@ impl DrainWatch {
     }
 
     /// Returns the last count, or `u64::MAX` before the first.
-    pub(in super::super) fn left(&self) -> u64 {
+    pub(in crate::execute) fn left(&self) -> u64 {
         self.history.back().map_or(u64::MAX, |(_, left)| *left)
     }
 
     /// Returns the highest count so far. A count can rise, for example when ranges split.
-    pub(in super::super) fn of(&self) -> u64 {
+    pub(in crate::execute) fn of(&self) -> u64 {
         self.most
     }
 
     /// Records which of the remaining ranges are being copied. A copy counts as progress, because a large one
     /// can outlast the stall time.
-    pub(in super::super) fn copying<'a>(
+    pub(in crate::execute) fn copying<'a>(
         &mut self,
         at: Timestamp,
         left: impl IntoIterator<Item = &'a RangeRow>,
@@ -163,13 +163,13 @@ impl DrainWatch {
     }
 
     /// Like [`copying`](Self::copying), for a list that was cut off after the ranges with a learner.
-    pub(in super::super) fn copying_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+    pub(in crate::execute) fn copying_some(&mut self, at: Timestamp, some: &[RangeRow]) {
         self.copies.seen_some(at, some);
     }
 
     /// Records the bytes that are left, and KWDB's rate limit. If the number has changed, returns the highest
     /// one so far.
-    pub(in super::super) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
+    pub(in crate::execute) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
         let has_changed = self.bytes.back().is_none_or(|(_, before)| *before != left);
         self.bytes.push_back((at, left));
         while self.bytes.front().is_some_and(|(t, _)| at.duration_since(*t) > BYTES_WINDOW) {
@@ -189,28 +189,28 @@ impl DrainWatch {
     }
 
     /// Returns the running and the failed copies.
-    pub(in super::super) fn copies(&self) -> &Copies {
+    pub(in crate::execute) fn copies(&self) -> &Copies {
         &self.copies
     }
 
     /// Returns the time of the last progress: a new lowest count, or a copy that may still succeed. `None`
     /// before the first count.
-    pub(in super::super) fn moved_at(&self) -> Option<Timestamp> {
+    pub(in crate::execute) fn moved_at(&self) -> Option<Timestamp> {
         self.lowest.map(|(_, since)| self.copies.last_good().map_or(since, |copied| copied.max(since)))
     }
 
     /// Returns the time since the last progress.
-    pub(in super::super) fn idle(&self, at: Timestamp) -> SignedDuration {
+    pub(in crate::execute) fn idle(&self, at: Timestamp) -> SignedDuration {
         self.moved_at().map_or(SignedDuration::ZERO, |since| at.duration_since(since))
     }
 
     /// Returns the time since the count last reached a new minimum, ignoring copies.
-    pub(in super::super) fn unchanged(&self, at: Timestamp) -> SignedDuration {
+    pub(in crate::execute) fn unchanged(&self, at: Timestamp) -> SignedDuration {
         self.lowest.map_or(SignedDuration::ZERO, |(_, since)| at.duration_since(since))
     }
 
     /// Returns the recent rate in replicas a minute, and an estimate of the time left.
-    pub(in super::super) fn pace(&self) -> (f64, Option<SignedDuration>) {
+    pub(in crate::execute) fn pace(&self) -> (f64, Option<SignedDuration>) {
         let (Some((t0, n0)), Some((t1, n1))) = (self.history.front(), self.history.back()) else {
             return (0.0, None);
         };

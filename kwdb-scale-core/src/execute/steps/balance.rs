@@ -10,15 +10,15 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{Look, Progress, WaitReason};
-use super::super::state::{State, scan_pause};
-use super::super::work::Balancing;
 use super::names::name;
 use super::spread;
 use super::targets::{RANGES_LEFT, Threshold, factors, need_factors, targets};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::ask;
+use crate::execute::event::{Look, Progress, WaitReason};
 use crate::execute::moves::copies::Copies;
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::Balancing;
 use crate::fact::Fact;
 use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::Query;

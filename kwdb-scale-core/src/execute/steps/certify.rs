@@ -5,11 +5,11 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::Look;
-use super::super::state::State;
-use super::super::work::Certifying;
 use super::verdict::{self, Ctx, Verdict};
 use crate::certificate::ARCHIVE;
+use crate::execute::event::Look;
+use crate::execute::state::State;
+use crate::execute::work::Certifying;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Certification, Ledger, StopReason};
 use crate::ports::{CertificateState, CertifyHost};
@@ -21,18 +21,22 @@ use crate::topology::HostName;
 const JOIN_CLEANUP: SignedDuration = SignedDuration::from_secs(20);
 
 /// Returns the deadline for creating and installing certificates.
-pub(in super::super) fn deadline(ledger: &Ledger) -> SignedDuration {
+pub(in crate::execute) fn deadline(ledger: &Ledger) -> SignedDuration {
     let policy = &ledger.plan.policy;
     policy.start_deadline.saturating_add(policy.act_deadline.saturating_mul(4))
 }
 
 /// Builds the port's request for a certificate installation.
-pub(in super::super) fn job(state: &State, at: Timestamp, certification: &Certification) -> CertifyHost {
+pub(in crate::execute) fn job(state: &State, at: Timestamp, certification: &Certification) -> CertifyHost {
     job_of(&state.ledger, at, certification)
 }
 
 /// Like [`job`], but needs only the ledger.
-pub(in super::super) fn job_of(ledger: &Ledger, at: Timestamp, certification: &Certification) -> CertifyHost {
+pub(in crate::execute) fn job_of(
+    ledger: &Ledger,
+    at: Timestamp,
+    certification: &Certification,
+) -> CertifyHost {
     let entry = ledger.plan.request.inventory.hosts.get(&certification.host);
     let mut names: Vec<String> = Vec::new();
     for address in entry.into_iter().flat_map(|e| [Some(&e.address), e.sql_address.as_ref()]).flatten() {

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::state::State;
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
 use crate::assess::safety::directory_objections;
+use crate::execute::event::Look;
+use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::host_facts::first_names;
 use crate::journal::{Act, StopReason};

@@ -3,9 +3,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::state::Down;
 use super::verdict::Ctx;
 use super::view::{seen, successor};
+use crate::execute::state::Down;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult};
 use crate::ports::ProcessState;

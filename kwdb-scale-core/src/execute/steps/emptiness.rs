@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::{Look, Progress};
-use super::super::moves::nudge::{self, LISTED};
-use super::super::state::{State, scan_pause};
-use super::super::work::Removal;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{self, Bit, bit, seen};
+use crate::execute::event::{Look, Progress};
+use crate::execute::moves::nudge::{self, LISTED};
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::Removal;
 use crate::journal::StopReason;
 use crate::plan::Plan;
 use crate::policy::RECOVERY_RATE;

@@ -11,16 +11,16 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::Look;
-use super::super::moves::nudge::Moving;
-use super::super::state::State;
-use super::super::work::{Gate, Moves, Removal};
 use super::emptiness::{self, Count, Counts, pinned};
 use super::leave::changed_identity;
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, health_queries, missing, remaining, successor, unfit_members};
+use crate::execute::event::Look;
+use crate::execute::moves::nudge::Moving;
+use crate::execute::state::State;
+use crate::execute::work::{Gate, Moves, Removal};
 use crate::fact::Fact;
 use crate::gone::{dead_for_all, seen_alive, unaware};
 use crate::health::{needed, range_health};

@@ -18,14 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::Look;
-use super::super::moves::urgent::Wanted;
-use super::super::state::{State, scan_pause};
-use super::super::work::{Emptying, Guard, Work};
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, health_queries, remaining, unfit};
 use super::{leave, rivals};
+use crate::execute::event::Look;
+use crate::execute::moves::urgent::Wanted;
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::{Emptying, Guard, Work};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::journal::{Act, ActResult, StopReason};
@@ -42,7 +42,7 @@ const YOUNG: SignedDuration = SignedDuration::from_mins(1);
 
 /// Returns `true` while the operation must keep running, because a node is marked and ranges may still drop
 /// replicas.
-pub(in super::super) fn is_needed(state: &State) -> bool {
+pub(in crate::execute) fn is_needed(state: &State) -> bool {
     match (state.step_at_hand(), &state.work) {
         (_, Work::Suspend | Work::Continue { .. } | Work::Recheck { .. }) => false,
         (Some(Step::Mark { .. }), _) => {

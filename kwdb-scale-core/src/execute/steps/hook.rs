@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::owed::Owed;
-use super::super::state::State;
 use super::emptiness::pinned;
 use super::names::{address, name};
 use super::stop;
 use super::verdict::{Ctx, Verdict};
 use super::view::ask;
+use crate::execute::event::Look;
+use crate::execute::owed::Owed;
+use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Cancel, HookRun, Ledger, StopReason};
@@ -167,7 +167,7 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Ve
 }
 
 /// Returns a warning if this run of a hook has failed.
-pub(in super::super) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
+pub(in crate::execute) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
     let error = run.result.as_ref()?.as_ref().err()?;
     Some(format!(
         "warning: the {} hook for {} failed, so do its work by hand: {error}",

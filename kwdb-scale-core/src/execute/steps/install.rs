@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::super::event::{Checks, Progress};
 use super::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
+use crate::execute::event::{Checks, Progress};
 use crate::installation::{InstallAction, Installation};
 use crate::journal::{Act, ActResult, Ledger, StopReason};
 use crate::request::{Goal, Options, Request};

@@ -9,13 +9,13 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{ACT_MARGIN, Begun};
-use super::super::state::{Stage, State};
 use super::join::candidate;
 use super::limits;
 use super::names::{name, names};
 use super::verdict::{Ctx, Verdict};
 use super::view::seen;
+use crate::execute::event::{ACT_MARGIN, Begun};
+use crate::execute::state::{Stage, State};
 use crate::fact::Fact;
 use crate::journal::{Act, Record, StopReason};
 use crate::plan::Step;
@@ -81,13 +81,13 @@ fn check_request(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
 }
 
 /// Returns the longest time that waiting for the interrupted actions may take.
-pub(in super::super) fn extra_time(state: &State) -> SignedDuration {
+pub(in crate::execute) fn extra_time(state: &State) -> SignedDuration {
     let acts = open(state);
     let acts = acts.iter().chain(&state.ledger.begun);
     acts.map(|act| limits::act_deadline(state, act).saturating_add(ACT_MARGIN)).max().unwrap_or_default()
 }
 
-pub(in super::super) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
+pub(in crate::execute) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
     open(state)
         .into_iter()
         .filter_map(|act| check_request(state, at, &act).map(|begun| (act, begun)))
@@ -96,7 +96,7 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> 
 
 /// Returns a verdict if the step must first wait for an interrupted action, or poll again after one.
 /// Otherwise returns `None`.
-pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+pub(in crate::execute) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let open: Vec<Act> = look(ctx.state, ctx.at).into_iter().map(|(act, _)| act).collect();
     let mut verdict = None;
     for act in open {

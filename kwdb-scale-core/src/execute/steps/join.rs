@@ -9,16 +9,16 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::moves::nudge::Moving;
-use super::super::state::State;
-use super::super::work::{Joining, Moves, Started};
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
 use super::{inbound, install, started};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
+use crate::execute::event::Look;
+use crate::execute::moves::nudge::Moving;
+use crate::execute::state::State;
+use crate::execute::work::{Joining, Moves, Started};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};

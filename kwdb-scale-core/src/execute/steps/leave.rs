@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::moves::nudge::{LISTED, Moving};
-use super::super::state::State;
-use super::super::work::{Emptying, Gate};
 use super::emptiness::{self, Count, Counts, pinned, recommissioned};
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, health_queries, remaining, seen, unfit};
+use crate::execute::event::Look;
+use crate::execute::moves::nudge::{LISTED, Moving};
+use crate::execute::state::State;
+use crate::execute::work::{Emptying, Gate};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::request::Pace;

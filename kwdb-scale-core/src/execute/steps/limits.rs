@@ -2,14 +2,14 @@
 
 use jiff::SignedDuration;
 
-use super::super::state::State;
-use super::super::work::Work;
 use super::certify;
+use crate::execute::state::State;
+use crate::execute::work::Work;
 use crate::journal::Act;
 use crate::plan::Step;
 
 /// Returns the time limit of the current step.
-pub(in super::super) fn deadline(state: &State) -> SignedDuration {
+pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
     match state.step_at_hand() {
         Some(Step::Join { .. }) => {
@@ -54,7 +54,7 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
 }
 
 /// Returns the time limit of an action.
-pub(in super::super) fn act_deadline(state: &State, act: &Act) -> SignedDuration {
+pub(in crate::execute) fn act_deadline(state: &State, act: &Act) -> SignedDuration {
     let policy = state.policy();
     match act {
         Act::Drain { .. } | Act::Stop { .. } => policy.stop_deadline,

@@ -3,19 +3,19 @@
 use crate::journal::Ledger;
 use crate::topology::{Address, HostName, NodeId};
 
-pub(in super::super) fn host(ledger: &Ledger, node: NodeId) -> Option<&HostName> {
+pub(in crate::execute) fn host(ledger: &Ledger, node: NodeId) -> Option<&HostName> {
     let joined = ledger.joined.iter().find(|(_, id)| **id == node).map(|(host, _)| host);
     joined.or_else(|| ledger.plan.host_of(node))
 }
 
 /// Returns the address of a node that the operation removes or has added.
-pub(in super::super) fn address(ledger: &Ledger, node: NodeId) -> Option<&Address> {
+pub(in crate::execute) fn address(ledger: &Ledger, node: NodeId) -> Option<&Address> {
     let configured = || Some(&ledger.plan.request.inventory.hosts.get(host(ledger, node)?)?.address);
     ledger.plan.leaving(node).map(|leaving| &leaving.address).or_else(configured)
 }
 
 /// Returns a name such as `n5 (node 6)`, or `node 6` if the node's host is unknown.
-pub(in super::super) fn name(ledger: &Ledger, node: NodeId) -> String {
+pub(in crate::execute) fn name(ledger: &Ledger, node: NodeId) -> String {
     host(ledger, node).map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
 }
 

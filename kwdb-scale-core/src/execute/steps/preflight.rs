@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::{Checks, Look};
-use super::super::state::State;
 use super::clear::differs;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::seen;
 use crate::assess::{Change, Finding, When};
 use crate::details::Details;
+use crate::execute::event::{Checks, Look};
+use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
 use crate::journal::{Ledger, StopReason};

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::super::event::Checks;
-use super::super::state::State;
 use super::verdict::{Ctx, Verdict};
 use crate::assess::When;
+use crate::execute::event::Checks;
+use crate::execute::state::State;
 use crate::journal::StopReason;
 
 /// Number of polls in which the checks must fail before the operation stops. They span the time by which the

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 
-use super::super::work::Guard;
 use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, bit, seen};
+use crate::execute::work::Guard;
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 

@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::state::State;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, seen};
+use crate::execute::event::Look;
+use crate::execute::state::State;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::rows::Query;

@@ -16,14 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::moves::nudge::{Moving, listed};
-use super::super::moves::receivers::Speed;
-use super::super::state::{State, scan_pause};
-use super::super::work::{Balancing, Rounds};
 use super::targets::{Threshold, factors, targets};
 use super::verdict::Ctx;
+use crate::execute::event::Look;
+use crate::execute::moves::nudge::{Moving, listed};
 use crate::execute::moves::permission::is_balancing_series;
+use crate::execute::moves::receivers::Speed;
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::{Balancing, Rounds};
 use crate::fact::Fact;
 use crate::observation::{Node, Observation};
 use crate::policy::TS_REBALANCE;

@@ -2,10 +2,10 @@
 
 use jiff::SignedDuration;
 
-use super::super::event::WaitReason;
-use super::super::work::Moves;
 use super::names::{names, verb};
 use super::verdict::{Ctx, Verdict};
+use crate::execute::event::WaitReason;
+use crate::execute::work::Moves;
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::policy::TS_DEAD_REBALANCE;

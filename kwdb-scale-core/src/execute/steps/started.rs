@@ -1,8 +1,8 @@
 //! Watches the process and the log of a node that was started and has not appeared in the cluster.
 
-use super::super::event::{Begun, Look};
-use super::super::work::Started;
 use super::verdict::Ctx;
+use crate::execute::event::{Begun, Look};
+use crate::execute::work::Started;
 use crate::fact::Fact;
 use crate::journal::Act;
 use crate::plan::Step;

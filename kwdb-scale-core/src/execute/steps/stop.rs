@@ -6,14 +6,14 @@
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
-use super::super::event::Look;
-use super::super::state::State;
-use super::super::work::Gate;
 use super::down::{self, expired};
 use super::emptiness::{pinned, recommissioned};
 use super::names::name;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, health_queries, marked_so_far, not_there, seen, successor, unfit};
+use crate::execute::event::Look;
+use crate::execute::state::State;
+use crate::execute::work::Gate;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
 use crate::ports::ProcessState;

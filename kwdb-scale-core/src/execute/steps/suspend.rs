@@ -7,9 +7,6 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::{Checks, Look};
-use super::super::state::{Stage, State};
-use super::super::work::Work;
 use super::names::{names, verb};
 use super::recheck::POLLS;
 use super::setting::{current, judge_restore, judge_set, queries, unless_done};
@@ -17,6 +14,9 @@ use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
 use super::{guard, preflight};
 use crate::assess::{Finding, When};
+use crate::execute::event::{Checks, Look};
+use crate::execute::state::{Stage, State};
+use crate::execute::work::Work;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
 use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
@@ -26,7 +26,7 @@ use crate::time::later;
 use crate::topology::NodeId;
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`.
-pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
+pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
     if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend) || !state.run.hooks.is_empty() {
         return false;
     }

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::state::State;
-use super::super::work::{Undoing, Work};
 use super::emptiness::pinned;
 use super::join::candidate;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
 use super::{certify, hook, install, setting, stop};
+use crate::execute::event::Look;
+use crate::execute::state::State;
+use crate::execute::work::{Undoing, Work};
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
@@ -296,7 +296,7 @@ fn marks_kept(state: &State) -> impl Iterator<Item = String> {
 }
 
 /// Returns the report of the undo, one fact a line.
-pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
+pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     let mut lines = vec![note];
     if let Work::Undo(Undoing { removed: Some(nodes), .. }) = &state.work {
         let line = |node: &NodeId| {

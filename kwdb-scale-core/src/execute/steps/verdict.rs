@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{Checks, Looked, Progress, WaitReason};
-use super::super::moves::requests::Sender;
-use super::super::state::State;
 use super::names::{name, names, short, verb};
 use crate::assess::{Assessment, run_checks};
 use crate::details::Details;
+use crate::execute::event::{Checks, Looked, Progress, WaitReason};
+use crate::execute::moves::requests::Sender;
+use crate::execute::state::State;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -24,7 +24,7 @@ const DOUBLINGS: u32 = 4;
 
 /// A step's decision on what to do next.
 #[derive(Clone, Debug, PartialEq)]
-pub(in super::super) enum Verdict {
+pub(in crate::execute) enum Verdict {
     /// Poll again immediately, usually with more queries.
     Again,
     /// Poll again after a pause. Contains what the step waits for.
@@ -49,11 +49,11 @@ pub(in super::super) enum Verdict {
 }
 
 impl Verdict {
-    pub(in super::super) fn stop(reason: StopReason, message: impl Into<String>) -> Self {
+    pub(in crate::execute) fn stop(reason: StopReason, message: impl Into<String>) -> Self {
         Self::Stop(Stopped::new(reason, message))
     }
 
-    pub(in super::super) fn stop_with(
+    pub(in crate::execute) fn stop_with(
         reason: StopReason,
         message: impl Into<String>,
         evidence: Vec<String>,
@@ -64,7 +64,7 @@ impl Verdict {
 }
 
 /// The inputs of a step's decision, and the buffers for its events and journal records.
-pub(in super::super) struct Ctx<'a> {
+pub(in crate::execute) struct Ctx<'a> {
     pub at: Timestamp,
     pub state: &'a mut State,
     pub looked: &'a Looked,
@@ -77,19 +77,19 @@ pub(in super::super) struct Ctx<'a> {
 }
 
 impl Ctx<'_> {
-    pub(in super::super) fn plan(&self) -> Arc<Plan> {
+    pub(in crate::execute) fn plan(&self) -> Arc<Plan> {
         self.state.ledger.plan.clone()
     }
 
     /// Returns the details that this poll has read.
-    pub(in super::super) fn details(&self) -> Details {
+    pub(in crate::execute) fn details(&self) -> Details {
         Details::build(self.obs, &self.looked.replies)
     }
 
     /// Returns the findings of the checks that this poll was made for.
     ///
-    /// If the caller drives the machine itself, they are run on the inputs that a [`Look`](super::super::Look) can ask for.
-    pub(in super::super) fn assess(&mut self, checks: &Checks) -> Assessment {
+    /// If the caller drives the machine itself, they are run on the inputs that a [`Look`](crate::execute::Look) can ask for.
+    pub(in crate::execute) fn assess(&mut self, checks: &Checks) -> Assessment {
         self.assessment.take().unwrap_or_else(|| {
             let details = Details { stopped: checks.stopped.clone(), ..self.details() };
             run_checks(checks.when, self.obs, Some(&details), &checks.request, self.state.policy())
@@ -97,12 +97,12 @@ impl Ctx<'_> {
     }
 
     /// Returns the time at which this run entered the current step.
-    pub(in super::super) fn entered(&self) -> Timestamp {
+    pub(in crate::execute) fn entered(&self) -> Timestamp {
         self.state.pacing.entered.unwrap_or(self.at)
     }
 
     /// Sends a note to the caller, unless this step has already sent the same text.
-    pub(in super::super) fn note(&mut self, text: impl Into<String>) {
+    pub(in crate::execute) fn note(&mut self, text: impl Into<String>) {
         let text = text.into();
         if self.state.pacing.said.insert(text.clone()) {
             self.notify.push(Progress::Note { text });
@@ -110,12 +110,12 @@ impl Ctx<'_> {
     }
 
     /// Reports a fact that only a verbose display shows.
-    pub(in super::super) fn detail(&mut self, text: Option<String>) {
+    pub(in crate::execute) fn detail(&mut self, text: Option<String>) {
         self.notify.extend(text.map(|text| Progress::Detail { text }));
     }
 
     /// Lets `decide` send requests to process ranges.
-    pub(in super::super) fn send(&mut self, decide: impl FnOnce(&mut Sender<'_>)) {
+    pub(in crate::execute) fn send(&mut self, decide: impl FnOnce(&mut Sender<'_>)) {
         let Some(via) = self.state.gateways(self.at).first().copied().cloned() else { return };
         let (at, poll, requests) = (self.at, self.state.policy().poll, &mut self.state.run.requests);
         let mut sender = Sender {
@@ -136,20 +136,20 @@ impl Ctx<'_> {
     }
 
     /// Schedules the next poll for `at` or sooner.
-    pub(in super::super) fn wake(&mut self, at: Timestamp) {
+    pub(in crate::execute) fn wake(&mut self, at: Timestamp) {
         let wake = &mut self.state.pacing.wake;
         *wake = Some(wake.map_or(at, |wake| wake.min(at)));
     }
 
     /// Returns how long a precondition of the next action has been unmet. The first call starts the timer.
-    pub(in super::super) fn gate_closed_for(&mut self) -> SignedDuration {
+    pub(in crate::execute) fn gate_closed_for(&mut self) -> SignedDuration {
         let since = *self.state.pacing.gate_since.get_or_insert(self.at);
         self.at.duration_since(since)
     }
 }
 
 /// Builds the result of an operation that undid itself in favor of a concurrent one.
-pub(in super::super) fn yielded(state: &State, evidence: Vec<String>) -> Stopped {
+pub(in crate::execute) fn yielded(state: &State, evidence: Vec<String>) -> Stopped {
     let other: Vec<NodeId> = state.ledger.yielded_to.iter().copied().collect();
     let other = names(&state.ledger, &other);
     Stopped {

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
-use super::super::state::State;
 use super::names::{name, names, short, verb};
 use super::shares;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, counted, health_queries, replicated, seen, successor, unfit};
+use crate::execute::event::Look;
+use crate::execute::state::State;
 use crate::execute::work::Verifying;
 use crate::fact::Fact;
 use crate::ports::ProcessState;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::super::event::{Look, Looked};
-use super::super::state::State;
 use super::names::{name, names, verb};
 use super::verdict::Ctx;
+use crate::execute::event::{Look, Looked};
+use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::health::{RangeHealth, UnderReplicated, range_health};
 use crate::observation::{Node, Observation, Reply};
