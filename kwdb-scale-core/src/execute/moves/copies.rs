@@ -45,22 +45,29 @@ impl Copies {
         let before = std::mem::take(&mut self.by_range);
         let mut ranges = left.into_iter().peekable();
         self.is_idle_series = ranges.peek().is_some();
+
         for range in ranges {
             let learner = range.learners.first().copied();
             self.is_idle_series &= range.kind == RangeKind::TimeSeries && learner.is_none();
+
             let copy = match (before.get(&range.range_id).copied(), learner) {
                 (None, None) => continue,
                 (None, Some(to)) => Copy { to: learner, last_to: to, seen: at, given_up: 0 },
-                (Some(copy), _) => {
-                    let is_over = copy.to.is_some() && copy.to != learner;
-                    let given_up = if is_over && range.replicas.contains(&copy.last_to) {
+                (Some(mut copy), _) => {
+                    let has_ended = copy.to.is_some() && copy.to != learner;
+                    if has_ended && range.replicas.contains(&copy.last_to) {
                         self.has_succeeded = true;
-                        0
-                    } else {
-                        copy.given_up + u32::from(is_over)
-                    };
-                    let seen = if learner.is_some() { at } else { copy.seen };
-                    Copy { to: learner, last_to: learner.unwrap_or(copy.last_to), seen, given_up }
+                        copy.given_up = 0;
+                    } else if has_ended {
+                        copy.given_up += 1;
+                    }
+
+                    copy.to = learner;
+                    if let Some(to) = learner {
+                        copy.last_to = to;
+                        copy.seen = at;
+                    }
+                    copy
                 }
             };
             self.by_range.insert(range.range_id, copy);
@@ -72,6 +79,7 @@ impl Copies {
         let before = self.by_range.clone();
         self.seen(at, some);
         self.is_idle_series = false;
+
         for (range, copy) in before {
             let given_up = copy.given_up + u32::from(copy.to.is_some());
             self.by_range.entry(range).or_insert(Copy { to: None, given_up, ..copy });

@@ -15,7 +15,7 @@ use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
-use crate::rows::{MoveRow, Query, RangeKind, Rows};
+use crate::rows::{MoveRow, Query, Rows};
 use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
 
@@ -116,6 +116,7 @@ impl Nudges {
         if !self.wants_list() || self.list_next.is_some_and(|next| at < next) {
             return;
         }
+
         let sizes = (!stores.is_empty()).then_some(Query::Sizes);
         let moves = Query::Moves {
             stores,
@@ -142,60 +143,79 @@ impl Nudges {
     pub(in crate::execute) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let at = sender.at;
         self.answers(sender);
+
         let may_send = moving.pace != Pace::Server && sender.requests.are_possible(sender.looked);
         if may_send {
-            self.pace(sender, moving);
+            self.adjust_pace(sender, moving);
         }
-        let is_held = !may_send || self.paused_until.is_some_and(|until| at < until);
+        let is_held = !may_send || self.is_paused(at);
+
         let rows = listed(sender.looked);
-        let has_asked = sender
-            .looked
-            .replies
-            .iter()
-            .any(|reply| matches!(reply.query, Query::Sizes | Query::Moves { .. }));
-        let has_moved =
-            std::mem::replace(&mut self.left, moving.left) != moving.left || !sender.looked.nudged.is_empty();
-        if has_asked {
+        if has_asked_for_list(sender.looked) {
             self.listed = Some((at, sender.looked.leases_took));
         }
-        if let Some(rows) = rows.filter(|_| !is_held) {
+        if !is_held && let Some(rows) = rows {
             self.take_list(sender, moving, rows);
         }
-        if is_held || self.listed.is_some_and(|(listed, _)| at.duration_since(listed) > LIST_LASTS) {
+
+        let is_stale = self.listed.is_some_and(|(listed, _)| at.duration_since(listed) > LIST_LASTS);
+        if is_held || is_stale {
             self.small.clear();
         }
         self.send_small(sender);
+
         if let Some(rows) = rows
             && !is_balancing_series(sender.obs)
         {
-            // KWDB may soon have moved these by itself, and a request would then rebalance them against the switch.
-            self.small
-                .retain(|(range, _)| !rows.iter().any(|row| row.range.range_id == *range && is_series(row)));
+            // KWDB may soon have moved these by itself, and a request would then rebalance them against the
+            // switch.
+            self.small.retain(|(range, _)| {
+                !rows.iter().any(|row| row.range.range_id == *range && row.range.is_series())
+            });
         }
+
+        let has_moved = self.left != moving.left || !sender.looked.nudged.is_empty();
+        self.left = moving.left;
+        self.schedule_list(sender, is_held, has_moved);
+    }
+
+    /// Sets the time of the next list, and asks for a poll at that time if requests depend on it.
+    fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
         let Some((listed, took)) = self.listed else { return };
-        // Lists take at most half of the time for small ranges, a quarter for large ones, and a tenth if they only show progress.
-        let (share, is_needed) = match (is_held, self.on, self.has_large) {
-            (false, true, false) => (1, true),
-            (false, _, true) => (3, true),
-            _ => (9, false),
+        let is_needed = !is_held && (self.on || self.has_large);
+
+        // Lists take at most a tenth of the time if they only show progress, a quarter for large ranges, and
+        // half for small ones.
+        let pause_factor = if !is_needed {
+            9
+        } else if self.has_large {
+            3
+        } else {
+            1
         };
-        let (soonest, poll) = (later(listed, took.saturating_mul(share)), sender.poll);
-        if has_asked {
-            self.list_next =
-                Some(soonest.max(later(at, if is_needed { poll } else { poll.saturating_mul(5) })));
+        let soonest = later(listed, took.saturating_mul(pause_factor));
+
+        if has_asked_for_list(sender.looked) {
+            let interval = if is_needed { sender.poll } else { sender.poll.saturating_mul(5) };
+            self.list_next = Some(soonest.max(later(sender.at, interval)));
         } else if is_needed && has_moved {
             self.list_next = Some(soonest);
         }
-        if let Some(next) = self.list_next.filter(|_| is_needed && self.wants_list()) {
+
+        if is_needed
+            && self.wants_list()
+            && let Some(next) = self.list_next
+        {
             sender.wake = Some(next);
         }
     }
 
     /// Enables requests for small ranges when the pace calls for them, and pauses requests while the cluster
     /// is busy.
-    fn pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
+    fn adjust_pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let Moving { pace, left, watch, leaving, .. } = *moving;
-        let (at, obs) = (sender.at, sender.obs);
+        let Sender { at, obs, .. } = *sender;
+
         self.latency(at, sender.looked.quickest);
         self.queues(at, obs, leaving);
         if let Some(short) = short_of_replicas(obs, leaving)
@@ -206,8 +226,10 @@ impl Nudges {
                 "other ranges are under-replicated: KWDB moves these at its own pace until those recover",
             );
         }
+
         if !self.on && (pace == Pace::Full || left <= LAST || watch.is_fading(at)) {
-            (self.on, self.list_next) = (true, None);
+            self.on = true;
+            self.list_next = None;
             sender.notes.push(match pace {
                 Pace::Full if leaving.is_empty() => "speeding up the copies",
                 Pace::Full => "speeding up the moves",
@@ -219,45 +241,57 @@ impl Nudges {
     /// Processes a new list. Large ranges are requested immediately, because a stale list might miss a copy
     /// that the request would interrupt.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
-        let (obs, speed) = (sender.obs, Speed::of(sender.obs, moving.filling));
+        let obs = sender.obs;
+        let speed = Speed::of(obs, moving.filling);
         let wanted = rows.iter().filter(|row| (moving.wanted)(row) && may_request(sender, row));
         self.has_large = wanted.clone().any(|row| speed.is_large(row));
+
         let ready =
             wanted.filter(|row| row.range.learners.is_empty() && sender.requests.is_free(row.range.range_id));
         let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
-            ready.partition(|row| speed.is_large(row) && (is_series(row) || !moving.only_drops));
-        let holder = |row: &&MoveRow| Some((row.range.range_id, obs.node_of_store(row.lease_store?)?.id));
-        self.small = small.iter().filter(|_| self.on).filter_map(holder).collect();
-        let since = |row: &MoveRow| {
-            self.leases
-                .get(&row.range.range_id)
-                .filter(|(store, _)| *store == row.lease_store)
-                .map_or(sender.at, |(_, since)| *since)
-        };
-        self.leases = large.iter().map(|row| (row.range.range_id, (row.lease_store, since(row)))).collect();
+            ready.partition(|row| speed.is_large(row) && (row.range.is_series() || !moving.only_drops));
+
+        self.small.clear();
+        if self.on {
+            self.small.extend(small.iter().filter_map(|row| range_and_lease_holder(obs, row)));
+        }
+
+        self.record_leases(sender.at, &large);
         large.retain(|row| !self.large.contains_key(&row.range.range_id));
-        large.retain(|row| {
-            self.leases
-                .get(&row.range.range_id)
-                .is_some_and(|(_, since)| sender.at.duration_since(*since) >= NEW_LEASE)
-        });
+        large.retain(|row| self.has_settled_lease(sender.at, row.range.range_id));
+
         for choice in receivers::choose(large, rows, &self.large, obs, moving.filling) {
             self.large.insert(choice.range, choice);
-            sender.request(
-                choice.range,
-                choice.node,
-                DEADLINE.saturating_add(choice.copy.saturating_mul(20)),
-            );
+            let deadline = DEADLINE.saturating_add(choice.copy.saturating_mul(20));
+            sender.request(choice.range, choice.node, deadline);
         }
+    }
+
+    /// Remembers who holds the lease of each large range, and since when.
+    fn record_leases(&mut self, at: Timestamp, large: &[&MoveRow]) {
+        let before = std::mem::take(&mut self.leases);
+        for row in large {
+            let since = match before.get(&row.range.range_id) {
+                Some((store, since)) if *store == row.lease_store => *since,
+                _ => at,
+            };
+            self.leases.insert(row.range.range_id, (row.lease_store, since));
+        }
+    }
+
+    fn has_settled_lease(&self, at: Timestamp, range: RangeId) -> bool {
+        self.leases.get(&range).is_some_and(|(_, since)| at.duration_since(*since) >= NEW_LEASE)
     }
 
     fn send_small(&mut self, sender: &mut Sender<'_>) {
         let requests = &sender.requests;
-        let works = |(range, since): &(RangeId, Timestamp)| {
+        let working = requests.open().filter(|(range, since)| {
             !self.large.contains_key(range) && sender.at.duration_since(*since) < WORKS_FOR
-        };
-        let room = self.at_once.max(1).saturating_sub(requests.open().filter(works).count());
-        let room = room.min(MOST_OPEN.saturating_sub(requests.open().count())).min(self.small.len());
+        });
+        let room_to_work = self.at_once.max(1).saturating_sub(working.count());
+        let room_to_open = MOST_OPEN.saturating_sub(requests.open().count());
+        let room = room_to_work.min(room_to_open).min(self.small.len());
+
         for (range, node) in self.small.drain(..room) {
             sender.request(range, node, DEADLINE);
         }
@@ -275,17 +309,14 @@ impl Nudges {
         (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))
     }
 
+    /// Counts the answers of a poll. Each answer allows one more concurrent request, and an error halves them.
     fn answers(&mut self, sender: &mut Sender<'_>) {
-        self.large.retain(|range, choice| {
-            if sender.requests.is_open(*range) {
-                return true;
-            }
-            let is_answered = sender.looked.nudged.iter().any(|(answered, _)| answered == range);
-            !is_answered && sender.at < *choice.collided_until.get_or_insert(later(sender.at, choice.copy))
-        });
+        self.forget_ended_copies(sender);
+
         for (range, result) in &sender.looked.nudged {
             self.why.remove(range);
             self.asked += 1;
+
             let kind = match result {
                 Ok(Enqueued::Processed) => None,
                 Ok(Enqueued::Stale(_)) => Some("stale"),
@@ -300,11 +331,27 @@ impl Nudges {
             if let Some(kind) = kind {
                 *self.errors.entry(kind).or_default() += 1;
             }
+
             match result {
                 Ok(_) => self.at_once = (self.at_once.max(1) + 1).min(MOST_AT_ONCE),
                 Err(_) => self.hold(sender.at),
             }
         }
+    }
+
+    /// Forgets the large copies that have ended. A request that closed without an answer counts as a
+    /// collision, and is kept for the time of one more copy.
+    fn forget_ended_copies(&mut self, sender: &Sender<'_>) {
+        self.large.retain(|range, choice| {
+            if sender.requests.is_open(*range) {
+                return true;
+            }
+            if sender.looked.nudged.iter().any(|(answered, _)| answered == range) {
+                return false;
+            }
+            let busy_until = *choice.collided_until.get_or_insert(later(sender.at, choice.copy));
+            sender.at < busy_until
+        });
     }
 
     /// Pauses requests after two slow polls in a row. Our SQL latency serves as a measure of the clients'
@@ -313,6 +360,7 @@ impl Nudges {
         let Some(took) = took else { return };
         let quickest = self.quickest.map_or(took, |q| q.min(took));
         self.quickest = Some(quickest);
+
         let slow = took > SLOW_AT_LEAST && took > quickest.saturating_mul(SLOWER);
         self.slow = if slow { self.slow + 1 } else { 0 };
         if self.slow >= 2 {
@@ -328,10 +376,9 @@ impl Nudges {
         let Some(pending) = gauges.reduce(u64::saturating_add) else { return };
         let least = self.pending.map_or(pending, |least| least.min(pending));
         self.pending = Some(least);
+
         // Do not extend a running pause, because the reported queue length may be older than the pause.
-        if pending > least.saturating_mul(2).saturating_add(BUSY)
-            && self.paused_until.is_none_or(|until| until <= at)
-        {
+        if pending > least.saturating_mul(2).saturating_add(BUSY) && !self.is_paused(at) {
             self.hold(at);
         }
     }
@@ -340,10 +387,19 @@ impl Nudges {
         self.at_once = (self.at_once / 2).max(1);
         self.paused_until = Some(later(at, PAUSE));
     }
+
+    fn is_paused(&self, at: Timestamp) -> bool {
+        self.paused_until.is_some_and(|until| at < until)
+    }
 }
 
-fn is_series(row: &MoveRow) -> bool {
-    row.range.kind == RangeKind::TimeSeries
+fn has_asked_for_list(looked: &Looked) -> bool {
+    looked.replies.iter().any(|reply| matches!(reply.query, Query::Sizes | Query::Moves { .. }))
+}
+
+fn range_and_lease_holder(obs: &Observation, row: &MoveRow) -> Option<(RangeId, NodeId)> {
+    let holder = obs.node_of_store(row.lease_store?)?;
+    Some((row.range.range_id, holder.id))
 }
 
 fn staying<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Item = &'a Store> {

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::fact::Fact;
 use crate::observation::{Observation, Store};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, SERIES_SPEED};
-use crate::rows::{MoveRow, RangeKind};
+use crate::rows::MoveRow;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 
 /// A range is large if its copy takes this many seconds.
@@ -38,8 +38,7 @@ impl Speed {
 
     /// Returns the seconds that a copy takes. A range of unknown size counts as large.
     fn seconds(self, row: &MoveRow) -> f64 {
-        let speed =
-            if row.range.kind == RangeKind::TimeSeries { SERIES_SPEED } else { self.0.clamp(1, FASTEST) };
+        let speed = if row.range.is_series() { SERIES_SPEED } else { self.0.clamp(1, FASTEST) };
         row.bytes.map_or(LARGE, |bytes| bytes as f64 / speed as f64)
     }
 
@@ -79,43 +78,25 @@ pub(in crate::execute) fn choose(
 ) -> Vec<Choice> {
     let speed = Speed::of(obs, filling);
     let room = if filling.is_empty() { usize::MAX } else { filling.len().saturating_sub(ours.len()) };
-    let large = rows.iter().filter(|row| speed.is_large(row));
-    let mut receivers: BTreeMap<RangeId, StoreId> =
-        ours.values().map(|choice| (choice.range, choice.receiver)).collect();
-    receivers.extend(large.filter_map(|row| Some((row.range.range_id, *row.range.learners.first()?))));
-    let mut copies: BTreeMap<StoreId, u32> = BTreeMap::new();
-    receivers.into_values().for_each(|store| *copies.entry(store).or_default() += 1);
-    // While a store's own queue is copying, the ranges that its scanner finds wait in that queue, and would
-    // collide with a request.
-    let is_theirs =
-        |row: &&MoveRow| !row.range.learners.is_empty() && !ours.contains_key(&row.range.range_id);
-    let collided = ours.values().filter(|choice| choice.collided_until.is_some()).map(|choice| choice.holder);
-    let busy: BTreeSet<StoreId> =
-        rows.iter().filter(is_theirs).filter_map(|row| row.lease_store).chain(collided).collect();
+    let mut copies = large_copies_by_receiver(rows, ours, speed);
+    let busy = stores_with_busy_queue(rows, ours);
     wanted.sort_by_key(|row| std::cmp::Reverse(row.bytes));
-    let choose = |row: &MoveRow| {
+
+    let choices = wanted.iter().filter_map(|row| {
         let holder = row.lease_store?;
         let node = obs.node_of_store(holder)?;
-        let load =
-            |store: &Store| (copies.get(&store.id).copied().unwrap_or(0), store.status.range_count, store.id);
-        let loads: Vec<_> = takers(obs, row)
-            .filter(|store| filling.is_empty() || filling.contains(&store.id))
-            .map(load)
-            .collect();
-        let ((least, _, receiver), (most, ..)) = (*loads.iter().min()?, *loads.iter().max()?);
-        let seconds = speed.seconds(row) * f64::from(1 + most);
-        let round =
-            node.stores.get(&holder)?.status.range_count.map_or(SCAN_ROUND, |n| SCAN_ROUND.min(n as f64));
-        let held = wanted.iter().filter(|other| other.lease_store == Some(holder)).count();
-        let risk = (seconds / round).max(if busy.contains(&holder) { 1.0 / held as f64 } else { 0.0 });
+        let candidates = takers(obs, row).filter(|store| filling.is_empty() || filling.contains(&store.id));
+        let (receiver, most_copies) = idle_receiver(candidates, &copies)?;
+
+        let seconds = speed.seconds(row) * f64::from(1 + most_copies);
+        let risk = collision_risk(node.stores.get(&holder)?, seconds, &wanted, &busy);
         // A request to a leaving lease holder only makes it transfer the lease, so it cannot collide with a
         // copy. The new holder then queues the range by itself.
         let hands_over = node.decommissioning == Fact::Known(true);
-        // Check the busiest candidate too: the allocator may choose it, and copies that wait there too long
-        // time out.
-        if least > 0 || most > 1 || risk > RISK && !hands_over {
+        if risk > RISK && !hands_over {
             return None;
         }
+
         copies.insert(receiver, 1);
         let copy = SignedDuration::try_from_secs_f64(speed.seconds(row)).ok()?;
         Some(Choice {
@@ -126,14 +107,74 @@ pub(in crate::execute) fn choose(
             copy,
             collided_until: None,
         })
-    };
-    wanted.iter().copied().filter_map(choose).take(room).collect()
+    });
+    choices.take(room).collect()
+}
+
+/// Counts the large ranges that each store is receiving. A listed learner overrides the receiver that we
+/// expected.
+fn large_copies_by_receiver(
+    rows: &[MoveRow],
+    ours: &BTreeMap<RangeId, Choice>,
+    speed: Speed,
+) -> BTreeMap<StoreId, u32> {
+    let mut receivers: BTreeMap<RangeId, StoreId> =
+        ours.values().map(|choice| (choice.range, choice.receiver)).collect();
+    for row in rows {
+        if speed.is_large(row)
+            && let Some(learner) = row.range.learners.first()
+        {
+            receivers.insert(row.range.range_id, *learner);
+        }
+    }
+
+    let mut copies = BTreeMap::new();
+    for store in receivers.into_values() {
+        *copies.entry(store).or_default() += 1;
+    }
+    copies
+}
+
+/// Returns the stores whose own queue is copying. The ranges that their scanners find wait in that queue, and
+/// would collide with a request.
+fn stores_with_busy_queue(rows: &[MoveRow], ours: &BTreeMap<RangeId, Choice>) -> BTreeSet<StoreId> {
+    let theirs =
+        rows.iter().filter(|row| !row.range.learners.is_empty() && !ours.contains_key(&row.range.range_id));
+    let collided = ours.values().filter(|choice| choice.collided_until.is_some()).map(|choice| choice.holder);
+    theirs.filter_map(|row| row.lease_store).chain(collided).collect()
+}
+
+/// Returns the idle candidate with the fewest ranges, and the number of copies to the busiest candidate.
+fn idle_receiver<'a>(
+    candidates: impl Iterator<Item = &'a Store>,
+    copies: &BTreeMap<StoreId, u32>,
+) -> Option<(StoreId, u32)> {
+    let loads: Vec<_> = candidates
+        .map(|store| (copies.get(&store.id).copied().unwrap_or(0), store.status.range_count, store.id))
+        .collect();
+    let (fewest_copies, _, receiver) = *loads.iter().min()?;
+    let (most_copies, ..) = *loads.iter().max()?;
+
+    // Check the busiest candidate too: the allocator may choose it, and copies that wait there too long time
+    // out.
+    if fewest_copies > 0 || most_copies > 1 {
+        return None;
+    }
+    Some((receiver, most_copies))
+}
+
+/// Estimates the probability that the lease holder's own queue reaches a range during a copy of `seconds`.
+fn collision_risk(holder: &Store, seconds: f64, wanted: &[&MoveRow], busy: &BTreeSet<StoreId>) -> f64 {
+    let scan_round = holder.status.range_count.map_or(SCAN_ROUND, |ranges| SCAN_ROUND.min(ranges as f64));
+    let from_scanner = seconds / scan_round;
+
+    let held = wanted.iter().filter(|row| row.lease_store == Some(holder.id)).count();
+    let from_queue = if busy.contains(&holder.id) { 1.0 / held as f64 } else { 0.0 };
+    from_scanner.max(from_queue)
 }
 
 /// Returns the stores of the live members that have no replica of the range.
 pub(super) fn takers<'a>(obs: &'a Observation, row: &'a MoveRow) -> impl Iterator<Item = &'a Store> {
     let members = obs.of_class(NodeClass::Member);
-    members
-        .filter(|node| !row.range.replicas.iter().any(|store| node.stores.contains_key(store)))
-        .flat_map(|node| node.stores.values())
+    members.filter(|node| !node.holds(&row.range)).flat_map(|node| node.stores.values())
 }

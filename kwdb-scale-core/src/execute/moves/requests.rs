@@ -66,6 +66,7 @@ impl Requests {
     pub(in crate::execute) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
         let mut note = None;
         self.resting.retain(|_, until| at < *until);
+
         for (range, result) in &looked.nudged {
             let has_lasted =
                 self.open.remove(range).is_some_and(|open| at.duration_since(open.since) >= DEADLINE);
@@ -75,7 +76,8 @@ impl Requests {
                 Err((PortErrorKind::Deadline, _)) if has_lasted => AFTER_TIMEOUT,
                 Err((kind, _)) if kind.is_transient() => AFTER_ERROR,
                 Err((_, why)) => {
-                    if !std::mem::replace(&mut self.is_off, true) {
+                    if !self.is_off {
+                        self.is_off = true;
                         note = Some(format!("moves cannot be sped up: {why}"));
                     }
                     continue;
@@ -83,32 +85,39 @@ impl Requests {
             };
             self.rest(*range, later(at, pause));
         }
+
+        self.cancel_collided(at, looked);
+        note
+    }
+
+    /// Cancels each request whose learner the store's own queue has removed since the request was sent.
+    fn cancel_collided(&mut self, at: Timestamp, looked: &Looked) {
         for answer in looked.replies.iter().filter_map(|reply| reply.result.as_ref().ok()) {
             let Rows::Abandoned(rows) = &answer.rows else { continue };
             for row in rows {
-                let is_since = |open: &Open| {
-                    row.at.is_some_and(|removed| {
-                        answer.server_time.duration_since(removed) <= at.duration_since(open.since)
-                    })
-                };
-                if self.open.get(&row.range_id).is_some_and(is_since) {
+                let Some(open) = self.open.get(&row.range_id) else { continue };
+                let Some(removed_at) = row.at else { continue };
+
+                // Compare ages, because the two times come from different clocks.
+                if answer.server_time.duration_since(removed_at) <= at.duration_since(open.since) {
                     self.open.remove(&row.range_id);
                     self.lost.push(row.range_id);
                     self.rest(row.range_id, later(at, AFTER_ERROR));
                 }
             }
         }
-        note
     }
 
     /// Adds the due requests and cancellations to a poll, and the query that detects collisions.
     pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
-        if let Some(via) =
-            via.filter(|_| self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER))
+        if let Some(via) = via
+            && self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER)
         {
             look.add(via, Query::Abandoned);
         }
-        (look.nudges, look.cancelled) = (std::mem::take(&mut self.due), std::mem::take(&mut self.lost));
+
+        look.nudges = std::mem::take(&mut self.due);
+        look.cancelled = std::mem::take(&mut self.lost);
         look.nudges_at_once = look.nudges.len();
     }
 
@@ -195,6 +204,7 @@ impl Running {
         let Some(queue) = &ports.queue else { return };
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, _| !look.cancelled.contains(range));
+
         for Nudge { via, node, range, deadline } in look.nudges.iter().cloned() {
             let queue = queue.clone();
             let request = async move {
@@ -211,7 +221,9 @@ impl Running {
     pub(in crate::execute) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, future| {
-            future.poll_unpin(cx).map(|answer| self.answers.push((*range, answer))).is_pending()
+            let Poll::Ready(answer) = future.poll_unpin(cx) else { return true };
+            self.answers.push((*range, answer));
+            false
         });
         if self.has_answers() { Poll::Ready(()) } else { Poll::Pending }
     }

@@ -72,26 +72,36 @@ impl Urgent {
 
     /// Processes the result of a poll, and sends the requests that are due.
     pub(in crate::execute) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
-        let (at, obs) = (sender.at, sender.obs);
         if !sender.requests.are_possible(sender.looked) {
             return self.pause();
         }
+
         let wanted: BTreeMap<RangeId, &Wanted> = wanted
             .iter()
             .filter(|w| w.kind == RangeKind::Relational || sender.may_request_series)
             .map(|w| (w.range, w))
             .collect();
+
+        self.take_lookup(sender, &wanted);
+        self.send_requests(sender, &wanted);
+        if self.to_ask.is_empty() {
+            self.schedule_lookup(sender, &wanted);
+        }
+    }
+
+    /// Chooses the node to ask for each range that this poll has looked up, or postpones the range.
+    fn take_lookup(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
+        let Sender { at, obs, .. } = *sender;
         let leases = leases(sender);
         if !self.to_list.is_empty() {
-            (self.listed, self.list_next) = (Some(at), Some(later(at, sender.looked.leases_took)));
+            self.listed = Some(at);
+            self.list_next = Some(later(at, sender.looked.leases_took));
         }
+
         for (range, kind) in self.to_list.drain(..) {
             // If the lease holder is down, ask any live voter, which then acquires the lease.
-            let stores = leases
-                .get(&range)
-                .zip(wanted.get(&range))
-                .into_iter()
-                .flat_map(|(holder, wanted)| holder.iter().chain(&wanted.voters));
+            let found = leases.get(&range).zip(wanted.get(&range));
+            let stores = found.into_iter().flat_map(|(holder, wanted)| holder.iter().chain(&wanted.voters));
             let mut nodes = stores.filter_map(|store| obs.node_of_store(*store));
             match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
                 Some(node) => self.to_ask.push_back((range, node.id)),
@@ -100,22 +110,32 @@ impl Urgent {
                 None => sender.requests.rest(range, later(at, LIST_LASTS)),
             }
         }
-        let is_fresh = self.listed.is_some_and(|listed| at.duration_since(listed) <= LIST_LASTS);
+    }
+
+    fn send_requests(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
+        let is_fresh = self.listed.is_some_and(|listed| sender.at.duration_since(listed) <= LIST_LASTS);
         self.to_ask.retain(|(range, _)| is_fresh && wanted.contains_key(range));
+
         // Count only requests for ranges that are still wanted. After dropping replicas a request may
         // continue with a long copy, which must not block the others.
         let open = sender.requests.open().filter(|(range, _)| wanted.contains_key(range)).count();
-        for (range, node) in self.to_ask.drain(..AT_ONCE.saturating_sub(open).min(self.to_ask.len())) {
+        let room = AT_ONCE.saturating_sub(open).min(self.to_ask.len());
+        for (range, node) in self.to_ask.drain(..room) {
             self.seen.insert(range);
             sender.request(range, node, DEADLINE);
         }
-        if !self.to_ask.is_empty() {
-            return;
-        }
-        if let Some(next) = self.list_next.filter(|next| at < *next) {
+    }
+
+    /// Chooses the ranges that the next poll looks up, unless it is too early for that.
+    fn schedule_lookup(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
+        if let Some(next) = self.list_next
+            && sender.at < next
+        {
             sender.wake = Some(next);
             return;
         }
+
+        // A new round begins when every range has had its turn.
         let free = || wanted.keys().filter(|range| sender.requests.is_free(**range));
         if free().all(|range| self.seen.contains(range)) {
             self.seen.clear();

@@ -100,6 +100,7 @@ impl DrainWatch {
             self.lowest = Some((left, at));
             self.copies = Copies::default();
         }
+
         self.history.push_back((at, left));
         while self.history.front().is_some_and(|(t, _)| at.duration_since(*t) > RATE_WINDOW) {
             self.history.pop_front();
@@ -120,11 +121,13 @@ impl DrainWatch {
 
     /// Returns `true` if the rate has fallen below half of its peak, or if nothing has moved at all.
     pub(in crate::execute) fn is_fading(&self, at: Timestamp) -> bool {
-        self.lately(at).is_some_and(|lately| match self.best > 0.0 {
-            true => lately < self.best / 2.0,
-            // Nothing has moved yet. Allow time for the mark to reach the stores.
-            false => self.unchanged(at) >= FADING_WINDOW * 2,
-        })
+        let Some(rate) = self.lately(at) else { return false };
+        if self.best > 0.0 {
+            return rate < self.best / 2.0;
+        }
+
+        // Nothing has moved yet. Allow time for the mark to reach the stores.
+        self.unchanged(at) >= FADING_WINDOW * 2
     }
 
     /// Returns `true` if the end is near enough to poll more often: few replicas are left, or the rate
@@ -175,17 +178,22 @@ impl DrainWatch {
         while self.bytes.front().is_some_and(|(t, _)| at.duration_since(*t) > BYTES_WINDOW) {
             self.bytes.pop_front();
         }
-        (self.most_bytes, self.limit) = (self.most_bytes.max(left), limit);
+
+        self.most_bytes = self.most_bytes.max(left);
+        self.limit = limit;
         has_changed.then_some(self.most_bytes)
     }
 
     /// Estimates the time that the remaining bytes take.
     fn time_for_bytes(&self) -> Option<SignedDuration> {
-        let ((t0, b0), (t1, b1)) = (self.bytes.front()?, self.bytes.back()?);
-        let measured = b0.saturating_sub(*b1) as f64 / t1.duration_since(*t0).as_secs_f64().max(1.0);
+        let (start, before) = self.bytes.front()?;
+        let (end, left) = self.bytes.back()?;
+        let seconds = end.duration_since(*start).as_secs_f64().max(1.0);
+        let measured = before.saturating_sub(*left) as f64 / seconds;
+
         // Assume a minimum rate, because almost no progress is measured until the first large copy ends.
-        SignedDuration::try_from_secs_f64(*b1 as f64 / measured.max(self.limit.clamp(1, SURE_RATE) as f64))
-            .ok()
+        let rate = measured.max(self.limit.clamp(1, SURE_RATE) as f64);
+        SignedDuration::try_from_secs_f64(*left as f64 / rate).ok()
     }
 
     /// Returns the running and the failed copies.
@@ -211,14 +219,15 @@ impl DrainWatch {
 
     /// Returns the recent rate in replicas a minute, and an estimate of the time left.
     pub(in crate::execute) fn pace(&self) -> (f64, Option<SignedDuration>) {
-        let (Some((t0, n0)), Some((t1, n1))) = (self.history.front(), self.history.back()) else {
-            return (0.0, None);
-        };
+        let Some((t0, n0)) = self.history.front() else { return (0.0, None) };
+        let Some((t1, n1)) = self.history.back() else { return (0.0, None) };
+
         let minutes = t1.duration_since(*t0).as_secs_f64() / 60.0;
         let moved = n0.saturating_sub(*n1);
         if moved == 0 || minutes <= 0.0 {
             return (0.0, None);
         }
+
         #[allow(clippy::cast_precision_loss)]
         let rate = moved as f64 / minutes;
         #[allow(clippy::cast_precision_loss)]
