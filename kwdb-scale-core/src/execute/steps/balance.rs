@@ -39,11 +39,17 @@ const QUIET: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
 pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
     let mut queries = vec![Query::Liveness, Query::Nodes, setting];
+
     let watches_copies = work.stalled.is_some() && work.moves.watch.scan_due(at);
     let lists_ranges = work.lists_ranges || watches_copies || spread::is_scan_due(work, at);
-    queries.extend(lists_ranges.then_some(Query::Ranges));
+    if lists_ranges {
+        queries.push(Query::Ranges);
+    }
     // Each answer to a move request triggers a poll, so add the expensive queries only when they are needed.
-    queries.extend((lists_ranges || !work.rounds.is_on).then_some(Query::Stores));
+    if lists_ranges || !work.rounds.is_on {
+        queries.push(Query::Stores);
+    }
+
     let mut look = ask(state, at, &queries, &[]);
     spread::look(state, work, at, &mut look);
     look
@@ -52,7 +58,7 @@ pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
 struct Count {
     node: NodeId,
     /// Display name: the node, and also the store if the node has several.
-    of: String,
+    label: String,
     ranges: u64,
     leases: u64,
 }
@@ -62,12 +68,14 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
     let is_brief = work.rounds.is_on && !has_ranges;
     spread::judge(ctx, work);
+
+    // A poll between two rounds of requests has not read the counts of the stores.
     if is_brief {
         work.lists_ranges = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
-        return match work.rounds.is_on && !work.lists_ranges {
-            true => Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() }),
-            false => Verdict::Again,
-        };
+        if work.rounds.is_on && !work.lists_ranges {
+            return Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() });
+        }
+        return Verdict::Again;
     }
 
     if let Some(verdict) = await_fallen_members(ctx, work) {
@@ -173,24 +181,28 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
     if series.is_empty() {
         return note;
     }
+
     let count = |id: &NodeId| {
-        let stores = ctx.obs.nodes.get(id).map(|node| &node.stores);
-        let is_there = |store: &StoreId| stores.is_some_and(|stores| stores.contains_key(store));
-        series.iter().filter(|range| range.replicas.iter().any(is_there)).count() as u64
+        let Some(node) = ctx.obs.nodes.get(id) else { return 0 };
+        series.iter().filter(|range| node.holds(range)).count() as u64
     };
     let members: Vec<u64> = ctx.obs.of_class(NodeClass::Member).map(|node| count(&node.id)).collect();
     let share = mean(members.into_iter());
-    let joined = || ctx.state.ledger.joined.values();
+
+    let ledger = &ctx.state.ledger;
     let new: Vec<String> =
-        joined().map(|id| format!("{} has {}", name(&ctx.state.ledger, *id), count(id))).collect();
-    let told = format!("of {} time-series ranges {}", series.len(), new.join(", "));
+        ledger.joined.values().map(|id| format!("{} has {}", name(ledger, *id), count(id))).collect();
+    let held = format!("of {} time-series ranges {}", series.len(), new.join(", "));
+
     // KWDB picks ranges of either kind, so only half of an even share is expected.
-    match joined().any(|id| (count(id) as f64) < (share / 2.0).floor()) {
-        true => format!(
-            "time-series data is not balanced: {told}, and {share:.0} would be even; all ranges together: {note}"
-        ),
-        false => format!("{note}; {told}"),
+    let expected = (share / 2.0).floor();
+    if ledger.joined.values().any(|id| (count(id) as f64) < expected) {
+        return format!(
+            "time-series data is not balanced: {held}, and {share:.0} would be even; all ranges together: \
+             {note}"
+        );
     }
+    format!("{note}; {held}")
 }
 
 /// Decides whether the spread is even, has settled, or needs more time.
@@ -202,14 +214,12 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
             return Verdict::Wait(format!("every store to report its ranges and leases: {why}"));
         }
     };
+
     let configured = Threshold::read(ctx.obs).unwrap_or_default();
     let is_off = configured.is_off();
     let Threshold(threshold) = if is_off { Threshold::default() } else { configured };
-    let figures = counts
-        .iter()
-        .map(|c| format!("{}: {} ranges {} leases", c.of, c.ranges, c.leases))
-        .collect::<Vec<_>>()
-        .join(", ");
+    let figures = describe_counts(&counts);
+
     let targets = targets(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
     // Shift each count by its store's target, so that all counts can be compared with the mean.
     let average = mean(counts.iter().map(|c| c.ranges));
@@ -217,21 +227,14 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
     let are_leases_even = within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASES_LEFT, f64::ceil);
     let even = are_leases_even && within(levels.clone(), threshold, RANGES_LEFT, f64::floor);
-    let policy = ctx.state.policy().clone();
-    if even {
-        if let Fact::Known(now) = ctx.obs.server_time {
-            let spacing = policy.sample_spacing.max(STATUS_INTERVAL);
-            let agreeing = work.samples.add(now, spacing);
-            if agreeing >= policy.samples.max(1) {
-                return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
-            }
-            let due = work.samples.next_in(now, spacing);
-            ctx.wake(later(ctx.at, due));
-        }
-    } else {
+
+    if !even {
         work.samples.reset();
+    } else if let Some(agreeing) = confirm_even(ctx, work) {
+        return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
     }
 
+    let policy = ctx.state.policy();
     let idle = time_without_progress(ctx, work, unevenness(levels.clone()));
     let failure = failed_copies(ctx, work);
     let is_near = is_near(levels, threshold);
@@ -249,6 +252,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
                 "warning: not balanced, because {failure}; check its disks and its log: {figures}"
             ));
         }
+
         if is_off && !is_near {
             return Verdict::Done(format!(
                 "warning: not balanced, because {REBALANCE_THRESHOLD} is {}: {figures}",
@@ -259,6 +263,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
         return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}{leases}"));
     }
+
     if is_late {
         return Verdict::Done(format!(
             "uneven after {:#}, and KWDB keeps balancing: {figures}",
@@ -268,8 +273,33 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     if let Some(failure) = failure {
         return Verdict::Wait(format!("an even spread, but {failure}"));
     }
-    on_new(ctx, &counts, &targets)
-        .map_or_else(|| Verdict::Wait(format!("an even spread ({figures})")), Verdict::Moving)
+    match on_new(ctx, &counts, &targets) {
+        Some(reason) => Verdict::Moving(reason),
+        None => Verdict::Wait(format!("an even spread ({figures})")),
+    }
+}
+
+/// Records an even spread as a sample. Returns the number of samples once there are enough, and otherwise
+/// schedules the next one.
+fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
+    let now = *ctx.obs.server_time.known()?;
+    let policy = ctx.state.policy();
+    let spacing = policy.sample_spacing.max(STATUS_INTERVAL);
+    let agreeing = work.samples.add(now, spacing);
+    if agreeing >= policy.samples.max(1) {
+        return Some(agreeing);
+    }
+
+    let due = work.samples.next_in(now, spacing);
+    ctx.wake(later(ctx.at, due));
+    None
+}
+
+fn describe_counts(counts: &[Count]) -> String {
+    let stores = counts
+        .iter()
+        .map(|count| format!("{}: {} ranges {} leases", count.label, count.ranges, count.leases));
+    stores.collect::<Vec<_>>().join(", ")
 }
 
 /// Reports how many ranges the new nodes have, and how many they should get.
@@ -282,6 +312,7 @@ fn on_new(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitRe
     if new.is_empty() || of == 0 {
         return None;
     }
+
     ctx.notify.push(Progress::Spread { ranges, of });
     Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
 }
@@ -293,22 +324,26 @@ fn counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
         Fact::Unknown(why) => return Err(why.clone()),
     };
     let limit = ctx.state.policy().max_status_age;
+
     let mut list = Vec::new();
     for node in ctx.obs.of_class(NodeClass::Member) {
         if node.stores.is_empty() {
             return Err(format!("{} has written no status yet", name(&ctx.state.ledger, node.id)));
         }
         for store in node.stores.values() {
-            let mut of = name(&ctx.state.ledger, node.id);
+            let mut label = name(&ctx.state.ledger, node.id);
             if node.stores.len() > 1 {
-                of.push_str(&format!(" {}", store.id));
+                label.push_str(&format!(" {}", store.id));
             }
-            let fresh = store.status.updated_at.is_some_and(|t| now.duration_since(t) <= limit);
-            match (fresh, store.status.range_count, store.status.lease_count) {
-                (true, Some(ranges), Some(leases)) => list.push(Count { node: node.id, of, ranges, leases }),
-                (false, ..) => return Err(format!("the status of {} is stale", store.id)),
-                _ => return Err(format!("the counts of {} are NULL", store.id)),
+
+            let is_fresh = store.status.updated_at.is_some_and(|t| now.duration_since(t) <= limit);
+            if !is_fresh {
+                return Err(format!("the status of {} is stale", store.id));
             }
+            let Some((ranges, leases)) = store.status.range_count.zip(store.status.lease_count) else {
+                return Err(format!("the counts of {} are NULL", store.id));
+            };
+            list.push(Count { node: node.id, label, ranges, leases });
         }
     }
     if list.is_empty() { Err("no live member is known".into()) } else { Ok(list) }
@@ -331,7 +366,8 @@ fn within(
 ) -> bool {
     let mean = mean(values.clone());
     let tolerance = (mean * threshold).max(least);
-    let (low, high) = (round(mean - tolerance), (mean + tolerance).ceil());
+    let low = round(mean - tolerance);
+    let high = (mean + tolerance).ceil();
     values.into_iter().all(|v| (low..=high).contains(&(v as f64)))
 }
 

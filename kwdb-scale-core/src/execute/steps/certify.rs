@@ -12,7 +12,7 @@ use crate::execute::state::State;
 use crate::execute::work::Certifying;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Certification, Ledger, StopReason};
-use crate::ports::{CertificateState, CertifyHost};
+use crate::ports::{CertificateFacts, CertificateState, CertifyHost};
 use crate::request::Certificates;
 use crate::topology::HostName;
 
@@ -45,6 +45,7 @@ pub(in crate::execute) fn job_of(
             names.push(name);
         }
     }
+
     CertifyHost {
         host: certification.host.clone(),
         method: certification.method,
@@ -66,13 +67,20 @@ fn certification(
     method: Certificates,
     authority: &str,
 ) -> Certification {
-    let begun = state.ledger.certified.get(host).cloned();
-    begun.unwrap_or_else(|| {
-        let plan: String = state.ledger.plan.id.chars().take(8).collect();
-        let tag = format!("{}-{plan}-{}", at.strftime("%Y%m%dT%H%M%SZ"), state.ledger.cursor + 1);
-        let (host, authority) = (host.clone(), authority.to_owned());
-        Certification { host, method, authority, tag, fresh: false, made: None }
-    })
+    if let Some(begun) = state.ledger.certified.get(host) {
+        return begun.clone();
+    }
+
+    let plan: String = state.ledger.plan.id.chars().take(8).collect();
+    let tag = format!("{}-{plan}-{}", at.strftime("%Y%m%dT%H%M%SZ"), state.ledger.cursor + 1);
+    Certification {
+        host: host.clone(),
+        method,
+        authority: authority.to_owned(),
+        tag,
+        fresh: false,
+        made: None,
+    }
 }
 
 pub(super) fn look(
@@ -109,28 +117,22 @@ pub(super) fn judge(
         None => return Verdict::Again,
     };
     let mut certification = certification(ctx.state, ctx.at, host, method, authority);
+
     // An action whose answer was lost may still take effect.
-    let in_doubt = matches!(&ctx.state.ledger.last, Some((_, ActResult::Failed { kind, .. })) if kind.may_have_been_done());
-    let ours = certification.fresh && !facts.present.is_empty();
-    work.is_unchanged |= facts.state == CertificateState::Untouched && !ours && !in_doubt;
+    let in_doubt = match &ctx.state.ledger.last {
+        Some((_, ActResult::Failed { kind, .. })) => kind.may_have_been_done(),
+        _ => false,
+    };
+    if facts.state == CertificateState::Untouched && !has_created_files(&certification, &facts) && !in_doubt {
+        work.is_unchanged = true;
+    }
+
     if facts.faults.is_empty() && facts.state != CertificateState::Half {
         if !facts.leftovers.is_empty() {
             let act = Act::CleanCertificates { job: certification };
             return verdict::attempt(ctx, act, &format!("removing temporary files of {host}'s certificates"));
         }
-        let kept = match facts.state {
-            CertificateState::Installed => format!("; the old ones are kept in {}", facts.kept),
-            _ => String::new(),
-        };
-        let short = crate::certificate::brief(authority);
-        if facts.present.iter().any(|name| name == ARCHIVE) {
-            return Verdict::Done(format!(
-                "host {host} has the archive of the cluster's CA ({short}), from which deploy.sh join makes certificates"
-            ));
-        }
-        return Verdict::Done(format!(
-            "host {host} has certificates from the cluster's CA ({short}) for its addresses{kept}"
-        ));
+        return Verdict::Done(describe_installed(host, authority, &facts));
     }
     if matches!(&ctx.state.ledger.last, Some((Act::Certify { .. }, ActResult::Done(_)))) {
         return Verdict::stop_with(
@@ -140,46 +142,67 @@ pub(super) fn judge(
             Vec::new(),
         );
     }
+
     // Inspect the host first: certificates must not be replaced under a running node.
     if !work.inspects_host {
         work.inspects_host = true;
         return Verdict::Again;
     }
-    match ctx.looked.hosts.get(host) {
-        Some(Fact::Known(found)) => match &found.listening {
-            Fact::Known(list) if list.is_empty() => {}
-            Fact::Known(list) => {
-                let list: Vec<String> = list.iter().map(|a| format!("something listens at {a}")).collect();
-                let message = format!(
-                    "host {host} has had a node or its files since the plan was made; its certificates were not touched"
-                );
-                return Verdict::stop_with(StopReason::GateClosed, message, list, Vec::new());
-            }
-            Fact::Unknown(why) => {
-                return verdict::gate(ctx, vec![format!("ports of host {host} are unknown: {why}")]);
-            }
-        },
-        Some(Fact::Unknown(why)) => {
-            return verdict::gate(ctx, vec![format!("host {host} is unknown: {why}")]);
-        }
-        None => return Verdict::Again,
+    if let Err(verdict) = require_no_running_node(ctx, host) {
+        return verdict;
     }
+
     if !ctx.state.ledger.certified.contains_key(host) {
         certification.fresh = facts.present.is_empty();
         certification.made = facts.missing;
     }
     let act = Act::Certify { job: certification };
-    with_leftovers(
-        verdict::attempt(ctx, act, &format!("making certificates for host {host}")),
-        &facts.leftovers,
-    )
+    let verdict = verdict::attempt(ctx, act, &format!("making certificates for host {host}"));
+    with_leftovers(verdict, &facts.leftovers)
+}
+
+fn describe_installed(host: &HostName, authority: &str, facts: &CertificateFacts) -> String {
+    let short = crate::certificate::brief(authority);
+    if has_archive(facts) {
+        return format!(
+            "host {host} has the archive of the cluster's CA ({short}), from which deploy.sh join makes \
+             certificates"
+        );
+    }
+
+    let kept = match facts.state {
+        CertificateState::Installed => format!("; the old ones are kept in {}", facts.kept),
+        _ => String::new(),
+    };
+    format!("host {host} has certificates from the cluster's CA ({short}) for its addresses{kept}")
+}
+
+fn has_archive(facts: &CertificateFacts) -> bool {
+    facts.present.iter().any(|name| name == ARCHIVE)
+}
+
+/// Returns `true` if the host had no certificates before the operation, and has some now.
+fn has_created_files(certification: &Certification, facts: &CertificateFacts) -> bool {
+    certification.fresh && !facts.present.is_empty()
+}
+
+fn require_no_running_node(ctx: &mut Ctx<'_>, host: &HostName) -> Result<(), Verdict> {
+    let listening = verdict::require_listeners(ctx, host)?;
+    if listening.is_empty() {
+        return Ok(());
+    }
+
+    let evidence = listening.iter().map(|a| format!("something listens at {a}")).collect();
+    let message = format!(
+        "host {host} has had a node or its files since the plan was made; its certificates were not touched"
+    );
+    Err(Verdict::stop_with(StopReason::GateClosed, message, evidence, Vec::new()))
 }
 
 /// Adds the leftover temporary files to the evidence of a stop, because they may contain private keys.
 fn with_leftovers(mut verdict: Verdict, leftovers: &[String]) -> Verdict {
     if let Verdict::Stop(stopped) = &mut verdict {
-        let told = leftovers.iter().map(|path| format!("left behind: {path}"));
-        stopped.evidence.extend(told);
+        stopped.evidence.extend(leftovers.iter().map(|path| format!("left behind: {path}")));
     }
     verdict
 }
@@ -196,26 +219,27 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let joined: Vec<Certification> = ctx.state.ledger.joined_by_archive().cloned().collect();
     for certification in joined {
         let host = &certification.host;
-        let (joining, remains) = match ctx.looked.certificates.get(host) {
-            Some(Fact::Known(facts)) => (facts.joining.clone(), facts.remains.clone()),
+        let facts = match ctx.looked.certificates.get(host) {
+            Some(Fact::Known(facts)) => facts,
             Some(Fact::Unknown(why)) => {
                 let what = format!("an inspection of the files that the join left on host {host} ({why})");
                 return Some(verdict::patience(ctx, what));
             }
             None => return Some(Verdict::Again),
         };
-        if remains.is_empty() {
+        if facts.remains.is_empty() {
             continue;
         }
-        if let Some(waiting) = await_join_cleanup(ctx, host, joining.as_ref()) {
+        if let Some(waiting) = await_join_cleanup(ctx, host, facts.joining.as_ref()) {
             return Some(waiting);
         }
+
         let act = Act::RestoreCertificates { job: certification.clone() };
         if matches!(&ctx.state.ledger.last, Some((last, ActResult::Done(_))) if *last == act) {
             return Some(Verdict::stop_with(
                 StopReason::ActFailed,
                 format!("the files that the join left on host {host} could not be removed"),
-                remains,
+                facts.remains.clone(),
                 Vec::new(),
             ));
         }
@@ -257,56 +281,50 @@ pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
 pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
     let joined = ledger.joined_by_archive().filter(|c| ledger.started.contains(&c.host));
-    let begun: Vec<Certification> = ledger.restorable_certificates().chain(joined).cloned().collect();
-    for certification in begun {
-        let host = &certification.host;
-        let started = ctx.state.ledger.started.contains(host);
-        let has_joined = ctx.state.ledger.joined.contains_key(host);
-        match ctx.looked.certificates.get(host) {
-            Some(Fact::Known(facts)) => {
-                if let Some(waiting) =
-                    await_join_cleanup(ctx, host, facts.joining.as_ref()).filter(|_| started)
-                {
-                    return Some(waiting);
-                }
-                // If a node may be running, keep its certificates. Remove only the archive and the leftovers
-                // of an interrupted join.
-                let ours = if !started || start_failed(ctx.state, host) {
-                    let ours = certification.fresh && !facts.present.is_empty();
-                    facts.state != CertificateState::Untouched || !facts.leftovers.is_empty() || ours
-                } else {
-                    !has_joined && facts.present.iter().any(|name| name == ARCHIVE)
-                };
-                if !ours && facts.remains.is_empty() {
-                    continue;
-                }
-            }
-            Some(Fact::Unknown(why)) => {
-                return Some(Verdict::Wait(format!(
-                    "an inspection of the certificates of host {host} ({why})"
-                )));
-            }
-            None => return Some(Verdict::Again),
+    let mut begun = ledger.restorable_certificates().chain(joined);
+    begun.find_map(|certification| restore_on_host(ctx, certification))
+}
+
+/// Undoes one installation. Returns `None` if nothing is left to do on its host.
+fn restore_on_host(ctx: &Ctx<'_>, certification: &Certification) -> Option<Verdict> {
+    let ledger = &ctx.state.ledger;
+    let host = &certification.host;
+    let facts = match ctx.looked.certificates.get(host) {
+        Some(Fact::Known(facts)) => facts,
+        Some(Fact::Unknown(why)) => {
+            return Some(Verdict::Wait(format!("an inspection of the certificates of host {host} ({why})")));
         }
-        let act = Act::RestoreCertificates { job: certification.clone() };
-        if let (Some((last, ActResult::Done(_))), Some(Fact::Known(facts))) =
-            (&ctx.state.ledger.last, ctx.looked.certificates.get(host))
-            && *last == act
-        {
-            let left = facts.remains.iter().chain(&facts.leftovers).chain(&facts.present);
-            return Some(Verdict::stop_with(
-                StopReason::ActFailed,
-                format!("certificates of host {host} were restored, but these files remain"),
-                left.cloned().collect(),
-                Vec::new(),
-            ));
-        }
-        let what = format!("restoring the certificates of host {host}");
-        let leftovers = match ctx.looked.certificates.get(host) {
-            Some(Fact::Known(facts)) => facts.leftovers.as_slice(),
-            _ => &[],
-        };
-        return Some(with_leftovers(verdict::attempt(ctx, act, &what), leftovers));
+        None => return Some(Verdict::Again),
+    };
+
+    if ledger.started.contains(host)
+        && let Some(waiting) = await_join_cleanup(ctx, host, facts.joining.as_ref())
+    {
+        return Some(waiting);
     }
-    None
+    if !has_files_to_undo(ctx.state, certification, facts) && facts.remains.is_empty() {
+        return None;
+    }
+
+    let act = Act::RestoreCertificates { job: certification.clone() };
+    if matches!(&ledger.last, Some((last, ActResult::Done(_))) if *last == act) {
+        let message = format!("certificates of host {host} were restored, but these files remain");
+        let left = facts.remains.iter().chain(&facts.leftovers).chain(&facts.present);
+        return Some(Verdict::stop_with(StopReason::ActFailed, message, left.cloned().collect(), Vec::new()));
+    }
+
+    let verdict = verdict::attempt(ctx, act, &format!("restoring the certificates of host {host}"));
+    Some(with_leftovers(verdict, &facts.leftovers))
+}
+
+fn has_files_to_undo(state: &State, certification: &Certification, facts: &CertificateFacts) -> bool {
+    let host = &certification.host;
+
+    // If a node may be running, keep its certificates. Remove only the archive of an interrupted join.
+    if state.ledger.started.contains(host) && !start_failed(state, host) {
+        return !state.ledger.joined.contains_key(host) && has_archive(facts);
+    }
+    facts.state != CertificateState::Untouched
+        || !facts.leftovers.is_empty()
+        || has_created_files(certification, facts)
 }

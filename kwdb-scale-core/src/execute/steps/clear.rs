@@ -15,7 +15,7 @@ use crate::assess::safety::directory_objections;
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::fact::Fact;
-use crate::host_facts::first_names;
+use crate::host_facts::{HostFacts, first_names};
 use crate::journal::{Act, StopReason};
 use crate::plan::OldDirectory;
 use crate::ports::StoreContent;
@@ -40,68 +40,82 @@ pub(super) fn judge(
     stores: &BTreeSet<StoreId>,
     directories: &[OldDirectory],
 ) -> Verdict {
-    let facts = match ctx.looked.hosts.get(host) {
-        Some(Fact::Known(facts)) => facts,
-        Some(Fact::Unknown(why)) => {
-            return verdict::gate(ctx, vec![format!("host {host} is unknown: {why}")]);
-        }
-        None => return Verdict::Again,
+    let facts = match verdict::require_host_facts(ctx, host) {
+        Ok(facts) => facts,
+        Err(verdict) => return verdict,
     };
-    let mut held: Vec<OldDirectory> = Vec::new();
-    for directory in directories {
-        match facts.stores.iter().find(|s| s.path == directory.path).map(|s| &s.content) {
-            Some(Fact::Known(StoreContent::Absent | StoreContent::Empty)) => {}
-            Some(Fact::Known(StoreContent::InUse(names))) => {
-                // Files may be missing if an earlier attempt has cleared them.
-                if let Some(why) = differs(directory, names, ctx.state.ledger.attempted) {
-                    return Verdict::stop_with(
-                        StopReason::GateClosed,
-                        format!("host {host}: {why}; nothing more was cleared"),
-                        Vec::new(),
-                        vec!["make a new plan, which lists the current files".to_owned()],
-                    );
-                }
-                let entries = directory.entries.iter().filter(|e| names.contains(&e.name)).cloned().collect();
-                held.push(OldDirectory { entries, ..directory.clone() });
-            }
-            Some(Fact::Unknown(why)) => {
-                return verdict::gate(
-                    ctx,
-                    vec![format!("{} of host {host} is unknown: {why}", directory.path)],
-                );
-            }
-            None => {
-                let message = format!("the configuration of host {host} no longer has {}", directory.path);
-                return Verdict::stop(StopReason::GateClosed, message);
-            }
-        }
-    }
+    let held = match directories_left(ctx, host, facts, directories) {
+        Ok(held) => held,
+        Err(verdict) => return verdict,
+    };
     if held.is_empty() {
         return Verdict::Done(describe_cleared(ctx, host, nodes, directories));
     }
-    match &facts.listening {
-        Fact::Known(list) if list.is_empty() => {}
-        Fact::Known(list) => {
-            let at: Vec<String> = list.iter().map(ToString::to_string).collect();
-            let message = format!(
-                "a process on host {host} listens at {}, so its old data was not cleared",
-                at.join(", ")
-            );
-            return Verdict::stop(StopReason::GateClosed, message);
-        }
-        Fact::Unknown(why) => {
-            return verdict::gate(ctx, vec![format!("ports of host {host} are unknown: {why}")]);
-        }
+
+    if let Err(verdict) = require_no_listener(ctx, host) {
+        return verdict;
     }
     if let Some(verdict) = not_removed(ctx, host, nodes, stores) {
+        return verdict;
+    }
+    if let Some(verdict) = stop_if_address_reused(ctx, host, nodes) {
         return verdict;
     }
     if let Some((why, cure)) = directory_objections(ctx.obs, nodes, facts).into_iter().next() {
         let message = format!("{why}; nothing was cleared");
         return Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![cure.to_owned()]);
     }
+
     let act = Act::ClearData { host: host.clone(), directories: held };
     verdict::attempt(ctx, act, &format!("clearing old data on host {host}"))
+}
+
+/// Returns the planned directories that still hold files, each with only those files. Stops the operation if
+/// they differ from what the user consented to.
+fn directories_left(
+    ctx: &mut Ctx<'_>,
+    host: &HostName,
+    facts: &HostFacts,
+    directories: &[OldDirectory],
+) -> Result<Vec<OldDirectory>, Verdict> {
+    let mut held = Vec::new();
+    for directory in directories {
+        let Some(store) = facts.stores.iter().find(|store| store.path == directory.path) else {
+            let message = format!("the configuration of host {host} no longer has {}", directory.path);
+            return Err(Verdict::stop(StopReason::GateClosed, message));
+        };
+        let names = match &store.content {
+            Fact::Known(StoreContent::Absent | StoreContent::Empty) => continue,
+            Fact::Known(StoreContent::InUse(names)) => names,
+            Fact::Unknown(why) => {
+                let problem = format!("{} of host {host} is unknown: {why}", directory.path);
+                return Err(verdict::gate(ctx, vec![problem]));
+            }
+        };
+
+        // Files may be missing if an earlier attempt has cleared them.
+        if let Some(why) = differs(directory, names, ctx.state.ledger.attempted) {
+            let message = format!("host {host}: {why}; nothing more was cleared");
+            let advice = "make a new plan, which lists the current files".to_owned();
+            return Err(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
+        }
+
+        let entries = directory.entries.iter().filter(|entry| names.contains(&entry.name)).cloned().collect();
+        held.push(OldDirectory { entries, ..directory.clone() });
+    }
+    Ok(held)
+}
+
+fn require_no_listener(ctx: &mut Ctx<'_>, host: &HostName) -> Result<(), Verdict> {
+    let listening = verdict::require_listeners(ctx, host)?;
+    if listening.is_empty() {
+        return Ok(());
+    }
+
+    let at: Vec<String> = listening.iter().map(ToString::to_string).collect();
+    let message =
+        format!("a process on host {host} listens at {}, so its old data was not cleared", at.join(", "));
+    Err(Verdict::stop(StopReason::GateClosed, message))
 }
 
 /// Describes how a directory differs from the listing that the user consented to. If `tried` is set, missing
@@ -109,13 +123,20 @@ pub(super) fn judge(
 pub(super) fn differs(directory: &OldDirectory, names: &[String], tried: bool) -> Option<String> {
     let listed: BTreeSet<&String> = directory.entries.iter().map(|e| &e.name).collect();
     let there: BTreeSet<&String> = names.iter().collect();
-    let some = |set: Vec<String>| (!set.is_empty()).then(|| first_names(&set));
-    let new = some(there.difference(&listed).map(|n| (*n).clone()).collect());
-    let gone = some(listed.difference(&there).map(|n| (*n).clone()).collect()).filter(|_| !tried);
     let path = &directory.path;
-    new.map(|new| format!("{path} has files that were not there when you consented: {new}")).or_else(|| {
-        gone.map(|gone| format!("{path} no longer has files that it had when you consented: {gone}"))
-    })
+
+    let new: Vec<String> = there.difference(&listed).copied().cloned().collect();
+    if !new.is_empty() {
+        let new = first_names(&new);
+        return Some(format!("{path} has files that were not there when you consented: {new}"));
+    }
+
+    let gone: Vec<String> = listed.difference(&there).copied().cloned().collect();
+    if !gone.is_empty() && !tried {
+        let gone = first_names(&gone);
+        return Some(format!("{path} no longer has files that it had when you consented: {gone}"));
+    }
+    None
 }
 
 /// Returns a wait or a stop unless the nodes are proven to be removed.
@@ -146,6 +167,7 @@ fn not_removed(
             }
         }
     }
+
     let counts: Vec<u64> = views.iter().filter_map(|v| v.count(stores)).map(|(n, _)| n).collect();
     if counts.len() < needed {
         return Some(verdict::patience(
@@ -159,6 +181,12 @@ fn not_removed(
             format!("{list} {} {left} replicas; the data was not touched", verb(nodes, "holds", "hold"));
         return Some(Verdict::stop(StopReason::GateClosed, message));
     }
+    None
+}
+
+/// Stops the operation if a node other than the removed `nodes` has the host's address.
+fn stop_if_address_reused(ctx: &Ctx<'_>, host: &HostName, nodes: &[NodeId]) -> Option<Verdict> {
+    let views = seen(ctx.looked);
     let address = ctx.state.ledger.plan.request.inventory.hosts.get(host).map(|h| &h.address);
     let live = views.iter().filter_map(|v| v.nodes()).flatten().find(|row| {
         row.address.as_ref() == address && row.is_live == Some(true) && !nodes.contains(&row.node_id)

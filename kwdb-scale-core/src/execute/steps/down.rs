@@ -39,22 +39,33 @@ pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     let ledger = &ctx.state.ledger;
     let told = matches!(&ledger.last, Some((Act::Stop { node: of }, ActResult::Done(_))) if *of == node);
     let ended_there = ledger.ended_there.contains(&node);
+
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let answers = seen(ctx.looked).iter().filter(|view| view.row(node).is_some()).count();
     let expired = expired(ctx, node);
     let is_replaced = successor(ctx, node).is_some();
+
     let at = ctx.at;
     let down = ctx.state.run.down.entry(node).or_default();
     down.is_told |= told;
     if is_replaced || answers < needed {
         return;
     }
+
     let was_down = down.ended_since.is_some() || down.expired_since.is_some();
-    down.is_back |= was_down && process == ProcessState::Running;
-    down.is_back |= down.expired_since.is_some() && expired == 0;
+    let runs_again = was_down && process == ProcessState::Running;
+    let is_live_again = down.expired_since.is_some() && expired == 0;
+    down.is_back |= runs_again || is_live_again;
+
     let has_ended = process == ProcessState::Stopped && (down.is_told || expired >= needed);
-    down.ended_since = has_ended.then(|| down.ended_since.unwrap_or(at));
-    if expired >= needed && (has_ended || ended_there && process == ProcessState::Unknown) {
+    if has_ended {
+        down.ended_since.get_or_insert(at);
+    } else {
+        down.ended_since = None;
+    }
+
+    let is_presumed_ended = ended_there && process == ProcessState::Unknown;
+    if expired >= needed && (has_ended || is_presumed_ended) {
         down.expired_since.get_or_insert(at);
     }
 }
@@ -78,7 +89,7 @@ pub(super) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
         (Some(was), Some(Fact::Known(now))) => *now > was,
         _ => false,
     };
-    down.is_back || down.is_told && expired == 0 && started_again
+    down.is_back || (down.is_told && expired == 0 && started_again)
 }
 
 /// Returns the time until which a stopped node must stay down: the policy's `stays_down` after its liveness

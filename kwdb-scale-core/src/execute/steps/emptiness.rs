@@ -59,8 +59,15 @@ pub(super) fn look(
     let count = Query::ReplicaCounts(pinned(&state.ledger.plan, nodes).into_iter().collect());
     let is_due = work.moves.watch.scan_due(at);
     let asks_both = is_due && work.is_confirming;
-    first.extend(is_due.then(|| count.clone()));
-    let further: Vec<Query> = [Query::Liveness].into_iter().chain(asks_both.then_some(count)).collect();
+
+    if is_due {
+        first.push(count.clone());
+    }
+    let mut further = vec![Query::Liveness];
+    if asks_both {
+        further.push(count);
+    }
+
     let mut look = view::ask(state, at, &first, &further);
     if asks_both {
         look.statuses = state.gateways(at).into_iter().map(|via| (via.clone(), nodes.to_vec())).collect();
@@ -71,11 +78,12 @@ pub(super) fn look(
 /// Returns a wait or a stop unless two members report that all nodes are still marked.
 pub(super) fn unless_marked(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
-    let (id, bit) =
-        nodes.iter().map(|id| (*id, bit(ctx.looked, *id, needed))).find(|(_, bit)| *bit != Bit::Set)?;
+    let mut bits = nodes.iter().map(|id| (*id, bit(ctx.looked, *id, needed)));
+    let (id, bit) = bits.find(|(_, bit)| *bit != Bit::Set)?;
     if bit == Bit::Clear {
         return Some(recommissioned(ctx, id));
     }
+
     work.samples.reset();
     let name = name(&ctx.state.ledger, id);
     Some(verdict::patience(ctx, format!("{needed} members to confirm that {name} is still marked")))
@@ -112,6 +120,7 @@ impl Counts {
     /// Reports progress, and starts the proof again unless every count is zero.
     pub(super) fn judge(&self, ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Count {
         report_bytes(ctx, work, nodes, self.left().unwrap_or(work.moves.watch.left()));
+
         let Some(&(left, server_time)) = self.answers.first() else {
             if !self.was_asked {
                 return Count::Skipped;
@@ -123,10 +132,12 @@ impl Counts {
                 format!("a member to count the replicas on {names}"),
             ));
         };
+
         if left > 0 || objection(ctx, nodes).is_none() {
             ctx.state.pacing.gate_since = None;
         }
         report(ctx, work, nodes, left);
+
         if self.answers.iter().any(|(left, _)| *left > 0) {
             work.samples.reset();
             work.is_confirming = false;
@@ -156,14 +167,18 @@ impl Counts {
             work.samples.reset();
             return Err(verdict::patience(ctx, waiting));
         }
-        let (wanted, spacing) = (ctx.state.policy().samples.max(1), ctx.state.policy().sample_spacing);
+
+        let wanted = ctx.state.policy().samples.max(1);
+        let spacing = ctx.state.policy().sample_spacing;
         let agreeing = work.samples.add(server_time, spacing);
         if agreeing >= wanted {
             return Ok(agreeing);
         }
+
         let due = later(ctx.at, work.samples.next_in(server_time, spacing));
         wake_for_count(ctx, work, due);
-        let (names, is) = (names(&ctx.state.ledger, nodes), verb(nodes, "is", "are"));
+        let names = names(&ctx.state.ledger, nodes);
+        let is = verb(nodes, "is", "are");
         Err(Verdict::Wait(format!("confirmation that {names} {is} empty ({agreeing} of {wanted})")))
     }
 }
@@ -173,6 +188,7 @@ fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
     // After a resume the first count is below the total, so also use the count from the time of the mark.
     let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
     let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
+
     let drain = &mut work.moves.watch;
     let has_changed = drain.left() != left;
     drain.counted(ctx.at, left);
@@ -231,7 +247,8 @@ fn logical_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Optio
         sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
     let reported: Option<u64> =
         stores.iter().map(|store| ctx.obs.node_of_store(*store)?.stores.get(store)?.status.range_count).sum();
-    logical.scale_to(bytes? as f64 * (replicas as f64 / reported?.max(1) as f64).min(1.0));
+    let share_left = (replicas as f64 / reported?.max(1) as f64).min(1.0);
+    logical.scale_to(bytes? as f64 * share_left);
     Some(logical)
 }
 
@@ -244,13 +261,14 @@ fn wake_for_count(ctx: &mut Ctx<'_>, work: &Removal, due: Timestamp) {
 /// Describes what to wait for, unless the decommission status from every queried member shows the nodes as
 /// marked and empty. Also returns `None` if the port cannot read the status.
 fn objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
-    ctx.looked.statuses.iter().find_map(|(gateway, said)| {
-        let said = match said {
+    ctx.looked.statuses.iter().find_map(|(gateway, answer)| {
+        let statuses = match answer {
             Ok(None) => return None,
-            Ok(Some(said)) => said,
+            Ok(Some(statuses)) => statuses,
             Err(why) => return Some(format!("{gateway} to report its decommission status ({why})")),
         };
-        nodes.iter().find_map(|node| match said.iter().find(|s| s.node == *node) {
+
+        nodes.iter().find_map(|node| match statuses.iter().find(|s| s.node == *node) {
             Some(status) if status.decommissioning && status.replicas == 0 => None,
             Some(status) if status.decommissioning => Some(format!(
                 "the decommission status of {} to show no replicas ({gateway} reports {left})",

@@ -9,6 +9,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
     if matches!(ctx.state.ledger.last, Some((Act::Enable { .. }, ActResult::Done(_)))) {
         return Verdict::Done(format!("the node on {host} starts at boot"));
     }
+
     match verdict::attempt(ctx, Act::Enable { host: host.clone() }, &format!("enabling the unit on {host}")) {
         Verdict::Stop(stopped) => {
             let text = format!(

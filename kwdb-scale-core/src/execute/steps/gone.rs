@@ -29,7 +29,7 @@ use crate::observation::Node;
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::ports::ProcessState;
 use crate::request::Pace;
-use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
+use crate::rows::{Query, RangeKind, RangeRow};
 use crate::time::later;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 use crate::zone::ZoneSet;
@@ -52,6 +52,7 @@ pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp, nodes: &[Node
         first = health_queries().to_vec();
     }
     first.push(settings());
+
     let mut look = ask(state, at, &first, &[Query::Liveness]);
     if gate.reads_health {
         ask_every_member(state, &mut look);
@@ -75,6 +76,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     let bits: Vec<Bit> = nodes.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let list = names(&ctx.state.ledger, nodes);
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
+
     if bits.iter().all(|b| *b == Bit::Set) && ours {
         return Verdict::Done(format!(
             "{list} {} marked (confirmed by {needed} members)",
@@ -84,6 +86,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     if bits.contains(&Bit::Unclear) {
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }
+
     let lately = ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < SHOWS);
     match &ctx.state.ledger.last {
         Some((Act::MarkGone { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
@@ -97,6 +100,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         }
         _ => {}
     }
+
     if let Some(verdict) = alive(ctx, nodes) {
         return verdict;
     }
@@ -106,6 +110,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     if let Some(verdict) = not_known_yet(ctx, nodes) {
         return verdict;
     }
+
     if !gate.reads_health {
         gate.reads_health = true;
         return Verdict::Again;
@@ -125,22 +130,19 @@ fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let by = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
         by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
-    let runs = |id: &NodeId| {
-        ctx.looked.processes.get(id) == Some(&ProcessState::Running) && successor(ctx, *id).is_none()
-    };
-    lines.extend(
-        nodes
-            .iter()
-            .copied()
-            .filter(runs)
-            .map(|id| format!("{id} is running on its host, or its port is in use")),
-    );
+    for id in nodes {
+        if ctx.looked.processes.get(id) == Some(&ProcessState::Running) && successor(ctx, *id).is_none() {
+            lines.push(format!("{id} is running on its host, or its port is in use"));
+        }
+    }
+
     if lines.is_empty() {
         return None;
     }
     if ctx.state.has_changed_nothing() {
         return Some(Verdict::Unfit(lines));
     }
+
     let list = names(&ctx.state.ledger, nodes);
     Some(Verdict::stop_with(
         StopReason::GateClosed,
@@ -163,6 +165,7 @@ fn not_known_yet(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     if !ctx.state.ledger.plan.change.add.is_empty() {
         return None;
     }
+
     for (node, until) in unaware(ctx.obs, nodes) {
         if let Fact::Unknown(why) = until {
             let dead = names(&ctx.state.ledger, nodes);
@@ -192,40 +195,39 @@ fn without_majority(ctx: &Ctx<'_>) -> Vec<String> {
     if !missing.is_empty() {
         return missing;
     }
-    let limit = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
-    let named = |ranges: &[RangeId]| {
-        ranges.iter().take(limit).map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    let health = match range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new()) {
+        Fact::Known(health) => health,
+        Fact::Unknown(why) => return vec![format!("range health is unknown: {why}")],
     };
-    match range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new()) {
-        Fact::Unknown(why) => vec![format!("range health is unknown: {why}")],
-        Fact::Known(health) => {
-            let mut lines = Vec::new();
-            if !health.unavailable.is_empty() {
-                let (many, list) = (health.unavailable.len(), named(&health.unavailable));
-                lines.push(format!("{many} ranges have no live majority: {list}"));
-            }
-            if !health.unmapped.is_empty() {
-                let (many, list) = (health.unmapped.len(), named(&health.unmapped));
-                lines.push(format!("{many} ranges have a replica on an unknown store: {list}"));
-            }
-            lines
-        }
+
+    let mut lines = Vec::new();
+    if !health.unavailable.is_empty() {
+        let list = list_first_ranges(ctx, &health.unavailable);
+        lines.push(format!("{} ranges have no live majority: {list}", health.unavailable.len()));
     }
+    if !health.unmapped.is_empty() {
+        let list = list_first_ranges(ctx, &health.unmapped);
+        lines.push(format!("{} ranges have a replica on an unknown store: {list}", health.unmapped.len()));
+    }
+    lines
+}
+
+fn list_first_ranges(ctx: &Ctx<'_>, ranges: &[RangeId]) -> String {
+    let limit = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
+    ranges.iter().take(limit).map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) fn look_repair(state: &State, work: &Removal, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let mut first = match work.moves.watch.scan_due(at) {
-        true => health_queries().to_vec(),
-        false => vec![Query::Liveness, Query::Nodes, Query::Stores],
+    let mut first = if work.moves.watch.scan_due(at) {
+        health_queries().to_vec()
+    } else {
+        vec![Query::Liveness, Query::Nodes, Query::Stores]
     };
     first.push(settings());
+
     let mut look = emptiness::look(state, work, at, nodes, first);
-    work.moves.ask_for_short(
-        at,
-        &state.gateways(at),
-        pinned(&state.ledger.plan, nodes).into_iter().collect(),
-        &mut look,
-    );
+    let stores = pinned(&state.ledger.plan, nodes).into_iter().collect();
+    work.moves.ask_for_short(at, &state.gateways(at), stores, &mut look);
     look
 }
 
@@ -234,11 +236,13 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
         return verdict;
     }
     note_returned(ctx, nodes);
+
     let stores = pinned(&ctx.plan(), nodes);
     let counts = Counts::read(ctx, work, &stores);
     let hindered = hindered(ctx, nodes, counts.was_asked);
-    let ranges = if counts.was_asked { Ranges::of(ctx, &stores) } else { Ranges::default() };
+    let ranges = if counts.was_asked { Ranges::read(ctx, &stores) } else { Ranges::default() };
     send(ctx, &mut work.moves, &ranges, counts.left(), counts.was_asked, hindered.is_some());
+
     let server_time = match counts.judge(ctx, work, nodes) {
         Count::Skipped => {
             let waiting = stall::waiting(ctx, &work.moves, nodes, work.moves.watch.left());
@@ -248,6 +252,7 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
         Count::Left(left) => return moving(ctx, &mut work.moves, left, nodes, &ranges, hindered),
         Count::Zero(server_time) => server_time,
     };
+
     // Wait for surplus replicas to be dropped. For live nodes the guard does this, because it can
     // recommission them.
     let idle = work.moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
@@ -256,12 +261,14 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
         let what = format!("{} ranges to drop replicas that they no longer need", ranges.surplus.len());
         return Verdict::Wait(hindered.unwrap_or(what));
     }
+
     let samples = match counts.confirm(ctx, work, nodes, server_time) {
         Ok(samples) => samples,
         Err(verdict) => return verdict,
     };
     ctx.detail(work.moves.nudges.summary());
-    let (list, members) = (names(&ctx.state.ledger, nodes), ctx.state.views_needed());
+    let list = names(&ctx.state.ledger, nodes);
+    let members = ctx.state.views_needed();
     Verdict::Done(format!(
         "every replica of {list} has been replaced ({members} members confirmed it {samples} times)"
     ))
@@ -278,21 +285,22 @@ struct Ranges {
 }
 
 impl Ranges {
-    fn of(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>) -> Self {
-        let (Fact::Known(rows), Fact::Known(zones)) = (&ctx.obs.ranges, &ctx.obs.zones) else {
-            return Self::default();
-        };
-        let (zones, members) = (ZoneSet::build(zones), ctx.obs.counted_members());
-        let has_surplus = |range: &&RangeRow| {
-            let most = zones.candidates(range).known().map(|zone| needed(zone.max, members));
-            most.and_then(|most| usize::try_from(most).ok()).is_some_and(|most| range.replicas.len() > most)
-        };
-        let names =
-            |range: &&RangeRow| range.replicas.iter().chain(&range.learners).any(|s| stores.contains(s));
-        Self {
-            on_dead: rows.iter().filter(names).cloned().collect(),
-            surplus: rows.iter().filter(has_surplus).map(|r| r.range_id).collect(),
+    fn read(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>) -> Self {
+        let Fact::Known(rows) = &ctx.obs.ranges else { return Self::default() };
+        let Fact::Known(zones) = &ctx.obs.zones else { return Self::default() };
+        let zones = ZoneSet::build(zones);
+        let members = ctx.obs.counted_members();
+
+        let mut ranges = Self::default();
+        for range in rows {
+            if range.replicas.iter().chain(&range.learners).any(|store| stores.contains(store)) {
+                ranges.on_dead.push(range.clone());
+            }
+            if has_surplus_voters(range, &zones, members) {
+                ranges.surplus.insert(range.range_id);
+            }
         }
+        ranges
     }
 
     /// Returns the ranges to offer for requests, which are not being copied. Relational ranges with surplus voters
@@ -308,6 +316,11 @@ impl Ranges {
         ready.sort_by_key(|range| range.kind != RangeKind::Relational);
         ready.iter().map(|range| range.range_id).collect()
     }
+}
+
+fn has_surplus_voters(range: &RangeRow, zones: &ZoneSet, members: usize) -> bool {
+    let Fact::Known(zone) = zones.candidates(range) else { return false };
+    usize::try_from(needed(zone.max, members)).is_ok_and(|most| range.replicas.len() > most)
 }
 
 /// Asks servers to process ranges before their scanners would, unless the repair is `hindered`.
@@ -326,6 +339,7 @@ fn send(
         moves.short = ranges.to_send(rows);
         moves.only_drops = moves.short.first().is_some_and(|range| ranges.surplus.contains(range));
     }
+
     // These ranges have permanently lost a replica, so use the full pace unless the caller chose the
     // server's.
     let pace = if hindered || ctx.state.ledger.plan.request.options.pace == Pace::Server {
@@ -333,22 +347,16 @@ fn send(
     } else {
         Pace::Full
     };
-    let left = left.unwrap_or(moves.watch.left());
-    let wanted = |row: &MoveRow| moves.short.contains(&row.range.range_id);
-    ctx.send(|sender| {
-        moves.nudges.judge(
-            sender,
-            &Moving {
-                pace,
-                left,
-                watch: &moves.watch,
-                leaving: &[],
-                filling: &[],
-                only_drops: moves.only_drops,
-                wanted: &wanted,
-            },
-        )
-    });
+    let moving = Moving {
+        pace,
+        left: left.unwrap_or(moves.watch.left()),
+        watch: &moves.watch,
+        leaving: &[],
+        filling: &[],
+        only_drops: moves.only_drops,
+        wanted: &|row| moves.short.contains(&row.range.range_id),
+    };
+    ctx.send(|sender| moves.nudges.judge(sender, &moving));
 }
 
 /// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
@@ -359,8 +367,10 @@ fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String
         why.extend(without_majority(ctx));
     }
     let first = why.first()?.clone();
+
     ctx.note(format!(
-        "{first}, so the repair continues at KWDB's own pace; if a member does not come back, add a new host. {} {} marked",
+        "{first}, so the repair continues at KWDB's own pace; if a member does not come back, add a new \
+         host. {} {} marked",
         names(&ctx.state.ledger, nodes),
         verb(nodes, "stays", "stay"),
     ));
@@ -369,17 +379,19 @@ fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String
 
 /// Describes the members that are down, draining or not live, and the nodes that the gateway does not know.
 fn unfit_others(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
-    let trouble = |node: &Node| {
-        let name = name(&ctx.state.ledger, node.id);
-        match (node.class, node.is_healthy(), &node.draining) {
-            (NodeClass::Dead, ..) => Some(format!("{name} is down")),
-            (_, _, Fact::Known(true)) => Some(format!("{name} is draining")),
-            (_, Fact::Known(true), _) => None,
-            (_, Fact::Known(false), _) => Some(format!("{name} is not live")),
-            (_, Fact::Unknown(why), _) => Some(format!("{name}: {why}")),
-        }
-    };
-    remaining(ctx).filter(|node| !nodes.contains(&node.id)).filter_map(trouble).chain(missing(ctx)).collect()
+    let others = remaining(ctx).filter(|node| !nodes.contains(&node.id));
+    others.filter_map(|node| describe_if_unhealthy(ctx, node)).chain(missing(ctx)).collect()
+}
+
+fn describe_if_unhealthy(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
+    let name = name(&ctx.state.ledger, node.id);
+    match (node.class, node.is_healthy(), &node.draining) {
+        (NodeClass::Dead, ..) => Some(format!("{name} is down")),
+        (_, _, Fact::Known(true)) => Some(format!("{name} is draining")),
+        (_, Fact::Known(true), _) => None,
+        (_, Fact::Known(false), _) => Some(format!("{name} is not live")),
+        (_, Fact::Unknown(why), _) => Some(format!("{name}: {why}")),
+    }
 }
 
 /// Notifies the caller of each supposedly dead node that is running again.
@@ -387,8 +399,8 @@ fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let back: BTreeSet<NodeId> = seen_alive(ctx.obs, nodes).into_iter().map(|(id, _)| id).collect();
     for id in back {
         ctx.note(format!(
-            "{} was stated to be gone, but is running again: it stays marked, and KWDB moves its replicas elsewhere. Stop it yourself \
-             when it is empty",
+            "{} was stated to be gone, but is running again: it stays marked, and KWDB moves its replicas \
+             elsewhere. Stop it yourself when it is empty",
             name(&ctx.state.ledger, id)
         ));
     }
@@ -407,22 +419,25 @@ fn moving(
     let limit = ctx.state.policy().stall_after;
     moves.watch.copying(ctx.at, &ranges.on_dead);
     let idle = moves.watch.idle(ctx.at);
+
     // Most repairs finish before the last member considers the stores dead, so mention that member only when
     // replicas have stopped moving.
-    let unaware = || last_to_know(ctx, nodes).filter(|_| idle >= IDLE.min(limit / 2));
+    let unaware = || if idle >= IDLE.min(limit / 2) { last_to_know(ctx, nodes) } else { None };
     let waiting = match hindered.clone().or_else(unaware) {
         Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
         None => stall::waiting(ctx, moves, nodes, left),
     };
+
     // This is no stall yet if a member starts its repairs only once it considers the stores dead.
-    let begins = match (dead_for_all(ctx.obs, nodes), &ctx.obs.server_time) {
+    let may_begin_later = match (dead_for_all(ctx.obs, nodes), &ctx.obs.server_time) {
         (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER) > *now,
         _ => idle < limit.saturating_mul(2),
     };
     let has_begun = moves.watch.copies().keep_failing();
-    if idle < limit || begins && !has_begun && hindered.is_none() {
+    if idle < limit || (may_begin_later && !has_begun && hindered.is_none()) {
         return waiting;
     }
+
     let verdict = stall::stalled(ctx, moves, left, nodes, &ranges.on_dead, "been replaced");
     let Verdict::Stop(mut stopped) = verdict else { return verdict };
     if let Some(why) = hindered {
@@ -442,6 +457,7 @@ pub(super) fn runs_again(ctx: &Ctx<'_>) -> Option<Verdict> {
     let (id, _) = by.first()?;
     let name = name(&ctx.state.ledger, *id);
     let waiting = format!("{name} to stop: it is empty and marked, but running again");
+
     // A node that has just been stopped still counts as live for a moment.
     if ctx.at.duration_since(ctx.entered()) < ctx.state.policy().act_deadline {
         return Some(Verdict::Wait(waiting));

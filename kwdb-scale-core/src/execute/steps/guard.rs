@@ -63,13 +63,15 @@ pub(in crate::execute) fn is_needed(state: &State) -> bool {
 pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
     let guard = &work.guard;
     let withdrawn = !state.ledger.withdrawn.is_empty();
-    let mut look = match withdrawn {
-        true => ask(state, at, &health_queries(), &[Query::Liveness]),
-        false => leave::look_empty(state, work, at, nodes),
+    let mut look = if withdrawn {
+        ask(state, at, &health_queries(), &[Query::Liveness])
+    } else {
+        leave::look_empty(state, work, at, nodes)
     };
     if guard.is_over && !withdrawn {
         return look;
     }
+
     let gateways = state.gateways(at);
     let Some(first) = gateways.first() else { return look };
     if !withdrawn && guard.next_count.is_none_or(|next| next <= at) {
@@ -77,6 +79,7 @@ pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeI
             look.add(&first.sql_address, query);
         }
     }
+
     // Ask every remaining member for the mark, because each computes the number of replicas from its own view
     // of the members.
     for gateway in state.rested_gateways(at) {
@@ -94,6 +97,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) ->
         ctx.state.pacing.tries = 0;
         ctx.state.pacing.failing_since = None;
     }
+
     if !ctx.state.ledger.withdrawn.is_empty() {
         return withdrawn(ctx, work, nodes);
     }
@@ -103,26 +107,27 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) ->
     if let Some(verdict) = rivals::judge(ctx, &mut work.guard, nodes) {
         return verdict;
     }
+
     let verdict = leave::judge_empty(ctx, work, nodes);
-    let guard = &work.guard;
-    if guard.is_over {
-        return verdict;
-    }
+    if work.guard.is_over { verdict } else { hold_while_guarding(&work.guard, verdict) }
+}
+
+/// Keeps the step from finishing before the guard has, and adds a warning to a stop that abandons ranges.
+fn hold_while_guarding(guard: &Guard, verdict: Verdict) -> Verdict {
     let left = guard.left.as_ref().map_or(0, |left| left.ranges.len());
     match verdict {
         Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_) | Verdict::Done(_) if left > 0 => {
-            match guard.urgent.has_work() {
-                true => Verdict::Again,
-                false => Verdict::Wait(format!(
-                    "{left} ranges to drop the replicas that a smaller cluster does not need"
-                )),
+            if guard.urgent.has_work() {
+                return Verdict::Again;
             }
+            Verdict::Wait(format!("{left} ranges to drop the replicas that a smaller cluster does not need"))
         }
         Verdict::Done(_) => Verdict::Wait("the next heartbeat of every remaining member".into()),
         Verdict::Stop(mut stopped) if left > 0 => {
             stopped.evidence.push(format!(
-                "{left} ranges still have more replicas than they will need. Until KWDB has dropped these, keep every member up: if one \
-                 goes down, KWDB drops live replicas and keeps the unavailable one"
+                "{left} ranges still have more replicas than they will need. Until KWDB has dropped these, \
+                 keep every member up: if one goes down, KWDB drops live replicas and keeps the unavailable \
+                 one"
             ));
             Verdict::Stop(stopped)
         }
@@ -154,46 +159,69 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
     if guard.is_over {
         return None;
     }
-    let marked = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect::<BTreeSet<_>>();
-    let before = ctx.obs.counted_members() + marked.len();
-    if let Fact::Known(found) = shrinking_from(ctx.obs, before) {
-        // At first, counting may take half of the time, because this phase is short.
-        let is_young = ctx.at.duration_since(ctx.entered()) < YOUNG;
-        let pause = if is_young { ctx.state.pacing.scan_took } else { scan_pause(ctx.state) };
-        let next = later(ctx.at, pause);
-        (guard.left, guard.next_count) = (Some(found), Some(next));
-    }
+    count_shrinking(ctx, guard, nodes);
     let left = guard.left.clone()?;
     let troubles: Vec<(NodeId, String)> =
         remaining(ctx).filter_map(|n| trouble(ctx, n).map(|why| (n.id, why))).collect();
-    if !left.ranges.is_empty() {
-        guard.unproven = None;
-        if ctx.state.ending.halt.is_some() {
-            let kinds = left.ranges.iter().map(|range| range.kind);
-            let takes = time_to_shrink(kinds, ctx.state.run.requests.are_possible(ctx.looked));
-            if !std::mem::replace(&mut guard.is_explained, true) {
-                ctx.note(format!(
-                    "stopping when no range is dropping replicas, which takes {takes}; until then a member's failure could cost live \
-                     replicas (ask again to stop at once)"
-                ));
-            }
+
+    if left.ranges.is_empty() {
+        guard.urgent.pause();
+        if left.concerns_a_zone {
+            return await_heartbeats(ctx, guard, nodes, &troubles);
         }
-        if let Some((_, why)) = troubles.first() {
-            guard.urgent.pause();
-            return take_back(ctx, guard, nodes, why);
-        }
-        send(ctx, guard, nodes, &left);
-        return None;
-    }
-    guard.urgent.pause();
-    if !left.concerns_a_zone {
         guard.is_over = true;
         return None;
     }
+
+    guard.unproven = None;
+    if ctx.state.ending.halt.is_some() && !guard.is_explained {
+        guard.is_explained = true;
+        explain_delayed_stop(ctx, &left);
+    }
+
+    if let Some((_, why)) = troubles.first() {
+        guard.urgent.pause();
+        return take_back(ctx, guard, nodes, why);
+    }
+    send(ctx, guard, nodes, &left);
+    None
+}
+
+/// Records the ranges that have yet to drop replicas, if this poll has read them, and schedules the next count.
+fn count_shrinking(ctx: &Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) {
+    let marked: BTreeSet<NodeId> = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect();
+    let members_before = ctx.obs.counted_members() + marked.len();
+    let Fact::Known(found) = shrinking_from(ctx.obs, members_before) else { return };
+    guard.left = Some(found);
+
+    // At first, counting may take half of the time, because this phase is short.
+    let is_young = ctx.at.duration_since(ctx.entered()) < YOUNG;
+    let pause = if is_young { ctx.state.pacing.scan_took } else { scan_pause(ctx.state) };
+    guard.next_count = Some(later(ctx.at, pause));
+}
+
+fn explain_delayed_stop(ctx: &mut Ctx<'_>, left: &Shrinking) {
+    let kinds = left.ranges.iter().map(|range| range.kind);
+    let takes = time_to_shrink(kinds, ctx.state.run.requests.are_possible(ctx.looked));
+    ctx.note(format!(
+        "stopping when no range is dropping replicas, which takes {takes}; until then a member's failure \
+         could cost live replicas (ask again to stop at once)"
+    ));
+}
+
+/// Ends the guard once every remaining member has renewed its liveness record. Recommissions the leaving nodes
+/// if a member goes down before its renewal.
+fn await_heartbeats(
+    ctx: &mut Ctx<'_>,
+    guard: &mut Guard,
+    nodes: &[NodeId],
+    troubles: &[(NodeId, String)],
+) -> Option<Verdict> {
     let expirations: BTreeMap<NodeId, Timestamp> =
         remaining(ctx).filter_map(|n| Some((n.id, *n.expiration.known()?))).collect();
     let mut unproven = guard.unproven.take().unwrap_or_else(|| expirations.clone());
     unproven.retain(|node, expired| expirations.get(node).is_none_or(|now| now <= expired));
+
     // At this point a member that is draining but up does no harm.
     let lost = troubles.iter().find(|(node, _)| unproven.contains_key(node) && !is_up(ctx, *node));
     let is_proven = unproven.is_empty();
@@ -235,6 +263,7 @@ fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking
     if !shown || guard.rivals.is_fresh(ctx.at) {
         return guard.urgent.pause();
     }
+
     let wanted: Vec<Wanted> = left
         .ranges
         .iter()
@@ -251,8 +280,8 @@ fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) 
         nodes.iter().copied().filter(|n| can_come_back.contains(n) && is_up(ctx, *n)).collect();
     if live.is_empty() {
         ctx.note(format!(
-            "{why} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member again, or add a host if it does \
-             not come back",
+            "{why} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member \
+             again, or add a host if it does not come back",
             names(&ctx.state.ledger, nodes),
             verb(nodes, "leaves", "leave"),
             verb(nodes, "is", "are"),
@@ -260,9 +289,11 @@ fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) 
         ));
         return None;
     }
+
     let list = names(&ctx.state.ledger, &live);
     ctx.note(format!(
-        "{why} while ranges drop replicas, and KWDB would drop live ones: {list} is recommissioned until all members are up"
+        "{why} while ranges drop replicas, and KWDB would drop live ones: {list} is recommissioned until \
+         all members are up"
     ));
     *guard = Guard::default();
     ctx.state.pacing.gate_since = None;
@@ -275,6 +306,7 @@ fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
     let health = range_health(ctx.obs, members, &BTreeSet::new());
     let need: BTreeMap<RangeId, u32> =
         health.known().into_iter().flat_map(|h| &h.under_replicated).map(|u| (u.range, u.need)).collect();
+
     let ranges = ctx.obs.ranges.known().into_iter().flatten();
     let lacking = |r: &RangeRow| {
         need.get(&r.range_id).map_or(0, |need| (*need as usize).saturating_sub(r.replicas.len()))
@@ -300,6 +332,7 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
     let bits: Vec<Bit> = taken_back.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let is_clear = bits.iter().all(|b| *b == Bit::Clear);
     work.guard.is_withdrawn = is_clear;
+
     let trouble = remaining(ctx).find_map(|node| trouble(ctx, node));
     if !is_clear && trouble.is_some() {
         let done = matches!(&ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
@@ -318,16 +351,27 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
             verb(&taken_back, "is", "are")
         ));
     }
+
+    mark_again_when_healthy(ctx, work, nodes, &list)
+}
+
+/// Helps ranges to regain their replicas, and marks `nodes` once the cluster is healthy. `list` names those
+/// that were recommissioned.
+fn mark_again_when_healthy(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], list: &str) -> Verdict {
+    let needed = ctx.state.views_needed();
     // This includes nodes that stayed marked because they are down.
     let is_set = |n: &NodeId| bit(ctx.looked, *n, needed) == Bit::Set;
     let marked: BTreeSet<NodeId> = nodes.iter().copied().filter(is_set).collect();
     let counted = ctx.obs.counted_members();
+
     let (wanted, lacking) = grown_back(ctx, counted);
     ctx.send(|sender| work.guard.urgent.judge(sender, &wanted));
     // Restart the timeout whenever ranges regain replicas.
     if ctx.obs.ranges.known().is_some() && work.guard.least_lacking.is_none_or(|least| lacking < least) {
-        (work.guard.least_lacking, ctx.state.pacing.gate_since) = (Some(lacking), None);
+        work.guard.least_lacking = Some(lacking);
+        ctx.state.pacing.gate_since = None;
     }
+
     // If all nodes are marked already, skip the health check and repeat the mark, so that the journal records
     // it.
     let why = if marked.len() < nodes.len() { unfit(ctx, &marked, counted) } else { Vec::new() };
@@ -338,16 +382,14 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
         let act = Act::Mark { nodes: nodes.to_vec() };
         return verdict::attempt(ctx, act, &format!("marking {}", names(&ctx.state.ledger, nodes)));
     };
+
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_closed_for() < limit {
-        return match work.guard.urgent.has_work() {
-            true => Verdict::Again,
-            false => Verdict::Wait(format!(
-                "the cluster to be healthy, to mark {} again ({})",
-                names(&ctx.state.ledger, nodes),
-                first
-            )),
-        };
+        if work.guard.urgent.has_work() {
+            return Verdict::Again;
+        }
+        let leaving = names(&ctx.state.ledger, nodes);
+        return Verdict::Wait(format!("the cluster to be healthy, to mark {leaving} again ({first})"));
     }
     let message =
         format!("{list} was recommissioned, and could not be marked again within {limit:#}: {first}");

@@ -63,10 +63,9 @@ fn start(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
             return Verdict::StartHook(hook, node);
         }
         Ok(Owed::Hook(Hook::Joined)) => "it has been recommissioned".to_owned(),
-        Ok(Owed::Hook(_)) => {
-            "it has been decommissioned; if you recommission it with kwbase, do the hook's work by hand"
-                .to_owned()
-        }
+        Ok(Owed::Hook(_)) => "it has been decommissioned; if you recommission it with kwbase, do the hook's \
+                              work by hand"
+            .to_owned(),
         Ok(Owed::Nothing { successor }) if hook != Hook::Joined && announces_later(ledger, successor) => {
             return Verdict::StartHook(hook, node);
         }
@@ -85,14 +84,16 @@ fn announces_later(ledger: &Ledger, node: NodeId) -> bool {
 }
 
 pub(super) fn look(state: &State, at: Timestamp, hook: Hook, node: &NodeRef) -> Look {
-    let mut look = match (hook, node, state.ledger.plan.request.operation.is_gone()) {
-        (Hook::Leaving, NodeRef::Id(node), false) => {
-            let count = Query::ReplicaCounts(pinned(&state.ledger.plan, &[*node]).into_iter().collect());
-            let queries = [Query::Liveness, count];
-            ask(state, at, &queries, &queries)
-        }
-        _ => Look::default(),
-    };
+    let mut look = Look::default();
+    if hook == Hook::Leaving
+        && let NodeRef::Id(node) = node
+        && !state.ledger.plan.request.operation.is_gone()
+    {
+        let count = Query::ReplicaCounts(pinned(&state.ledger.plan, &[*node]).into_iter().collect());
+        let queries = [Query::Liveness, count];
+        look = ask(state, at, &queries, &queries);
+    }
+
     add_queries(state, at, &mut look);
     look
 }
@@ -102,22 +103,26 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     let Some(node) = id(ledger, node) else {
         return Verdict::stop(StopReason::Journal, format!("the journal does not record a join of {node}"));
     };
-    let (what, run) = (format!("the {hook} hook for {}", name(ledger, node)), ledger.hook(hook, node));
+    let what = format!("the {hook} hook for {}", name(ledger, node));
+    let run = ledger.hook(hook, node);
+
     if ledger.plan.request.operation.is_gone() {
         return match run {
             Some(_) => Verdict::Done(format!("{what} was started; a repair does not wait for hooks")),
             None => start(ctx, hook, node),
         };
     }
-    match (run.and_then(|run| run.result.as_ref()), ctx.state.pacing.hooks.contains(&(hook, node))) {
-        (Some(Ok(())), _) => Verdict::Done(format!("{what} has succeeded")),
-        (Some(Err(error)), true) => Verdict::stop(StopReason::Hook, format!("{what} failed: {error}")),
-        (None, true) => Verdict::AwaitHook,
-        // The operation may have been resumed long after the node was proven empty.
-        (_, false) if hook == Hook::Leaving => {
-            stop::unless_empty(ctx, node).unwrap_or_else(|| start(ctx, hook, node))
+
+    let was_started_here = ctx.state.pacing.hooks.contains(&(hook, node));
+    match run.and_then(|run| run.result.as_ref()) {
+        Some(Ok(())) => Verdict::Done(format!("{what} has succeeded")),
+        Some(Err(error)) if was_started_here => {
+            Verdict::stop(StopReason::Hook, format!("{what} failed: {error}"))
         }
-        (_, false) => start(ctx, hook, node),
+        None if was_started_here => Verdict::AwaitHook,
+        // The operation may have been resumed long after the node was proven empty.
+        _ if hook == Hook::Leaving => stop::unless_empty(ctx, node).unwrap_or_else(|| start(ctx, hook, node)),
+        _ => start(ctx, hook, node),
     }
 }
 
@@ -129,6 +134,7 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         // The repair continues meanwhile, but later hooks must not overtake this one.
         return matches!(ctx.state.step_at_hand(), Some(Step::Hook { .. }) | None).then_some(verdict);
     }
+
     ctx.state.run.interrupted_hooks.remove(0);
     let Verdict::Done(skipped) = verdict else { return Some(verdict) };
     ctx.note(skipped);
@@ -140,7 +146,8 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 ///
 /// `emptied` are the marked nodes that went down by themselves and hold no replicas.
 pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Verdict> {
-    let (ledger, state) = (&ctx.state.ledger, &*ctx.state);
+    let state = &*ctx.state;
+    let ledger = &state.ledger;
     let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
     let announced = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
     // If we took over a node's mark, the operation that set it may have run `leaving`.
@@ -148,15 +155,13 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Ve
     let kept = announced.chain(adopted).chain(ledger.joined.values().copied());
     let candidates =
         left.into_iter().map(|node| (Hook::Removed, node)).chain(kept.map(|node| (Hook::Joined, node)));
+
     let asked = ledger.goal.extra_options().hooks;
-    let is_open = |run: &(Hook, NodeId)| {
-        asked.contains(&run.0)
-            && !has_succeeded(ledger, run.0, run.1)
-            && !state.pacing.hooks.contains(run)
-            && !state.run.hooks.contains(run)
-    };
+    let mut due =
+        candidates.filter(|(hook, node)| asked.contains(hook) && has_yet_to_start(state, *hook, *node));
+
     let may_wait = ctx.at.duration_since(ctx.entered()) < state.policy().act_deadline;
-    candidates.filter(is_open).find_map(|(hook, node)| match owed(ctx, node) {
+    due.find_map(|(hook, node)| match owed(ctx, node) {
         Err(waiting) => Some(waiting),
         Ok(Owed::Hook(owed)) if owed == hook => Some(Verdict::StartHook(hook, node)),
         Ok(Owed::Hook(Hook::Leaving)) if hook == Hook::Removed && may_wait => {
@@ -164,6 +169,13 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Ve
         }
         Ok(_) => None,
     })
+}
+
+/// Returns `true` unless the hook has succeeded, was started by this step, or is running.
+fn has_yet_to_start(state: &State, hook: Hook, node: NodeId) -> bool {
+    !has_succeeded(&state.ledger, hook, node)
+        && !state.pacing.hooks.contains(&(hook, node))
+        && !state.run.hooks.contains(&(hook, node))
 }
 
 /// Returns a warning if this run of a hook has failed.
@@ -182,17 +194,22 @@ impl Ledger {
     /// Omits a `leaving` hook that was followed by `joined`, and a hook that was skipped when the operation
     /// was resumed.
     pub fn failed_hooks(&self) -> Vec<String> {
-        // Only a repair and an undo continue past a failed hook. Any other operation that is past one has
-        // skipped it.
-        let waits = !self.plan.request.operation.is_gone() && self.cancel != Some(Cancel::Undo);
-        let is_past = |run: &HookRun| {
-            self.plan.steps.iter().take(self.cursor).any(|step| {
-                matches!(step, Step::Hook { hook, node } if *hook == run.hook && id(self, node) == Some(run.node))
-            })
-        };
-        let is_followed =
-            |run: &HookRun| run.hook == Hook::Leaving && self.hook(Hook::Joined, run.node).is_some();
-        let matters = |run: &&HookRun| !(is_followed(run) || waits && is_past(run));
-        self.hooks.iter().filter(matters).filter_map(|run| failure(self, run)).collect()
+        let relevant = self.hooks.iter().filter(|run| !is_superseded(self, run) && !was_skipped(self, run));
+        relevant.filter_map(|run| failure(self, run)).collect()
     }
+}
+
+fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {
+    run.hook == Hook::Leaving && ledger.hook(Hook::Joined, run.node).is_some()
+}
+
+/// Only a repair and an undo continue past a failed hook. Any other operation that is past one has skipped it.
+fn was_skipped(ledger: &Ledger, run: &HookRun) -> bool {
+    if ledger.plan.request.operation.is_gone() || ledger.cancel == Some(Cancel::Undo) {
+        return false;
+    }
+    ledger.plan.steps.iter().take(ledger.cursor).any(|step| match step {
+        Step::Hook { hook, node } => *hook == run.hook && id(ledger, node) == Some(run.node),
+        _ => false,
+    })
 }

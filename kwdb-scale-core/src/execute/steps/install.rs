@@ -20,31 +20,34 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installat
     let next = match &ctx.state.ledger.last {
         Some((Act::Install { action, .. }, ActResult::Done(_))) => {
             // The failures of one action do not count against the next.
-            (ctx.state.pacing.tries, ctx.state.pacing.failing_since) = (0, None);
+            ctx.state.pacing.tries = 0;
+            ctx.state.pacing.failing_since = None;
             installation.actions().skip_while(|done| done != action).nth(1)
         }
         Some((Act::Install { action, .. }, _)) => Some(*action),
         _ => installation.actions().next(),
     };
-    match next {
-        Some(action) => {
-            ctx.notify.extend(installation.left_at(action).map(|(left, of)| Progress::Bytes {
-                left,
-                of,
-                eta: None,
-            }));
-            attempt(ctx, host, action)
-        }
-        None => Verdict::Done(format!("KWDB is installed on {host}, as a copy of {}", installation.model)),
+    let Some(action) = next else {
+        return Verdict::Done(format!("KWDB is installed on {host}, as a copy of {}", installation.model));
+    };
+
+    if let Some((left, of)) = installation.left_at(action) {
+        ctx.notify.push(Progress::Bytes { left, of, eta: None });
     }
+    attempt(ctx, host, action)
 }
 
 /// Returns the checks for a host that the operation has installed, until its node is started.
 pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
-    ledger.plan.installation(host).filter(|_| !ledger.attempted)?;
-    let (operation, inventory) =
-        (Goal::ScaleOut { hosts: vec![host.clone()] }, ledger.plan.request.inventory.clone());
-    let request = Request { operation, inventory, options: Options::default() };
+    if ledger.plan.installation(host).is_none() || ledger.attempted {
+        return None;
+    }
+
+    let request = Request {
+        operation: Goal::ScaleOut { hosts: vec![host.clone()] },
+        inventory: ledger.plan.request.inventory.clone(),
+        options: Options::default(),
+    };
     Some(Checks { when: When::Installed, request, stopped: BTreeSet::new() })
 }
 
@@ -57,6 +60,7 @@ pub(super) fn refusal(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
     for warning in warnings.iter().filter(|warning| !plan.findings.contains(warning)) {
         ctx.note(warning.to_string());
     }
+
     let message = format!("{}; the node was not started", refusals.first()?.message);
     let cures = refusals.iter().filter_map(|finding| finding.cure.clone()).collect();
     Some(Verdict::stop_with(

@@ -20,7 +20,7 @@ use crate::fact::Fact;
 use crate::journal::{Act, Record, StopReason};
 use crate::plan::Step;
 use crate::ports::{BegunMark, BegunWork, ClearData};
-use crate::topology::NodeId;
+use crate::topology::{Address, HostName, NodeId};
 
 /// Returns the actions that may still be running. In an undo this includes every start whose node has not
 /// joined, because the node can still join after its start command has returned.
@@ -29,14 +29,19 @@ fn open(state: &State) -> Vec<Act> {
     if state.stage == Stage::Undo {
         for step in &state.ledger.plan.steps {
             let Step::Join { host, address, mode, join } = step else { continue };
-            let (host, address, mode, join) = (host.clone(), address.clone(), mode.clone(), join.clone());
-            if state.ledger.started.contains(&host) && !state.ledger.joined.contains_key(&host) {
-                let start = Act::Start { host, address, mode, join };
+            if state.ledger.started.contains(host) && !state.ledger.joined.contains_key(host) {
+                let start = Act::Start {
+                    host: host.clone(),
+                    address: address.clone(),
+                    mode: mode.clone(),
+                    join: join.clone(),
+                };
                 acts.retain(|a| *a != start);
                 acts.push(start);
             }
         }
     }
+
     acts.retain(|act| !state.run.over.iter().any(|(over, _)| over == act));
     acts
 }
@@ -44,21 +49,14 @@ fn open(state: &State) -> Vec<Act> {
 /// Returns the request that asks a port whether `act` is still running. Returns `None` for actions that end
 /// with their caller, or that run one at a time on their host.
 fn check_request(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
-    let mark = |nodes: &[NodeId]| {
-        let leaving = nodes.iter().filter_map(|n| state.ledger.plan.leaving(*n));
-        Begun::Mark(BegunMark {
-            nodes: nodes.to_vec(),
-            hosts: leaving.filter_map(|l| l.host.clone()).collect(),
-            via: state.members().into_iter().cloned().collect(),
-        })
-    };
     match act {
-        Act::Mark { nodes } | Act::Confirm { nodes } | Act::Recommission { nodes } => Some(mark(nodes)),
+        Act::Mark { nodes } | Act::Confirm { nodes } | Act::Recommission { nodes } => {
+            Some(Begun::Mark(begun_mark(state, nodes)))
+        }
         // The hosts of dead nodes are gone, so do not check them.
-        Act::MarkGone { nodes } => match mark(nodes) {
-            Begun::Mark(begun) => Some(Begun::Mark(BegunMark { hosts: Vec::new(), ..begun })),
-            other => Some(other),
-        },
+        Act::MarkGone { nodes } => {
+            Some(Begun::Mark(BegunMark { hosts: Vec::new(), ..begun_mark(state, nodes) }))
+        }
         Act::Start { host, .. } => Some(Begun::Work(BegunWork::Start(host.clone()))),
         Act::ClearData { host, directories } => Some(Begun::Work(BegunWork::ClearData(ClearData {
             host: host.clone(),
@@ -77,6 +75,15 @@ fn check_request(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
         | Act::Certify { .. }
         | Act::RestoreCertificates { .. }
         | Act::CleanCertificates { .. } => None,
+    }
+}
+
+fn begun_mark(state: &State, nodes: &[NodeId]) -> BegunMark {
+    let leaving = nodes.iter().filter_map(|node| state.ledger.plan.leaving(*node));
+    BegunMark {
+        nodes: nodes.to_vec(),
+        hosts: leaving.filter_map(|leaving| leaving.host.clone()).collect(),
+        via: state.members().into_iter().cloned().collect(),
     }
 }
 
@@ -115,35 +122,28 @@ pub(in crate::execute) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 /// Returns `Ok` if the action has ended, and otherwise a wait or a stop. `Ok` contains the error if the end
 /// could not be checked and is only assumed.
 fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
-    if let Act::Start { host, address, .. } = act {
-        let row = seen(ctx.looked)
-            .iter()
-            .filter_map(|s| candidate(ctx.state, s.nodes()?, host, address))
-            .find(|row| row.is_live == Some(true))
-            .map(|row| row.node_id);
-        if let Some(node) = row {
-            if ctx.state.stage == Stage::Undo {
-                ctx.records.push(Record::Joined { host: host.clone(), node });
-            }
-            return Ok(None);
+    if let Act::Start { host, address, .. } = act
+        && let Some(node) = live_new_node(ctx, host, address)
+    {
+        if ctx.state.stage == Stage::Undo {
+            ctx.records.push(Record::Joined { host: host.clone(), node });
         }
+        return Ok(None);
     }
+
     let limit = limits::act_deadline(ctx.state, act).saturating_add(ACT_MARGIN);
     let since = ctx.state.pacing.acted_at.map_or(ctx.entered(), |acted| acted.max(ctx.entered()));
     let is_late = ctx.at.duration_since(since) >= limit;
-    let told = ctx.looked.begun.iter().find(|(a, _)| a == act).map(|(_, fact)| fact.clone());
-    if matches!(told, Some(Fact::Known(Some(_)))) {
+
+    let running = ctx.looked.begun.iter().find(|(a, _)| a == act).map(|(_, fact)| fact.clone());
+    if matches!(running, Some(Fact::Known(Some(_)))) {
         ctx.state.pacing.quiet.retain(|(a, _)| a != act);
     }
-    match told.unwrap_or_else(|| Fact::unknown("it was not inspected")) {
+
+    match running.unwrap_or_else(|| Fact::unknown("it was not inspected")) {
         Fact::Known(None) => {
-            let quiet = &mut ctx.state.pacing.quiet;
-            let since = quiet.iter().find(|(a, _)| a == act).map(|(_, since)| *since);
-            if since.is_some_and(|since| since < ctx.at) {
+            if confirm_absence(ctx, act) {
                 return Ok(None);
-            }
-            if since.is_none() {
-                quiet.push((act.clone(), ctx.at));
             }
             Err(Verdict::Wait(format!("{} to finish, in case it is still in progress", words(ctx, act))))
         }
@@ -172,6 +172,22 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
             )))
         }
     }
+}
+
+fn live_new_node(ctx: &Ctx<'_>, host: &HostName, address: &Address) -> Option<NodeId> {
+    let views = seen(ctx.looked);
+    let mut rows = views.iter().filter_map(|view| candidate(ctx.state, view.nodes()?, host, address));
+    rows.find(|row| row.is_live == Some(true)).map(|row| row.node_id)
+}
+
+/// Records that this poll found no trace of `act`. Returns `true` if an earlier poll found none either.
+fn confirm_absence(ctx: &mut Ctx<'_>, act: &Act) -> bool {
+    let quiet = &mut ctx.state.pacing.quiet;
+    if let Some((_, since)) = quiet.iter().find(|(other, _)| other == act) {
+        return *since < ctx.at;
+    }
+    quiet.push((act.clone(), ctx.at));
+    false
 }
 
 fn is_forward_start(ctx: &Ctx<'_>, act: &Act) -> bool {

@@ -18,23 +18,24 @@ pub(super) fn await_transfers(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     }
     let list =
         jobs.iter().map(|job| format!("{} {}", job.job_type, job.job_id)).collect::<Vec<_>>().join(", ");
+
+    if let Some(down) = remaining(ctx).find(|node| node.is_healthy() == Fact::Known(false)) {
+        let name = name(&ctx.state.ledger, down.id);
+        let message = format!("stopped waiting for {list}, because {name} is down");
+        let advice =
+            format!("restart {name} and resume the operation; if its machine is lost, remove it with --gone");
+        return Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
+    }
+
     let limit = ctx.state.policy().stall_after;
-    let down = remaining(ctx).find(|node| node.is_healthy() == Fact::Known(false)).map(|node| node.id);
-    let (message, next) = match down.map(|node| name(&ctx.state.ledger, node)) {
-        Some(name) => (
-            format!("stopped waiting for {list}, because {name} is down"),
-            format!("restart {name} and resume the operation; if its machine is lost, remove it with --gone"),
-        ),
-        None if ctx.gate_closed_for() >= limit => (
-            format!("timed out after {limit:#} while waiting for {list} to end"),
-            "resume the operation when no import or export is running".to_owned(),
-        ),
-        None => {
-            ctx.note(format!(
-                "waiting for {list} to end, because the stop of a node can fail an import or an export"
-            ));
-            return Some(Verdict::Wait(format!("{list} to end")));
-        }
-    };
-    Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![next]))
+    if ctx.gate_closed_for() >= limit {
+        let message = format!("timed out after {limit:#} while waiting for {list} to end");
+        let advice = "resume the operation when no import or export is running".to_owned();
+        return Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
+    }
+
+    ctx.note(format!(
+        "waiting for {list} to end, because the stop of a node can fail an import or an export"
+    ));
+    Some(Verdict::Wait(format!("{list} to end")))
 }

@@ -25,7 +25,7 @@ use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::observation::{Node, full_survey};
 use crate::ports::{Readiness, StoreContent};
 use crate::request::Pace;
-use crate::rows::{MoveRow, NodeRow, Query};
+use crate::rows::{NodeRow, Query};
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
 const CLEAR_NEW: &str = "clear the new store if this start created its files and no process uses them";
@@ -35,13 +35,17 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     if work.reads_health {
         first.extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
     }
-    let checks = install::checks(&state.ledger, host).filter(|_| work.inspects_host);
+
+    let checks = if work.inspects_host { install::checks(&state.ledger, host) } else { None };
     if work.inspects_host {
         first.extend(Details::QUERIES);
         if checks.is_some() {
-            first.extend(Vec::from_iter(full_survey().into_iter().filter(|query| !first.contains(query))));
+            let mut survey = full_survey();
+            survey.retain(|query| !first.contains(query));
+            first.extend(survey);
         }
     }
+
     let mut look = ask(state, at, &first, &[Query::Liveness, Query::Nodes]);
     look.checks = checks.map(Box::new);
     if work.reads_health
@@ -54,6 +58,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     if work.inspects_host {
         look.hosts.push(host.clone());
     }
+
     inbound::look(state, work, at, host, &mut look);
     started::look(&work.started, state.step_at_hand(), &mut look);
     work.moves.ask_for_short(at, &state.gateways(at), Vec::new(), &mut look);
@@ -68,33 +73,31 @@ fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
         moves.short = short;
         return;
     }
+
     let pace = ctx.state.ledger.plan.request.options.pace;
     let left = u64::try_from(short.len()).unwrap_or(u64::MAX);
     let ids: BTreeSet<RangeId> = short.iter().copied().collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten().filter(|range| ids.contains(&range.range_id));
     moves.watch.counted(ctx.at, left);
     moves.watch.copying(ctx.at, ranges);
+
     if !ctx.looked.can_nudge || pace == Pace::Server {
         return;
     }
     moves.short = short;
-    let wanted = |row: &MoveRow| ids.contains(&row.range.range_id);
-    ctx.send(|sender| {
-        moves.nudges.judge(
-            sender,
-            &Moving {
-                pace,
-                left,
-                watch: &moves.watch,
-                leaving: &[],
-                filling: &[],
-                only_drops: false,
-                wanted: &wanted,
-            },
-        )
-    });
+    let moving = Moving {
+        pace,
+        left,
+        watch: &moves.watch,
+        leaving: &[],
+        filling: &[],
+        only_drops: false,
+        wanted: &|row| ids.contains(&row.range.range_id),
+    };
+    ctx.send(|sender| moves.nudges.judge(sender, &moving));
 }
 
+/// Returns the node at `address` that is new since the plan was made, and has not joined for another host.
 pub(super) fn candidate<'a>(
     state: &State,
     rows: &'a [NodeRow],
@@ -123,7 +126,10 @@ pub(super) fn judge(
         .iter()
         .find_map(|s| s.nodes().and_then(|rows| candidate(ctx.state, rows, host, address)).cloned());
     match found {
-        Some(row) => prove(ctx, work, host, address, mode, &row),
+        Some(row) => match prove(ctx, work, host, address, mode, &row) {
+            Ok(outcome) => Verdict::Done(outcome),
+            Err(verdict) => verdict,
+        },
         None => start(ctx, work, host, address, mode, join),
     }
 }
@@ -140,117 +146,132 @@ fn start(
     if !seen(ctx.looked).iter().any(|s| s.nodes().is_some()) {
         return Verdict::Wait("a member to list the nodes".into());
     }
+
     let act =
         Act::Start { host: host.clone(), address: address.clone(), mode: mode.clone(), join: join.to_vec() };
-    let appear = || Verdict::Wait(format!("the node on host {host} to appear at {address} in the cluster"));
     let tried = ctx.state.ledger.attempted;
     let has_exited = tried && started::has_exited(ctx, &mut work.started, host, &act);
-    let failed = |message: String, evidence: Vec<String>| {
-        let next = vec![
-            format!("read the start output and the node's log on host {host}, and fix the cause"),
-            format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
-        ];
-        Verdict::stop_with(StopReason::ActFailed, message, evidence, next)
-    };
     match &ctx.state.ledger.last {
-        Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) if has_exited => {
-            return failed(
-                format!("the node on host {host} exited before it joined"),
-                work.started.log.clone(),
-            );
+        Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
+            if !has_exited {
+                return await_appearance(host, address);
+            }
+            let message = format!("the node on host {host} exited before it joined");
+            return stop_for_failed_start(host, message, work.started.log.clone());
         }
-        Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) => return appear(),
         Some((Act::Start { .. }, ActResult::Failed { kind, message }))
             if !kind.may_have_been_done() && !kind.is_transient() =>
         {
-            return failed(format!("the node on host {host} did not start: {message}"), Vec::new());
+            let message = format!("the node on host {host} did not start: {message}");
+            return stop_for_failed_start(host, message, Vec::new());
         }
         _ => {}
     }
+
     if !work.inspects_host {
         work.inspects_host = true;
         return Verdict::Again;
     }
-    let facts = match ctx.looked.hosts.get(host) {
-        Some(Fact::Known(facts)) => facts,
-        Some(Fact::Unknown(why)) => {
-            return verdict::gate(ctx, vec![format!("host {host} is unknown: {why}")]);
-        }
-        None => return Verdict::Again,
+    let facts = match verdict::require_host_facts(ctx, host) {
+        Ok(facts) => facts,
+        Err(verdict) => return verdict,
     };
-    let listening = match &facts.listening {
-        Fact::Known(list) => list.clone(),
-        Fact::Unknown(why) => {
-            return verdict::gate(ctx, vec![format!("ports of host {host} are unknown: {why}")]);
-        }
+    let listening = match verdict::require_listeners(ctx, host) {
+        Ok(listening) => listening,
+        Err(verdict) => return verdict,
     };
-    let mut in_use = Vec::new();
+
+    if tried && !listening.is_empty() {
+        return await_appearance(host, address);
+    }
+    // A start with an unknown outcome may still be running. Its process creates files before it listens, and
+    // a second process would conflict with it.
+    if tried && !has_exited && may_be_starting(ctx, &act) {
+        return Verdict::Wait(format!("a start on host {host}, which may be in progress, to appear"));
+    }
+
+    stop_if_host_in_use(ctx, work, host, facts, listening)
+        .or_else(|| stale_join_list(ctx, host, join))
+        .or_else(|| conflicting_flags(ctx, facts))
+        .or_else(|| install::refusal(ctx, host))
+        .or_else(|| super::streams::closed_gate(ctx))
+        .unwrap_or_else(|| verdict::attempt(ctx, act, &format!("starting the node on host {host}")))
+}
+
+fn await_appearance(host: &HostName, address: &Address) -> Verdict {
+    Verdict::Wait(format!("the node on host {host} to appear at {address} in the cluster"))
+}
+
+fn stop_for_failed_start(host: &HostName, message: String, evidence: Vec<String>) -> Verdict {
+    let next = vec![
+        format!("read the start output and the node's log on host {host}, and fix the cause"),
+        format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
+    ];
+    Verdict::stop_with(StopReason::ActFailed, message, evidence, next)
+}
+
+/// Returns `true` until an attempted start was seen to end, or its deadline has passed.
+fn may_be_starting(ctx: &Ctx<'_>, start: &Act) -> bool {
+    let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
+    let is_over = ctx.state.run.over.iter().any(|(act, why_unseen)| act == start && why_unseen.is_none());
+    !is_over && ctx.at.duration_since(since) < ctx.state.policy().start_deadline
+}
+
+/// Stops the operation if something listens on the node's ports, or a store is not known to be empty.
+fn stop_if_host_in_use(
+    ctx: &Ctx<'_>,
+    work: &Joining,
+    host: &HostName,
+    facts: &HostFacts,
+    listening: &[Address],
+) -> Option<Verdict> {
+    let mut evidence: Vec<String> = listening.iter().map(|a| format!("something listens at {a}")).collect();
     for store in &facts.stores {
         match &store.content {
             Fact::Known(StoreContent::Absent | StoreContent::Empty) => {}
             Fact::Known(StoreContent::InUse(names)) => {
-                in_use.push(format!("{} holds {}", store.path, first_names(names)));
+                evidence.push(format!("{} holds {}", store.path, first_names(names)));
             }
-            Fact::Unknown(why) => in_use.push(format!("{} is unknown: {why}", store.path)),
+            Fact::Unknown(why) => evidence.push(format!("{} is unknown: {why}", store.path)),
         }
     }
-    if tried && !listening.is_empty() {
-        return appear();
+    if evidence.is_empty() {
+        return None;
     }
-    // A start with an unknown outcome may still be running. Its process creates files before it listens, and
-    // a second process would conflict with it.
-    let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
-    let is_over = ctx.state.run.over.iter().any(|(a, why_unseen)| *a == act && why_unseen.is_none());
-    if tried && !is_over && !has_exited && ctx.at.duration_since(since) < ctx.state.policy().start_deadline {
-        return Verdict::Wait(format!("a start on host {host}, which may be in progress, to appear"));
-    }
-    if !listening.is_empty() || !in_use.is_empty() {
-        let mut evidence: Vec<String> =
-            listening.iter().map(|a| format!("something listens at {a}")).collect();
-        evidence.extend(in_use);
-        let users = facts.users.known().map_or(&[][..], Vec::as_slice);
-        evidence.extend(users.iter().map(|user| format!("in use by {user}")));
-        evidence.extend(work.started.log.iter().cloned());
-        let (reason, message) = if tried {
-            (
-                StopReason::ActFailed,
-                format!("the node on host {host} was started, but is not running; it left files"),
-            )
-        } else {
-            (
-                StopReason::GateClosed,
-                format!("host {host} has had a node or its files since the plan was made"),
-            )
-        };
-        // Files that this operation did not create may belong to a member.
-        let next = vec![match tried && users.is_empty() {
-            true => format!("read the start output on host {host}; {CLEAR_NEW}, then resume"),
-            false => {
-                format!("leave the files on host {host} alone; undo the operation, and make a new plan")
-            }
-        }];
-        return Verdict::stop_with(reason, message, evidence, next);
-    }
-    if let Some(verdict) = stale_join_list(ctx, host, join)
-        .or_else(|| conflicting_flags(ctx, facts))
-        .or_else(|| install::refusal(ctx, host))
-        .or_else(|| super::streams::closed_gate(ctx))
-    {
-        return verdict;
-    }
-    verdict::attempt(ctx, act, &format!("starting the node on host {host}"))
+
+    let users = facts.users.known().map_or(&[][..], Vec::as_slice);
+    evidence.extend(users.iter().map(|user| format!("in use by {user}")));
+    evidence.extend(work.started.log.iter().cloned());
+
+    let tried = ctx.state.ledger.attempted;
+    let reason = if tried { StopReason::ActFailed } else { StopReason::GateClosed };
+    let message = if tried {
+        format!("the node on host {host} was started, but is not running; it left files")
+    } else {
+        format!("host {host} has had a node or its files since the plan was made")
+    };
+
+    // Files that this operation did not create may belong to a member.
+    let advice = if tried && users.is_empty() {
+        format!("read the start output on host {host}; {CLEAR_NEW}, then resume")
+    } else {
+        format!("leave the files on host {host} alone; undo the operation, and make a new plan")
+    };
+    Some(Verdict::stop_with(reason, message, evidence, vec![advice]))
 }
 
 /// Stops the operation if other operations have removed every member through which the new node would join.
 fn stale_join_list(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> Option<Verdict> {
     let may_be_listed = |node: &Node| node.address.known().is_none_or(|address| join.contains(address));
     let mut members = ctx.obs.nodes.values().filter(|node| node.decommissioning != Fact::Known(true));
-    (ctx.obs.membership.known().is_some() && !members.any(may_be_listed)).then(|| {
-        let message =
-            format!("the nodes that host {host} was to join have all left the cluster; it was not started");
-        let next = vec!["undo the operation, and make a new plan".to_owned()];
-        Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next)
-    })
+    if ctx.obs.membership.known().is_none() || members.any(may_be_listed) {
+        return None;
+    }
+
+    let message =
+        format!("the nodes that host {host} was to join have all left the cluster; it was not started");
+    let next = vec!["undo the operation, and make a new plan".to_owned()];
+    Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next))
 }
 
 /// Compares the start flags again: hours may have passed since the preflight.
@@ -271,7 +292,8 @@ fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
     })
 }
 
-/// Verifies that the new node at the address is a full member.
+/// Verifies that the new node at the address is a full member. Returns the step's result, or the verdict
+/// of the first condition that does not hold.
 fn prove(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
@@ -279,107 +301,28 @@ fn prove(
     address: &Address,
     mode: &StartMode,
     row: &NodeRow,
-) -> Verdict {
+) -> Result<String, Verdict> {
     let id = row.node_id;
     let name = format!("{host} ({id})");
     // The waits that follow may take hours, and need nothing from the host.
-    (work.inspects_host, work.started) = (false, Started::default());
-    let not_yet = |what: String| Verdict::Wait(format!("{name} {what}"));
-    if let Some(other) = row.start_mode.as_ref().filter(|m| *m != mode) {
-        let message = format!("{name} joined with '{other}', the cluster runs with '{mode}'");
-        return Verdict::stop(StopReason::GateClosed, message);
-    }
-    let builds: Vec<&String> =
-        ctx.state.ledger.plan.fingerprint.nodes.values().filter_map(|n| n.build.known()).collect();
-    if let (Some(build), false) = (&row.build, builds.is_empty())
-        && !builds.contains(&build)
-    {
-        let message = format!("{name} joined with build {build}, which no member has");
-        return Verdict::stop(StopReason::GateClosed, message);
-    }
-    let mut agreeing = 0;
-    for view in seen(ctx.looked) {
-        let (Some(nodes), Some((live, now))) = (view.nodes(), view.row(id)) else { continue };
-        let seen_row = nodes.iter().find(|r| r.node_id == id);
-        let at_address = seen_row.and_then(|r| r.address.as_ref()) == Some(address);
-        let heard = seen_row.and_then(|r| r.is_live) == Some(true);
-        let lasting = live.expiration.is_some_and(|e| e > now);
-        if live.decommissioning == Some(true) {
-            let message = format!("{name} is marked as decommissioning");
-            return Verdict::stop(StopReason::GateClosed, message);
-        }
-        if at_address && heard && lasting && live.draining == Some(false) && live.upgrading == Some(false) {
-            agreeing += 1;
-        }
-    }
-    let needed = ctx.state.views_needed();
-    if agreeing < needed {
-        return not_yet(format!("to be seen live by {needed} members ({agreeing} so far)"));
-    }
+    work.inspects_host = false;
+    work.started = Started::default();
+
+    require_same_mode_and_build(ctx, row, mode, &name)?;
+    let agreeing = require_seen_live(ctx, id, address, &name)?;
+
     if !work.reads_health {
         work.reads_health = true;
-        return Verdict::Again;
+        return Err(Verdict::Again);
     }
-    let own = ctx
-        .state
-        .ledger
-        .plan
-        .request
-        .inventory
-        .hosts
-        .get(host)
-        .map(|h| h.sql_address.clone().unwrap_or_else(|| h.address.clone()));
-    let said = seen(ctx.looked)
-        .iter()
-        .find(|s| Some(s.gateway) == own.as_ref())
-        .and_then(|s| s.cluster().map(|c| (c.cluster_id.clone(), c.gateway_node)));
-    match said {
-        Some((cluster, _)) if cluster != ctx.state.ledger.plan.cluster_id => {
-            let message = format!("host {host} answers for cluster {cluster}, which is another one");
-            return Verdict::stop(StopReason::GateClosed, message);
-        }
-        Some((_, node)) if node != id => {
-            let message = format!("host {host} answers as {node}, but the other members know it as {id}");
-            return Verdict::stop(StopReason::GateClosed, message);
-        }
-        Some(_) => {}
-        None => return not_yet("to answer SQL itself".into()),
-    }
-    let ready = match ctx.looked.ready.get(address).cloned() {
-        Some(Fact::Known(Some(Readiness::Ready))) => ", and it reports that it is ready",
-        Some(Fact::Known(Some(other))) => return not_yet(format!("to report that it is ready: {other}")),
-        Some(Fact::Unknown(why)) => {
-            // Continue without it: the members' views and the node's own SQL answer are proof enough.
-            ctx.note(format!("{name} could not be asked if it is ready: {why}"));
-            ""
-        }
-        Some(Fact::Known(None)) | None => "",
-    };
+    require_own_sql_answer(ctx, host, id, &name)?;
+    let ready = require_ready(ctx, address, &name)?;
     if let Some(verdict) = inbound::await_open(ctx, work, host) {
-        return verdict;
+        return Err(verdict);
     }
-    let members = counted(ctx);
-    let (trouble, short) = trouble_and_short(ctx, members);
-    if let Some(first) = trouble.first() {
-        hasten(ctx, &mut work.moves, short);
-        let fell = verdict::fallen_members(ctx);
-        let down = match fell.is_empty() {
-            true => String::new(),
-            false => {
-                let them = verb(&fell, "it", "them");
-                format!("; {} went down meanwhile: restart {them}", names(&ctx.state.ledger, &fell))
-            }
-        };
-        let failing = work.moves.watch.copies().failing().next();
-        let failing = failing.map_or_else(String::new, |(range, times, store)| {
-            format!("; the copy of {range} to {store} failed (failures seen: {times})")
-        });
-        return Verdict::Wait(format!("every range to have its replicas: {}{failing}{down}", first));
-    }
-    let startable = match startable(ctx, work, host, address, mode, id) {
-        Ok(text) => text,
-        Err(verdict) => return verdict,
-    };
+    require_replicated(ctx, &mut work.moves)?;
+    let startable = startable(ctx, work, host, address, mode, id)?;
+
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
     let cluster = &ctx.state.ledger.plan.cluster_id;
     let proof = format!(
@@ -388,7 +331,117 @@ fn prove(
     );
     ctx.detail(Some(proof));
     ctx.detail(work.moves.nudges.summary());
-    Verdict::Done(format!("{host} joined as {id}{startable}"))
+    Ok(format!("{host} joined as {id}{startable}"))
+}
+
+fn require_same_mode_and_build(
+    ctx: &Ctx<'_>,
+    row: &NodeRow,
+    mode: &StartMode,
+    name: &str,
+) -> Result<(), Verdict> {
+    if let Some(other) = &row.start_mode
+        && other != mode
+    {
+        let message = format!("{name} joined with '{other}', the cluster runs with '{mode}'");
+        return Err(Verdict::stop(StopReason::GateClosed, message));
+    }
+
+    let builds: Vec<&String> =
+        ctx.state.ledger.plan.fingerprint.nodes.values().filter_map(|node| node.build.known()).collect();
+    if let Some(build) = &row.build
+        && !builds.is_empty()
+        && !builds.contains(&build)
+    {
+        let message = format!("{name} joined with build {build}, which no member has");
+        return Err(Verdict::stop(StopReason::GateClosed, message));
+    }
+    Ok(())
+}
+
+/// Returns the number of members that see the node live at its address, if they are enough.
+fn require_seen_live(ctx: &Ctx<'_>, id: NodeId, address: &Address, name: &str) -> Result<usize, Verdict> {
+    let mut agreeing = 0;
+    for view in seen(ctx.looked) {
+        let Some(nodes) = view.nodes() else { continue };
+        let Some((liveness, now)) = view.row(id) else { continue };
+        if liveness.decommissioning == Some(true) {
+            let message = format!("{name} is marked as decommissioning");
+            return Err(Verdict::stop(StopReason::GateClosed, message));
+        }
+
+        let Some(row) = nodes.iter().find(|row| row.node_id == id) else { continue };
+        let is_live = row.is_live == Some(true) && liveness.expiration.is_some_and(|end| end > now);
+        let is_serving = liveness.draining == Some(false) && liveness.upgrading == Some(false);
+        if row.address.as_ref() == Some(address) && is_live && is_serving {
+            agreeing += 1;
+        }
+    }
+
+    let needed = ctx.state.views_needed();
+    if agreeing < needed {
+        return Err(Verdict::Wait(format!("{name} to be seen live by {needed} members ({agreeing} so far)")));
+    }
+    Ok(agreeing)
+}
+
+/// Requires that the host itself answers SQL, as node `id` of the planned cluster.
+fn require_own_sql_answer(ctx: &Ctx<'_>, host: &HostName, id: NodeId, name: &str) -> Result<(), Verdict> {
+    let plan = &ctx.state.ledger.plan;
+    let entry = plan.request.inventory.hosts.get(host);
+    let sql_address = entry.map(|entry| entry.sql_address.as_ref().unwrap_or(&entry.address));
+    let own_view = seen(ctx.looked).into_iter().find(|view| Some(view.gateway) == sql_address);
+    let Some(answer) = own_view.and_then(|view| view.cluster()) else {
+        return Err(Verdict::Wait(format!("{name} to answer SQL itself")));
+    };
+
+    let cluster = &answer.cluster_id;
+    if *cluster != plan.cluster_id {
+        let message = format!("host {host} answers for cluster {cluster}, which is another one");
+        return Err(Verdict::stop(StopReason::GateClosed, message));
+    }
+
+    let node = answer.gateway_node;
+    if node != id {
+        let message = format!("host {host} answers as {node}, but the other members know it as {id}");
+        return Err(Verdict::stop(StopReason::GateClosed, message));
+    }
+    Ok(())
+}
+
+/// Waits while the node reports that it is not ready. Returns a remark for the step's evidence.
+fn require_ready(ctx: &mut Ctx<'_>, address: &Address, name: &str) -> Result<&'static str, Verdict> {
+    match ctx.looked.ready.get(address) {
+        Some(Fact::Known(Some(Readiness::Ready))) => Ok(", and it reports that it is ready"),
+        Some(Fact::Known(Some(other))) => {
+            Err(Verdict::Wait(format!("{name} to report that it is ready: {other}")))
+        }
+        Some(Fact::Unknown(why)) => {
+            // Continue without it: the members' views and the node's own SQL answer are proof enough.
+            ctx.note(format!("{name} could not be asked if it is ready: {why}"));
+            Ok("")
+        }
+        Some(Fact::Known(None)) | None => Ok(""),
+    }
+}
+
+/// Waits until every range has its replicas, and speeds up the copies meanwhile.
+fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdict> {
+    let (trouble, short) = trouble_and_short(ctx, counted(ctx));
+    let Some(first) = trouble.first() else { return Ok(()) };
+    hasten(ctx, moves, short);
+
+    let mut waiting = format!("every range to have its replicas: {first}");
+    if let Some((range, times, store)) = moves.watch.copies().failing().next() {
+        waiting.push_str(&format!("; the copy of {range} to {store} failed (failures seen: {times})"));
+    }
+    let fallen = verdict::fallen_members(ctx);
+    if !fallen.is_empty() {
+        let list = names(&ctx.state.ledger, &fallen);
+        let them = verb(&fallen, "it", "them");
+        waiting.push_str(&format!("; {list} went down meanwhile: restart {them}"));
+    }
+    Err(Verdict::Wait(waiting))
 }
 
 /// Ensures that KWDB can restart the node. Returns a remark to append to the step's result.
@@ -405,23 +458,24 @@ fn startable(
     mode: &StartMode,
     id: NodeId,
 ) -> Result<String, Verdict> {
-    if !ctx.obs.nodes.values().any(|n| n.id != id && n.address.known() == Some(address)) {
+    let reuses_address = ctx.obs.nodes.values().any(|n| n.id != id && n.address.known() == Some(address));
+    if !reuses_address {
         return Ok(String::new());
     }
-    let by_hand = |why: &str| {
-        format!(
-            "; it will not start again before you write '{mode}' into {START_MODE} of its first store: {why}"
-        )
-    };
+
     let act = Act::WriteStartMode { host: host.clone(), mode: mode.clone() };
     let tries = ctx.state.pacing.tries;
     match ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act) {
         Some((_, ActResult::Failed { kind, message })) if !kind.is_transient() || tries >= verdict::TRIES => {
-            return Ok(by_hand(message));
+            return Ok(format!(
+                "; it will not start again before you write '{mode}' into {START_MODE} of its first store: \
+                 {message}"
+            ));
         }
         Some((_, ActResult::Failed { .. })) | None => {}
         Some(_) => return Ok(format!("; {START_MODE}, which KWDB had left out, is written")),
     }
+
     let Some(facts) = ctx.looked.hosts.get(host) else {
         work.inspects_host = true;
         return Err(Verdict::Again);

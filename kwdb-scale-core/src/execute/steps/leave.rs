@@ -33,19 +33,19 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     let bits: Vec<Bit> = nodes.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let names = names(&ctx.state.ledger, nodes);
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
+
     if bits.iter().all(|b| *b == Bit::Set) && ours {
         return Verdict::Done(format!(
             "{names} {} marked (confirmed by {needed} members)",
             verb(nodes, "is", "are")
         ));
     }
-    if let Some((node, _)) = nodes
-        .iter()
-        .zip(&bits)
-        .find(|(node, bit)| **bit == Bit::Clear && ctx.state.ledger.adopted.contains(node))
-    {
-        return recommissioned(ctx, *node);
+    for (node, mark) in nodes.iter().zip(&bits) {
+        if *mark == Bit::Clear && ctx.state.ledger.adopted.contains(node) {
+            return recommissioned(ctx, *node);
+        }
     }
+
     if bits.contains(&Bit::Unclear) {
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }
@@ -54,6 +54,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         gate.reads_health = false;
         return Verdict::Wait(format!("{needed} members to see the mark of {names}"));
     }
+
     if let Some(why) = changed_identity(ctx, nodes) {
         return Verdict::stop(StopReason::GateClosed, why);
     }
@@ -61,6 +62,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         gate.reads_health = true;
         return Verdict::Again;
     }
+
     // If our mark was only partly applied, complete it. The nodes that it already marked must not fail the
     // health check.
     let leaving: BTreeSet<NodeId> = if ours { nodes.iter().copied().collect() } else { BTreeSet::new() };
@@ -79,12 +81,14 @@ pub(super) fn changed_identity(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String
         let pinned = ctx.state.ledger.plan.leaving(*id)?;
         let node = ctx.obs.nodes.get(id)?;
         let name = name(&ctx.state.ledger, *id);
+
         if let Some(address) = node.address.known().filter(|a| **a != pinned.address) {
             return Some(format!(
                 "{name} is at {address} now, and was at {} when the plan was made",
                 pinned.address
             ));
         }
+
         let stores: BTreeSet<StoreId> = node.stores.keys().copied().collect();
         if !stores.is_empty() && stores != pinned.stores {
             return Some(format!("{name} has other stores than when the plan was made"));
@@ -100,9 +104,13 @@ pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &
         first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
     }
     let mut look = emptiness::look(state, &work.removal, at, nodes, first);
+
     // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
     // on one that has no quorum.
-    if let Some(via) = state.gateways(at).first().filter(|_| !work.guard.is_urgent() && !work.is_hindered) {
+    if let Some(via) = state.gateways(at).first()
+        && !work.guard.is_urgent()
+        && !work.is_hindered
+    {
         work.removal.moves.nudges.ask(at, via, stores, &[], &mut look);
         if let Some(query) = work.removal.sizes.next_query() {
             look.add(&via.sql_address, query);
@@ -116,10 +124,12 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
         return verdict;
     }
     note_events(ctx, nodes);
+
     let plan = ctx.plan();
     let stores = pinned(&plan, nodes);
     let counts = Counts::read(ctx, &mut work.removal, &stores);
     work.is_hindered = remaining(ctx).any(|node| node.is_healthy() == Fact::Known(false));
+
     let moves = &mut work.removal.moves;
     let drain = Moving {
         // KWDB moves replicas off a leaving node before it repairs those of a dead one, so do not speed up
@@ -135,6 +145,7 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
     if !work.guard.is_urgent() {
         ctx.send(|sender| moves.nudges.judge(sender, &drain));
     }
+
     let server_time = match counts.judge(ctx, &mut work.removal, nodes) {
         Count::Skipped => {
             return stall::waiting(ctx, &work.removal.moves, nodes, work.removal.moves.watch.left());
@@ -148,9 +159,11 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
         Ok(samples) => samples,
         Err(verdict) => return verdict,
     };
+
     ctx.detail(work.removal.moves.nudges.summary());
-    let (list, hold, members) =
-        (names(&ctx.state.ledger, nodes), verb(nodes, "holds", "hold"), ctx.state.views_needed());
+    let list = names(&ctx.state.ledger, nodes);
+    let hold = verb(nodes, "holds", "hold");
+    let members = ctx.state.views_needed();
     Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))
 }
 
@@ -159,17 +172,22 @@ fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -
     let moves = &mut work.removal.moves;
     let listed = seen(ctx.looked).iter().find_map(|v| v.leftovers().map(<[RangeRow]>::to_vec));
     if let Some(ranges) = &listed {
-        match ranges.len() < LISTED as usize {
-            true => moves.watch.copying(ctx.at, ranges),
-            false => moves.watch.copying_some(ctx.at, ranges),
+        if ranges.len() < LISTED as usize {
+            moves.watch.copying(ctx.at, ranges);
+        } else {
+            moves.watch.copying_some(ctx.at, ranges);
         }
     }
+
     let wants_list = stall::wants_list(ctx, moves);
     let was_wanted = std::mem::replace(&mut work.lists_ranges, wants_list);
     let is_stalled = moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
-    if !is_stalled || listed.is_none() && !was_wanted {
+    // Ask for the ranges once before stopping, so that the stop can name them.
+    let awaits_list = listed.is_none() && !was_wanted;
+    if !is_stalled || awaits_list {
         return stall::waiting(ctx, moves, nodes, left);
     }
+
     let ranges = listed.unwrap_or_else(|| {
         ctx.note("the ranges that are left could not be listed");
         Vec::new()
@@ -187,9 +205,9 @@ fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
             if node.is_available == Fact::Known(false) {
                 notes.push(format!("{name}, which is leaving, is down; KWDB still moves its replicas"));
             }
-            let was = plan.leaving(node.id).map(|l| l.started_at);
-            if let (Some(now), Some(was)) = (node.started_at.known(), was)
-                && *now != was
+            if let Some(now) = node.started_at.known()
+                && let Some(planned) = plan.leaving(node.id)
+                && *now != planned.started_at
             {
                 notes.push(format!("{name}, which is leaving, was restarted at {now}"));
             }
@@ -197,6 +215,7 @@ fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
             notes.push(format!("{name} is down"));
         }
     }
+
     for note in notes {
         ctx.note(note);
     }

@@ -12,28 +12,11 @@ use crate::plan::Step;
 pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
     match state.step_at_hand() {
-        Some(Step::Join { .. }) => {
-            let limit = policy.start_deadline.saturating_add(policy.join_deadline);
-            // If the join raises a replication factor, every range gets another replica. Extend the deadline
-            // while those copies make progress.
-            let Work::Join(work) = &state.work else { return limit };
-            let copying = state.pacing.entered.zip(work.moves.watch.moved_at());
-            let longer = copying.map(|(entered, moved)| moved.duration_since(entered) + policy.stall_after);
-            limit.max(longer.unwrap_or(limit).min(policy.balance_deadline))
-        }
+        Some(Step::Join { .. }) => join_deadline(state),
         Some(Step::ClearData { .. }) => policy.join_deadline.saturating_add(policy.start_deadline),
         Some(Step::AwaitBalance) => policy.balance_deadline,
         Some(Step::AwaitEmpty { .. } | Step::MarkGone { .. } | Step::AwaitRepair { .. }) => {
-            let watch = match &state.work {
-                Work::Empty(work) => &work.removal.moves.watch,
-                Work::Repair(work) => &work.moves.watch,
-                _ => return policy.empty_deadline,
-            };
-            // Any progress restarts the deadline.
-            let moving = state.pacing.entered.zip(watch.moved_at().max(state.pacing.acted_at));
-            policy.empty_deadline.saturating_add(
-                moving.map_or(SignedDuration::ZERO, |(entered, moved)| moved.duration_since(entered)),
-            )
+            empty_deadline(state)
         }
         Some(Step::Stop { .. }) => {
             policy.stop_deadline.saturating_add(policy.removed_deadline).saturating_add(policy.stall_after)
@@ -51,6 +34,33 @@ pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
             policy.act_deadline.saturating_mul(4)
         }
     }
+}
+
+/// If a join raises a replication factor, every range gets another replica. The deadline is extended while
+/// those copies make progress.
+fn join_deadline(state: &State) -> SignedDuration {
+    let policy = state.policy();
+    let limit = policy.start_deadline.saturating_add(policy.join_deadline);
+    let Work::Join(work) = &state.work else { return limit };
+    let Some(entered) = state.pacing.entered else { return limit };
+    let Some(moved) = work.moves.watch.moved_at() else { return limit };
+
+    let extended = moved.duration_since(entered) + policy.stall_after;
+    limit.max(extended.min(policy.balance_deadline))
+}
+
+/// Any progress or action restarts the deadline for emptying nodes.
+fn empty_deadline(state: &State) -> SignedDuration {
+    let limit = state.policy().empty_deadline;
+    let watch = match &state.work {
+        Work::Empty(work) => &work.removal.moves.watch,
+        Work::Repair(work) => &work.moves.watch,
+        _ => return limit,
+    };
+
+    let Some(entered) = state.pacing.entered else { return limit };
+    let Some(progressed) = watch.moved_at().max(state.pacing.acted_at) else { return limit };
+    limit.saturating_add(progressed.duration_since(entered))
 }
 
 /// Returns the time limit of an action.

@@ -84,6 +84,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     {
         return verdict;
     }
+
     let plan = ctx.plan();
     match (plan.steps.get(ctx.state.ledger.cursor), work) {
         (_, Work::Preflight { polls }) => preflight::judge(ctx, polls),

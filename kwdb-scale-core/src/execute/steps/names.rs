@@ -10,8 +10,11 @@ pub(in crate::execute) fn host(ledger: &Ledger, node: NodeId) -> Option<&HostNam
 
 /// Returns the address of a node that the operation removes or has added.
 pub(in crate::execute) fn address(ledger: &Ledger, node: NodeId) -> Option<&Address> {
-    let configured = || Some(&ledger.plan.request.inventory.hosts.get(host(ledger, node)?)?.address);
-    ledger.plan.leaving(node).map(|leaving| &leaving.address).or_else(configured)
+    if let Some(leaving) = ledger.plan.leaving(node) {
+        return Some(&leaving.address);
+    }
+    let entry = ledger.plan.request.inventory.hosts.get(host(ledger, node)?)?;
+    Some(&entry.address)
 }
 
 /// Returns a name such as `n5 (node 6)`, or `node 6` if the node's host is unknown.

@@ -30,6 +30,7 @@ const LEAST_LOOKS: u32 = 2;
 pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
     let inventory = &plan.request.inventory;
     let mut hosts: BTreeSet<HostName> = plan.change.add.iter().chain(&inventory.control).cloned().collect();
+
     let addresses: BTreeSet<Address> =
         plan.fingerprint.nodes.values().filter_map(|n| n.address.known().map(Address::new)).collect();
     let of_nodes = inventory.hosts.iter().filter(|(_, entry)| addresses.contains(&entry.address));
@@ -54,6 +55,7 @@ pub(super) fn look(state: &State, checks: Checks, at: Timestamp) -> Look {
     let plan = &state.ledger.plan;
     look.hosts = hosts(plan);
     look.checks = Some(Box::new(checks));
+
     if plan.request.operation.is_gone() {
         super::gone::ask_every_member(state, &mut look);
     }
@@ -69,6 +71,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         *polls += 1;
         return Verdict::Wait(format!("{} remaining members to answer", ctx.state.views_needed()));
     }
+
     let plan = ctx.plan();
     let assessment = ctx.assess(&checks(&ctx.state.ledger));
     let now = Fingerprint::of(ctx.obs, &[]);
@@ -81,32 +84,44 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         super::streams::remember(ctx);
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
-    // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds. If
-    // polls are slow, accept fewer of them, so that the refusal comes before the deadline.
-    let spent = ctx.at.duration_since(ctx.entered());
-    let in_time = spent.checked_mul(2).is_some_and(|twice| twice < plan.policy.join_deadline);
-    let looks = if in_time { LOOKS } else { LEAST_LOOKS };
-    if *polls < looks && !is_marked_since(&plan, ctx.obs) {
+
+    // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
+    if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) {
         *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());
     }
+
     let first = refusing.first().map(|finding| finding.message.clone());
     let why = first.or_else(|| drift.first().map(ToString::to_string));
     let mut evidence = refusals;
     evidence.extend(drift.iter().map(|d| format!("drift: {d}")));
     if assessment.change != plan.change {
-        let (now, was) = (text(&assessment.change), text(&plan.change));
+        let now = text(&assessment.change);
+        let was = text(&plan.change);
         evidence.push(format!("drift: the request means {now} now, the plan says {was}"));
     }
+
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
     let message = format!("the plan no longer matches the cluster{why}; nothing was done");
+    let advice = advice_after_refusal(&plan, ctx.obs);
+    Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
+}
+
+/// Accepts fewer polls if they are slow, so that the refusal comes before the deadline.
+fn polls_before_refusal(ctx: &Ctx<'_>) -> u32 {
+    let spent = ctx.at.duration_since(ctx.entered());
+    let deadline = ctx.state.ledger.plan.policy.join_deadline;
+    let is_in_first_half = spent.checked_mul(2).is_some_and(|twice| twice < deadline);
+    if is_in_first_half { LOOKS } else { LEAST_LOOKS }
+}
+
+fn advice_after_refusal(plan: &Plan, obs: &Observation) -> &'static str {
     // While another removal is in progress a new plan would be refused too, so do not advise one.
-    let next = match is_marked_since(&plan, ctx.obs) && ctx.obs.of_class(NodeClass::Leaving).next().is_some()
-    {
-        true => "resume the operation that marked a node, or recommission that node",
-        false => "fix the listed problems, then make a new plan",
-    };
-    Verdict::stop_with(StopReason::Refused, message, evidence, vec![next.to_owned()])
+    if is_marked_since(plan, obs) && obs.of_class(NodeClass::Leaving).next().is_some() {
+        "resume the operation that marked a node, or recommission that node"
+    } else {
+        "fix the listed problems, then make a new plan"
+    }
 }
 
 /// Returns `true` if a member has been marked as decommissioning since the plan was made. This comes from its
@@ -138,8 +153,9 @@ fn old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &plan.steps {
         let Step::ClearData { host, directories, .. } = step else { continue };
-        let stores = obs.hosts.get(host).and_then(Fact::known).map(|facts| facts.stores.iter());
-        for store in stores.into_iter().flatten() {
+        let Some(Fact::Known(facts)) = obs.hosts.get(host) else { continue };
+
+        for store in &facts.stores {
             let Fact::Known(StoreContent::InUse(names)) = &store.content else { continue };
             let none = OldDirectory { path: store.path.clone(), aside: None, entries: Vec::new() };
             let planned = directories.iter().find(|d| d.path == store.path).unwrap_or(&none);

@@ -26,11 +26,13 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     if let Some(why) = unknown.into_iter().flatten().next() {
         return Verdict::Wait(format!("the members, ranges and zones to be read: {why}"));
     }
+
     let assessment = ctx.assess(&checks(ctx.state));
     let refusals = Vec::from_iter(assessment.refusals());
     let Some(first) = refusals.first() else {
         return Verdict::Done("the remaining members can still take over the data".to_owned());
     };
+
     *polls += 1;
     if *polls < POLLS {
         return Verdict::Wait(format!("the checks to pass: {}", first.message));

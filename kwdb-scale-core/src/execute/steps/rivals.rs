@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
 use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
@@ -29,7 +29,8 @@ const ROUND: SignedDuration = SignedDuration::from_mins(2);
 
 /// Returns the nodes that others have marked, and that are still being emptied.
 pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
-    let (ledger, roster) = (&ctx.state.ledger, &ctx.state.roster);
+    let ledger = &ctx.state.ledger;
+    let roster = &ctx.state.roster;
     let views = seen(ctx.looked);
     let rows = views.iter().filter_map(|view| view.liveness()).flat_map(|(rows, _)| rows);
     rows.filter(|row| row.decommissioning == Some(true))
@@ -49,49 +50,62 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> O
     }
 
     let theirs = marked_by_others(ctx);
-    let at = ctx.at;
     let Some(lowest) = theirs.first().copied() else {
-        let rivals = &mut guard.rivals;
-        (rivals.since, rivals.are_late) = (None, false);
-        // The other operation may have recommissioned a node that both had marked. If so, mark it again.
-        let needed = ctx.state.views_needed();
-        let cleared = nodes.iter().any(|n| bit(ctx.looked, *n, needed) == Bit::Clear);
-        let lately = guard.rivals.last.is_some_and(|last| at.duration_since(last) < ROUND);
-        let act = Act::Mark { nodes: nodes.to_vec() };
-        let what = format!("marking {}", names(&ctx.state.ledger, nodes));
-        return (cleared && lately).then(|| verdict::attempt(ctx, act, &what));
+        guard.rivals.since = None;
+        guard.rivals.are_late = false;
+        return restore_shared_mark(ctx, guard, nodes);
     };
-    let is_old = at.duration_since(ctx.entered()) > SAME_MOMENT;
+
     let rivals = &mut guard.rivals;
-    rivals.are_late |= rivals.since.is_none() && is_old;
-    let is_late = rivals.are_late;
-    let since = *rivals.since.get_or_insert(at);
-    rivals.last = Some(at);
-    let rounds = at.duration_since(since).as_secs() / ROUND.as_secs();
-    let ours = ctx.state.ledger.recommissionable();
-    let compared = ours.iter().nth(usize::try_from(rounds).unwrap_or(usize::MAX)).copied();
-    let theirs: Vec<NodeId> = theirs.into_iter().collect();
-    let list = names(&ctx.state.ledger, &theirs);
-    match compared {
-        Some(own) if !is_late && own < lowest => {
-            ctx.note(format!(
-                "another operation marked {list} at the same time: this one continues when that one has recommissioned its node"
-            ));
-            Some(Verdict::Wait(format!("the other operation to recommission {list}")))
-        }
-        Some(_) if !is_late => Some(Verdict::Yield(theirs)),
-        _ => {
-            // Do not stop while ranges are dropping replicas, because they need the guard.
-            if guard.is_urgent() {
-                return None;
-            }
-            let ours = names(&ctx.state.ledger, nodes);
-            let message =
-                format!("someone else marked {list} while this operation was decommissioning {ours}");
-            let advice = format!(
-                "find out who marked {list}; wait for that decommission or recommission the node, then resume"
-            );
-            Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]))
-        }
+    if rivals.since.is_none() && ctx.at.duration_since(ctx.entered()) > SAME_MOMENT {
+        rivals.are_late = true;
     }
+    let since = *rivals.since.get_or_insert(ctx.at);
+    rivals.last = Some(ctx.at);
+
+    let list = names(&ctx.state.ledger, &theirs);
+    if !rivals.are_late
+        && let Some(own) = node_to_compare(ctx, since)
+    {
+        if own >= lowest {
+            return Some(Verdict::Yield(theirs.into_iter().collect()));
+        }
+        ctx.note(format!(
+            "another operation marked {list} at the same time: this one continues when that one has \
+             recommissioned its node"
+        ));
+        return Some(Verdict::Wait(format!("the other operation to recommission {list}")));
+    }
+
+    // Do not stop while ranges are dropping replicas, because they need the guard.
+    if guard.is_urgent() {
+        return None;
+    }
+    let ours = names(&ctx.state.ledger, nodes);
+    let message = format!("someone else marked {list} while this operation was decommissioning {ours}");
+    let advice = format!(
+        "find out who marked {list}; wait for that decommission or recommission the node, then resume"
+    );
+    Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]))
+}
+
+/// Returns our lowest node in the first round after the other marks were seen, and the next one in each
+/// further round.
+fn node_to_compare(ctx: &Ctx<'_>, since: Timestamp) -> Option<NodeId> {
+    let rounds = ctx.at.duration_since(since).as_secs() / ROUND.as_secs();
+    let ours = ctx.state.ledger.recommissionable();
+    ours.iter().nth(usize::try_from(rounds).unwrap_or(usize::MAX)).copied()
+}
+
+/// Marks our nodes again if the other operation has just recommissioned one that both had marked.
+fn restore_shared_mark(ctx: &Ctx<'_>, guard: &Guard, nodes: &[NodeId]) -> Option<Verdict> {
+    let needed = ctx.state.views_needed();
+    let is_cleared = nodes.iter().any(|node| bit(ctx.looked, *node, needed) == Bit::Clear);
+    let had_rival = guard.rivals.last.is_some_and(|last| ctx.at.duration_since(last) < ROUND);
+    if !is_cleared || !had_rival {
+        return None;
+    }
+
+    let what = format!("marking {}", names(&ctx.state.ledger, nodes));
+    Some(verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &what))
 }

@@ -28,23 +28,27 @@ pub(super) fn judge_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
     let Some(now) = current(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
-    match now {
-        None => Verdict::stop(StopReason::ActFailed, format!("the server does not know the setting {name}")),
-        Some(now) if now == value => Verdict::Done(format!("{name} is {value}")),
-        Some(_) if matches!(&ctx.state.ledger.last, Some((Act::SetSetting { name: set, .. }, ActResult::Done(_))) if set == name) => {
-            Verdict::Wait(format!("{name} to be {value}"))
-        }
-        Some(now) => {
-            let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
-            let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
-            let stored = seen(ctx.looked).iter().find_map(|view| view.stored_setting(name));
-            if let (Verdict::Act(_), Some(stored)) = (&verdict, stored) {
-                ctx.records
-                    .push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
-            }
-            verdict
-        }
+    let Some(now) = now else {
+        return Verdict::stop(StopReason::ActFailed, format!("the server does not know the setting {name}"));
+    };
+
+    if now == value {
+        return Verdict::Done(format!("{name} is {value}"));
     }
+    if let Some((Act::SetSetting { name: set, .. }, ActResult::Done(_))) = &ctx.state.ledger.last
+        && set == name
+    {
+        return Verdict::Wait(format!("{name} to be {value}"));
+    }
+
+    let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
+    let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
+    if matches!(verdict, Verdict::Act(_))
+        && let Some(stored) = seen(ctx.looked).iter().find_map(|view| view.stored_setting(name))
+    {
+        ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
+    }
+    verdict
 }
 
 pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
@@ -54,6 +58,7 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     let Some(old) = saved.old else {
         return Verdict::Done(format!("{name} had no value before, and stays {}", saved.ours));
     };
+
     let Some(Some(now)) = current(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
@@ -63,14 +68,20 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     if now != saved.ours {
         return Verdict::Done(format!("{name} stays {now}: someone else changed it"));
     }
-    if matches!(&ctx.state.ledger.last, Some((Act::RestoreSetting { name: set, .. }, ActResult::Done(_))) if set == name)
+    if let Some((Act::RestoreSetting { name: set, .. }, ActResult::Done(_))) = &ctx.state.ledger.last
+        && set == name
     {
         return Verdict::Wait(format!("{name} to be {old}"));
     }
+
     // Restore a rate from its stored value, because KWDB shows it rounded. Other settings are shown exactly,
     // and `SET` may not accept their stored form.
-    let exact = ctx.state.ledger.stored.get(name).filter(|_| [REBALANCE_RATE, RECOVERY_RATE].contains(&name));
-    let act = Act::RestoreSetting { name: name.to_owned(), value: exact.cloned().flatten().unwrap_or(old) };
+    let is_rate = [REBALANCE_RATE, RECOVERY_RATE].contains(&name);
+    let value = match ctx.state.ledger.stored.get(name) {
+        Some(Some(stored)) if is_rate => stored.clone(),
+        _ => old,
+    };
+    let act = Act::RestoreSetting { name: name.to_owned(), value };
     verdict::attempt(ctx, act, &format!("restoring {name}"))
 }
 

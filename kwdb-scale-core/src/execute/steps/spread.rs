@@ -26,6 +26,7 @@ use crate::execute::state::{State, scan_pause};
 use crate::execute::work::{Balancing, Rounds};
 use crate::fact::Fact;
 use crate::observation::{Node, Observation};
+use crate::plan::Plan;
 use crate::policy::TS_REBALANCE;
 use crate::request::Pace;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
@@ -48,7 +49,9 @@ pub(super) fn is_scan_due(work: &Balancing, at: Timestamp) -> bool {
 /// Adds the queries that requests depend on to a poll.
 pub(super) fn look(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
     let gateways = state.gateways(at);
-    if let Some(via) = gateways.first().filter(|_| work.rounds.is_on) {
+    if let Some(via) = gateways.first()
+        && work.rounds.is_on
+    {
         look.add(&via.sql_address, Query::Settings(vec![TS_REBALANCE.to_owned()]));
     }
     work.moves.ask_for_short(at, &gateways, Vec::new(), look);
@@ -61,7 +64,9 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
         moves.short.retain(|other| other != range);
         rounds.answered.push(*range);
     }
-    let (pace, was_on) = (ctx.state.ledger.plan.request.options.pace, rounds.is_on);
+
+    let pace = ctx.state.ledger.plan.request.options.pace;
+    let was_on = rounds.is_on;
     rounds.is_on = pace != Pace::Server && !rounds.is_over && may_ask(ctx);
     if !rounds.is_on {
         moves.short.clear();
@@ -70,12 +75,14 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
         moves.nudges.keep_only(&offered);
         moves.short = offered;
     }
+
     if was_on && ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges) {
         moves.watch.scanned(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
     }
     if rounds.is_on {
         ctx.wake(moves.watch.next_scan().unwrap_or(ctx.at));
     }
+
     let window = window(&moves.short, listed(ctx.looked).unwrap_or_default(), ctx.obs, &rounds.filling);
     let moving = Moving {
         pace: if moves.short.is_empty() { Pace::Server } else { pace },
@@ -91,19 +98,24 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
 
 /// Returns `true` if requests are known to be harmless. They bypass the switches of the replicate queue (`ManuallyEnqueue`, store.go).
 fn may_ask(ctx: &Ctx<'_>) -> bool {
-    let (obs, ledger) = (ctx.obs, &ctx.state.ledger);
+    let obs = ctx.obs;
+    let ledger = &ctx.state.ledger;
     let plan = &ledger.plan;
-    // Most polls do not list the ranges, without which a removed node looks like one that died while it was leaving.
-    let has_left = |node: &Node| {
-        let was_removed = plan.fingerprint.nodes.get(&node.id).is_none_or(|n| n.class == NodeClass::Removed);
-        node.decommissioning == Fact::Known(true) && (was_removed || plan.leaving(node.id).is_some())
-    };
+
     ctx.state.run.requests.are_possible(ctx.looked)
         && !ledger.is_suspending()
         && plan.start_mode == StartMode::MultiReplica
         && obs.membership.why_unknown().is_none()
-        && obs.nodes.values().all(|node| node.is_healthy() == Fact::Known(true) || has_left(node))
+        && obs.nodes.values().all(|node| node.is_healthy() == Fact::Known(true) || has_left(plan, node))
         && Threshold::read(obs).is_some_and(|threshold| !threshold.is_off())
+}
+
+/// Returns `true` for a marked node that was removed earlier, or that this operation removes.
+///
+/// Most polls do not list the ranges, without which a removed node looks like one that died while it was leaving.
+fn has_left(plan: &Plan, node: &Node) -> bool {
+    let was_removed = plan.fingerprint.nodes.get(&node.id).is_none_or(|n| n.class == NodeClass::Removed);
+    node.decommissioning == Fact::Known(true) && (was_removed || plan.leaving(node.id).is_some())
 }
 
 /// Evaluates the last round. Returns the number of replicas that requests can still bring to the new nodes, and
@@ -129,7 +141,8 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     if is_futile && !is_near_share(left, ranges, &new) {
         ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
     }
-    if rounds.is_over || awaits_series && !requests_series && pace == Pace::Tail {
+    let kwdb_moves_series_first = awaits_series && !requests_series && pace == Pace::Tail;
+    if rounds.is_over || kwdb_moves_series_first {
         return Some((left, Vec::new()));
     }
 
@@ -227,11 +240,15 @@ fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
 fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
     let ranges = movable(ranges, kind);
     let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
-    ranges.clone().flat_map(holders).for_each(|store| *counts.entry(store).or_default() += 1);
-    let of_node = |node: &Node| {
-        Vec::from_iter(node.stores.keys().map(|store| (node.id, counts.get(store).copied().unwrap_or(0))))
-    };
-    let stores: Vec<(NodeId, u64)> = obs.of_class(NodeClass::Member).flat_map(of_node).collect();
+    for store in ranges.clone().flat_map(holders) {
+        *counts.entry(store).or_default() += 1;
+    }
+
+    let mut stores: Vec<(NodeId, u64)> = Vec::new();
+    for node in obs.of_class(NodeClass::Member) {
+        stores.extend(node.stores.keys().map(|store| (node.id, counts.get(store).copied().unwrap_or(0))));
+    }
+
     let threshold = Threshold::read(obs).unwrap_or_default();
     let mut lacking = BTreeMap::new();
     for ((node, count), target) in stores.iter().zip(targets(obs, &factors(ranges), stores.iter().copied())) {
@@ -255,10 +272,17 @@ fn window(
     let is_arriving = |row: &&MoveRow| row.range.learners.iter().any(|store| filling.contains(store));
     let arriving = rows.iter().filter(is_arriving).filter(|row| speed.is_large(row)).count();
     let mut room = (LARGE_AHEAD * filling.len()).saturating_sub(arriving);
-    let fits = |range: &RangeId| {
-        let has_room = room > 0;
-        room = room.saturating_sub(usize::from(sizes.get(range) == Some(&true)));
-        has_room
-    };
-    offered.iter().copied().filter(|range| sizes.contains_key(range)).take_while(fits).collect()
+
+    let mut allowed = BTreeSet::new();
+    for range in offered {
+        if room == 0 {
+            break;
+        }
+        let Some(&is_large) = sizes.get(range) else { continue };
+        allowed.insert(*range);
+        if is_large {
+            room -= 1;
+        }
+    }
+    allowed
 }

@@ -9,7 +9,7 @@ use crate::execute::work::Moves;
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::policy::TS_DEAD_REBALANCE;
-use crate::rows::{RangeKind, RangeRow};
+use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId};
 
 /// Time without a drop in the replica count after which each count also lists the remaining ranges.
@@ -23,19 +23,26 @@ pub(super) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
 
 /// Returns the wait for `left` replicas on `nodes`. If they move slowly, its text says why.
 pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
-    let (copies, reason) = (moves.watch.copies(), WaitReason::Replicas { nodes: nodes.to_vec(), left });
+    if left == u64::MAX {
+        return Verdict::Wait("the first count of replicas".to_owned());
+    }
+
+    let copies = moves.watch.copies();
+    let reason = WaitReason::Replicas { nodes: nodes.to_vec(), left };
+    if let Some((range, _, store)) = copies.failing().next() {
+        return Verdict::Wait(format!("{reason}; copies fail, such as that of {range} to {store}"));
+    }
+    if copies.wait_for_scanner() {
+        return Verdict::Wait(format!(
+            "{reason}; KWDB moves time-series ranges by itself, mostly within 10 minutes"
+        ));
+    }
+
     let is_slow = moves.watch.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
-    Verdict::Wait(if left == u64::MAX {
-        "the first count of replicas".to_owned()
-    } else if let Some((range, _, store)) = copies.failing().next() {
-        format!("{reason}; copies fail, such as that of {range} to {store}")
-    } else if copies.wait_for_scanner() {
-        format!("{reason}; KWDB moves time-series ranges by itself, mostly within 10 minutes")
-    } else if let Some((range, store)) = copies.under_way().filter(|_| is_slow) {
-        format!("{reason}; {range} is being copied to {store}")
-    } else {
-        return Verdict::Moving(reason);
-    })
+    if is_slow && let Some((range, store)) = copies.under_way() {
+        return Verdict::Wait(format!("{reason}; {range} is being copied to {store}"));
+    }
+    Verdict::Moving(reason)
 }
 
 /// Builds the stop for replicas that have not moved for the policy's stall time, with the remaining ranges,
@@ -49,67 +56,85 @@ pub(super) fn stalled(
     done: &str,
 ) -> Verdict {
     let ledger = &ctx.state.ledger;
-    let (limit, most) = (ctx.state.policy().stall_after, ctx.state.policy().list_ranges);
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    // List the reasons first, because a screen may have no room for all ranges.
-    let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|n| n.id).collect();
-    let mut evidence: Vec<String> = moves.nudges.reasons().take(most).collect();
-    let failing: Vec<_> = moves.watch.copies().failing().collect();
+    let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|node| node.id).collect();
+    let only_series = !ranges.is_empty() && ranges.iter().all(RangeRow::is_series);
+    let (why, where_to_look) = likely_cause(ctx, moves, &down, only_series);
+
     let mut next = Vec::new();
+    let mut leaving = nodes.iter().filter_map(|id| ctx.obs.nodes.get(id));
+    if only_series && leaving.any(|node| node.is_available == Fact::Known(false)) {
+        next.push(format!(
+            "if {TS_DEAD_REBALANCE} is false, KWDB leaves time-series replicas on a dead node: set it to \
+             true, then resume"
+        ));
+    }
+    next.extend(where_to_look);
     if !down.is_empty() {
-        next.insert(0, format!("restart {} with its existing store, then resume", names(ledger, &down)));
+        next.push(format!("restart {} with its existing store, then resume", names(ledger, &down)));
     }
-    let only_series = !ranges.is_empty() && ranges.iter().all(|range| range.kind == RangeKind::TimeSeries);
-    let why = match failing.as_slice() {
-        // A copy that starts and fails between two polls is never seen.
-        [] if down.is_empty() && only_series => {
-            next.insert(
-                0,
-                "search the members' logs for these ranges, and check their time-series disks".to_owned(),
-            );
-            "no other store takes them, or their copies fail at once".to_owned()
-        }
-        [] if down.is_empty() => "no other store takes them".to_owned(),
-        [] => format!(
-            "no other store takes them, and {} {} down",
-            names(ledger, &down),
-            verb(&down, "is", "are")
-        ),
-        [(range, times, store), ..] => {
-            next.insert(
-                0,
-                format!(
-                    "search the log of the node with {store} for {range}, and check its free space, time-series directories included"
-                ),
-            );
-            format!(
-                "KWDB begins to copy {range} and fails, the last time to {store} (failures seen: {times})"
-            )
-        }
-    };
-    evidence.extend(failing.iter().skip(1).take(most).map(|(range, times, store)| {
-        format!("{range}: its copy to {store} failed (failures seen: {times})")
-    }));
-    if !failing.is_empty() && !down.is_empty() {
-        evidence.push(format!("down: {}", names(ledger, &down)));
-    }
-    evidence.extend(ranges.iter().take(most).map(range_line));
     if only_series && !ledger.plan.has_reliable_series_moves() {
-        let hint = "if these ranges are of a dropped time-series database, this release never moves them: undo the \
-                    operation, and upgrade to V3.2.0 or newer";
+        let hint = "if these ranges are of a dropped time-series database, this release never moves them: \
+                    undo the operation, and upgrade to V3.2.0 or newer";
         next.push(hint.to_owned());
     }
-    let is_down = |id: &NodeId| ctx.obs.nodes.get(id).is_some_and(|n| n.is_available == Fact::Known(false));
-    if only_series && nodes.iter().any(is_down) {
-        next.insert(
-            0,
-            format!(
-                "if {TS_DEAD_REBALANCE} is false, KWDB leaves time-series replicas on a dead node: set it to true, then resume"
-            ),
-        );
-    }
+
+    let limit = ctx.state.policy().stall_after;
     let message = format!("{left} replicas on {} have not {done} for {limit:#}: {why}", names(ledger, nodes));
-    Verdict::stop_with(StopReason::Stalled, message, evidence, next)
+    Verdict::stop_with(StopReason::Stalled, message, collect_evidence(ctx, moves, &down, ranges), next)
+}
+
+/// Returns the likely cause of a stall, and advice on where to look for more.
+fn likely_cause(
+    ctx: &Ctx<'_>,
+    moves: &Moves,
+    down: &[NodeId],
+    only_series: bool,
+) -> (String, Option<String>) {
+    if let Some((range, times, store)) = moves.watch.copies().failing().next() {
+        let cause = format!(
+            "KWDB begins to copy {range} and fails, the last time to {store} (failures seen: {times})"
+        );
+        let advice = format!(
+            "search the log of the node with {store} for {range}, and check its free space, time-series \
+             directories included"
+        );
+        return (cause, Some(advice));
+    }
+
+    if !down.is_empty() {
+        let cause = format!(
+            "no other store takes them, and {} {} down",
+            names(&ctx.state.ledger, down),
+            verb(down, "is", "are")
+        );
+        return (cause, None);
+    }
+
+    // A copy that starts and fails between two polls is never seen.
+    if only_series {
+        let cause = "no other store takes them, or their copies fail at once";
+        let advice = "search the members' logs for these ranges, and check their time-series disks";
+        return (cause.to_owned(), Some(advice.to_owned()));
+    }
+    ("no other store takes them".to_owned(), None)
+}
+
+/// Lists the reasons before the ranges, because a screen may have no room for all ranges.
+fn collect_evidence(ctx: &Ctx<'_>, moves: &Moves, down: &[NodeId], ranges: &[RangeRow]) -> Vec<String> {
+    let most = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
+    let mut evidence: Vec<String> = moves.nudges.reasons().take(most).collect();
+
+    // The message names the first failing copy, or else the nodes that are down.
+    let failing: Vec<_> = moves.watch.copies().failing().collect();
+    for (range, times, store) in failing.iter().skip(1).take(most) {
+        evidence.push(format!("{range}: its copy to {store} failed (failures seen: {times})"));
+    }
+    if !failing.is_empty() && !down.is_empty() {
+        evidence.push(format!("down: {}", names(&ctx.state.ledger, down)));
+    }
+
+    evidence.extend(ranges.iter().take(most).map(range_line));
+    evidence
 }
 
 fn range_line(range: &RangeRow) -> String {

@@ -15,7 +15,11 @@ const EVERY: u32 = 5;
 const PATIENCE: u32 = 3 * EVERY;
 
 pub(super) fn look(work: &Started, step: Option<&Step>, look: &mut Look) {
-    let Some(Step::Join { host, address, mode, join }) = step.filter(|_| work.is_due) else { return };
+    if !work.is_due {
+        return;
+    }
+    let Some(Step::Join { host, address, mode, join }) = step else { return };
+
     let act =
         Act::Start { host: host.clone(), address: address.clone(), mode: mode.clone(), join: join.clone() };
     look.begun.push((act, Begun::Work(BegunWork::Start(host.clone()))));
@@ -27,24 +31,35 @@ pub(super) fn look(work: &Started, step: Option<&Step>, look: &mut Look) {
 /// begin shows nothing.
 pub(super) fn has_exited(ctx: &mut Ctx<'_>, work: &mut Started, host: &HostName, start: &Act) -> bool {
     if work.is_due {
-        let facts = ctx.looked.hosts.get(host).and_then(Fact::known);
-        let has_no_process =
-            ctx.looked.begun.iter().any(|(act, found)| act == start && *found == Fact::Known(None));
-        let is_silent = facts.and_then(|facts| facts.listening.known()).is_some_and(Vec::is_empty);
-        work.absences = if has_no_process && is_silent { work.absences + 1 } else { 0 };
-        if let Some(facts) = facts.filter(|facts| !facts.log_end.is_empty()) {
-            let heading = format!("the end of the node's log on host {host}:");
-            work.log =
-                [heading].into_iter().chain(facts.log_end.iter().map(|line| format!("  {line}"))).collect();
-        }
+        record_inspection(ctx, work, host, start);
     }
+
     work.polls += 1;
     // After a resume, the process may have ended long ago.
     let is_resumed = work.polls == 1 && ctx.state.ledger.last.is_none();
     work.is_due = is_resumed || work.absences > 0 || work.polls.is_multiple_of(EVERY);
-    if work.polls > PATIENCE && !work.log.is_empty() && !std::mem::replace(&mut work.is_reported, true) {
+
+    if work.polls > PATIENCE && !work.log.is_empty() && !work.is_reported {
+        work.is_reported = true;
         ctx.note(format!("the node on host {host} has not joined yet"));
-        work.log.iter().for_each(|line| ctx.note(line.clone()));
+        for line in &work.log {
+            ctx.note(line.clone());
+        }
     }
     work.absences >= 2
+}
+
+fn record_inspection(ctx: &Ctx<'_>, work: &mut Started, host: &HostName, start: &Act) {
+    let facts = ctx.looked.hosts.get(host).and_then(Fact::known);
+    let has_no_process =
+        ctx.looked.begun.iter().any(|(act, found)| act == start && *found == Fact::Known(None));
+    let is_silent = facts.and_then(|facts| facts.listening.known()).is_some_and(Vec::is_empty);
+    work.absences = if has_no_process && is_silent { work.absences + 1 } else { 0 };
+
+    if let Some(facts) = facts
+        && !facts.log_end.is_empty()
+    {
+        work.log = vec![format!("the end of the node's log on host {host}:")];
+        work.log.extend(facts.log_end.iter().map(|line| format!("  {line}")));
+    }
 }

@@ -58,31 +58,41 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict
     for node in &nodes {
         down::observe(ctx, *node);
     }
+
     let verdict = judge_one(ctx, gate, node);
     if !matches!(verdict, Verdict::Wait(_)) || !down::is_told(ctx, node) {
         return verdict;
     }
-    let (told, pacing) = (ctx.notify.len(), ctx.state.pacing.clone());
+
+    let notes_before = ctx.notify.len();
+    let pacing = ctx.state.pacing.clone();
     let next = nodes.into_iter().find(|n| *n != node && !ctx.state.ledger.stopped.contains(n));
-    let may_begin =
-        |next: &NodeId| !ctx.state.ledger.is_suspending() || ctx.state.run.finishing.contains(next);
-    if let Some(next) =
-        next.filter(may_begin).filter(|next| ctx.state.gateways(ctx.at).iter().all(|g| g.node != *next))
+    if let Some(next) = next
+        && may_stop_early(ctx, next)
         && let ahead @ (Verdict::Act(_) | Verdict::Again) = judge_one(ctx, gate, next)
     {
         return ahead;
     }
+
     // The next node cannot be stopped yet. Discard its notes and timers, because its own step will wait and
     // report the reason.
-    ctx.notify.truncate(told);
+    ctx.notify.truncate(notes_before);
     ctx.state.pacing = pacing;
     gate.reads_health = false;
     verdict
 }
 
+/// Returns `true` if a node may be stopped before its own step: no pause holds it back, and no poll goes
+/// through it.
+fn may_stop_early(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    let may_begin = !ctx.state.ledger.is_suspending() || ctx.state.run.finishing.contains(&node);
+    may_begin && ctx.state.gateways(ctx.at).iter().all(|gateway| gateway.node != node)
+}
+
 /// Returns a wait or a stop unless two members confirm that an emptied node is still marked and empty.
 pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
-    let (needed, name) = (ctx.state.views_needed(), name(&ctx.state.ledger, node));
+    let needed = ctx.state.views_needed();
+    let name = name(&ctx.state.ledger, node);
     match bit(ctx.looked, node, needed) {
         Bit::Set => {}
         Bit::Clear => return Some(recommissioned(ctx, node)),
@@ -90,11 +100,13 @@ pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
             return Some(Verdict::Wait(format!("{needed} members to confirm that {name} is still marked")));
         }
     }
+
     let stores = pinned(&ctx.plan(), &[node]);
     let counts: Vec<u64> = seen(ctx.looked).iter().filter_map(|v| v.count(&stores)).map(|(n, _)| n).collect();
     if counts.len() < needed {
         return Some(Verdict::Wait(format!("{needed} members to count the replicas on {name}")));
     }
+
     let left = counts.into_iter().find(|n| *n > 0)?;
     Some(Verdict::stop(
         StopReason::GateClosed,
@@ -104,10 +116,12 @@ pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
 
 /// A drain cannot be undone, so it has the same conditions as a stop.
 pub(super) fn judge_drain(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
-    let (needed, name) = (ctx.state.views_needed(), name(&ctx.state.ledger, node));
+    let needed = ctx.state.views_needed();
+    let name = name(&ctx.state.ledger, node);
     if let Some(verdict) = unless_empty(ctx, node) {
         return verdict;
     }
+
     if expired(ctx, node) >= needed {
         return Verdict::Done(format!("{name} is down already"));
     }
@@ -117,6 +131,7 @@ pub(super) fn judge_drain(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> V
     if matches!(ctx.state.ledger.last, Some((Act::Drain { .. }, ActResult::Done(_)))) {
         return Verdict::Wait(format!("{needed} members to see that {name} is drained"));
     }
+
     closed_gate(ctx, gate, node)
         .unwrap_or_else(|| verdict::attempt(ctx, Act::Drain { node }, &format!("draining {name}")))
 }
@@ -127,6 +142,7 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     if let Some(verdict) = unless_empty(ctx, node) {
         return verdict;
     }
+
     let expired = expired(ctx, node);
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let successor = successor(ctx, node);
@@ -134,27 +150,28 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     if successor.is_none() && down::is_back(ctx, node, expired) {
         return brought_back(ctx, node);
     }
+
     if expired >= needed && process == ProcessState::Running && successor.is_none() {
         // The node is frozen or cut off, or the process is not ours. A stop command could fail or hit the
         // wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
         let waiting = format!(
-            "{name} to stop or to recover: its liveness has expired, but its process is running or {address} is in use"
+            "{name} to stop or to recover: its liveness has expired, but its process is running or \
+             {address} is in use"
         );
         return verdict::patience(ctx, waiting);
     }
     if expired >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
         return unproven(ctx, node);
     }
+
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
     let owner_is_told = ended_there || successor.is_some() || owner_host(ctx, node).is_none();
     if expired >= needed && owner_is_told {
-        let until = down::stays_until(ctx, node);
-        if successor.is_none() && ctx.at < until {
-            ctx.wake(until);
-            let left = until.duration_since(ctx.at);
-            let left = left.round(Unit::Second).unwrap_or(left).max(SignedDuration::from_secs(1));
-            return Verdict::Wait(format!("{name} to stay down for another {left:#}"));
+        if successor.is_none()
+            && let Some(waiting) = await_staying_down(ctx, node, &name)
+        {
+            return waiting;
         }
         let proof = match (successor, process) {
             (Some(other), _) => format!("{other} has its address now"),
@@ -162,14 +179,29 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
             (None, _) => "its process was ended, and its host and address have not answered since".to_owned(),
         };
         return Verdict::Done(format!(
-            "{name} is removed: {proof}, {needed} members confirm that its liveness has expired, and it holds no data"
+            "{name} is removed: {proof}, {needed} members confirm that its liveness has expired, and it \
+             holds no data"
         ));
     }
+
     if down::is_told(ctx, node) || (1..needed).contains(&expired) {
         ctx.wake(later(ctx.at, down::expires_in(ctx, node)));
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
     act(ctx, gate, node, &name)
+}
+
+/// Returns a wait until the node has been down long enough to show that nothing restarts it.
+fn await_staying_down(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Option<Verdict> {
+    let until = down::stays_until(ctx, node);
+    if ctx.at >= until {
+        return None;
+    }
+
+    ctx.wake(until);
+    let left = until.duration_since(ctx.at);
+    let left = left.round(Unit::Second).unwrap_or(left).max(SignedDuration::from_secs(1));
+    Some(Verdict::Wait(format!("{name} to stay down for another {left:#}")))
 }
 
 /// Returns the next action for a node that is up: first a replica count by the server, then the stop.
@@ -179,6 +211,7 @@ fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict 
         Act::Confirm { nodes } => nodes.contains(&node),
         _ => false,
     });
+
     match last {
         Some((Act::Stop { .. }, ActResult::Failed { kind, .. }))
             if kind.may_have_been_done() && stop_is_recent(ctx) =>
@@ -223,30 +256,26 @@ fn unproven(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
         (leaving.address.to_string(), host)
     });
     let waiting = format!(
-        "proof that the process of {name} has ended: {host} does not answer, and a timeout at {address} is no proof"
+        "proof that the process of {name} has ended: {host} does not answer, and a timeout at {address} is \
+         no proof"
     );
-    match verdict::patience(ctx, waiting) {
-        Verdict::Stop(mut stopped) => {
-            stopped.evidence.insert(
-                0,
-                format!(
-                    "{name} is empty and marked, and its liveness has expired; it may only be disconnected, and return with the network"
-                ),
-            );
-            stopped.next.insert(
-                0,
-                format!(
-                    "make {host} reachable, or stop the process there yourself; then resume the operation"
-                ),
-            );
-            stopped.next.push(format!(
-                "if {host} is gone for good, do nothing: the cluster has already removed {name}. Never start that machine again with its \
-                 old store"
-            ));
-            Verdict::Stop(stopped)
-        }
-        verdict => verdict,
-    }
+    let verdict = verdict::patience(ctx, waiting);
+    let Verdict::Stop(mut stopped) = verdict else { return verdict };
+
+    let doubt = format!(
+        "{name} is empty and marked, and its liveness has expired; it may only be disconnected, and return \
+         with the network"
+    );
+    stopped.evidence.insert(0, doubt);
+
+    let advice =
+        format!("make {host} reachable, or stop the process there yourself; then resume the operation");
+    stopped.next.insert(0, advice);
+    stopped.next.push(format!(
+        "if {host} is gone for good, do nothing: the cluster has already removed {name}. Never start that \
+         machine again with its old store"
+    ));
+    Verdict::Stop(stopped)
 }
 
 fn brought_back(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
@@ -256,7 +285,8 @@ fn brought_back(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
         format!("{name} was stopped, but then restarted by something else, such as its service manager"),
         vec!["it is empty and marked; nothing is lost while it runs".to_owned()],
         vec![format!(
-            "configure what starts it (`owner` of its host), or disable that; then resume the operation, which stops {name} again"
+            "configure what starts it (`owner` of its host), or disable that; then resume the operation, \
+             which stops {name} again"
         )],
     )
 }
@@ -299,13 +329,11 @@ fn closed_gate(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdi
     if let Some(verdict) = super::jobs::await_transfers(ctx) {
         return Some(verdict);
     }
+
     let mut why = unfit(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
     why.extend(not_there(ctx, node));
-    why.extend(
-        ctx.obs
-            .jobs
-            .why_unknown()
-            .map(|why| format!("whether an import or an export is running is unknown: {why}")),
-    );
+    if let Some(reason) = ctx.obs.jobs.why_unknown() {
+        why.push(format!("whether an import or an export is running is unknown: {reason}"));
+    }
     if why.is_empty() { super::streams::closed_gate(ctx) } else { Some(verdict::gate(ctx, why)) }
 }

@@ -23,6 +23,7 @@ pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         }
     };
     remember(ctx);
+
     let message = enabled?;
     if is_ignored {
         ctx.note(format!("warning: {message}"));
@@ -39,14 +40,16 @@ pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 pub(super) fn remember(ctx: &mut Ctx<'_>) {
     let Some(Fact::Known(streams)) = ctx.details().streams else { return };
     let known = &ctx.state.ledger.stream_gaps;
-    let gap = |stream: StreamRow| {
-        let since = known
-            .iter()
-            .find(|gap| gap.name == stream.name)
-            .map_or_else(|| gap_start(ctx, &stream), |gap| gap.since);
-        StreamGap { name: stream.name, is_enabled: stream.is_enabled, since }
-    };
-    let gaps: Vec<StreamGap> = streams.into_iter().map(gap).collect();
+
+    let mut gaps = Vec::new();
+    for stream in streams {
+        let since = match known.iter().find(|gap| gap.name == stream.name) {
+            Some(gap) => gap.since,
+            None => gap_start(ctx, &stream),
+        };
+        gaps.push(StreamGap { name: stream.name, is_enabled: stream.is_enabled, since });
+    }
+
     if gaps != *known {
         ctx.records.push(Record::Streams { gaps });
     }
@@ -59,6 +62,7 @@ fn gap_start(ctx: &Ctx<'_>, stream: &StreamRow) -> Option<Timestamp> {
     if ledger.admitted {
         return None;
     }
+
     let stopped = if stream.is_enabled { *ctx.obs.server_time.known()? } else { stream.end_time? };
     // A stream stops capturing rows when a node dies, which is before KWDB notices the death.
     let gone = ledger.plan.gone();

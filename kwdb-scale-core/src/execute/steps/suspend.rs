@@ -11,7 +11,7 @@ use super::names::{names, verb};
 use super::recheck::POLLS;
 use super::setting::{current, judge_restore, judge_set, queries, unless_done};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, seen};
+use super::view::{Bit, Seen, ask, bit, seen};
 use super::{guard, preflight};
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
@@ -30,6 +30,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
     if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend) || !state.run.hooks.is_empty() {
         return false;
     }
+
     match verdict {
         Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }) => return false,
         // An operation whose node was recommissioned can only be undone.
@@ -39,6 +40,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
         _ if state.stage != Stage::Step => return true,
         _ => {}
     }
+
     let ledger = &state.ledger;
     match state.step_at_hand() {
         // Do not pause just after a mark: the next step must first protect the ranges that are dropping
@@ -57,10 +59,14 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
 /// Returns `true` for a short time while nodes are being confirmed empty. Recommissioning them now would make
 /// ranges regain replicas needlessly.
 fn is_proving_empty(state: &State, at: Timestamp) -> bool {
+    let Work::Empty(work) = &state.work else { return false };
+    if !work.removal.is_confirming || !state.ledger.withdrawn.is_empty() {
+        return false;
+    }
+
     let policy = state.policy();
     let proof = policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
-    matches!(&state.work, Work::Empty(work) if work.removal.is_confirming && state.ledger.withdrawn.is_empty())
-        && state.ending.pause_time().is_some_and(|due| at < later(due, proof.saturating_mul(2)))
+    state.ending.pause_time().is_some_and(|due| at < later(due, proof.saturating_mul(2)))
 }
 
 pub(super) fn look(state: &State, at: Timestamp) -> Look {
@@ -78,13 +84,16 @@ pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
             return verdict;
         }
     }
+
     if let Some(verdict) = recommission(ctx) {
         return verdict;
     }
     if let Some(verdict) = RATE_SETTINGS.iter().rev().find_map(|name| unless_done(judge_restore(ctx, name))) {
         return verdict;
     }
-    let message = "paused; balancing is off, but KWDB still repairs ranges, and moves relational ones for constraints, localities or full disks";
+
+    let message = "paused; balancing is off, but KWDB still repairs ranges, and moves relational ones for \
+                   constraints, localities or full disks";
     Verdict::stop(StopReason::Suspended, message)
 }
 
@@ -93,21 +102,20 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = ctx.state.step_at_hand() else {
         return None;
     };
-    let (views, needed, ledger) = (seen(ctx.looked), ctx.state.views_needed(), &ctx.state.ledger);
+    let views = seen(ctx.looked);
+    let needed = ctx.state.views_needed();
+    let ledger = &ctx.state.ledger;
+
     // A node that is down stays marked, because otherwise nothing would repair its ranges.
-    let is_down = |node: &NodeId| {
-        views
-            .iter()
-            .filter_map(|view| view.row(*node))
-            .any(|(row, now)| row.expiration.is_some_and(|e| e <= now))
-    };
     let ours = ledger.withdrawable();
     let mut marked = nodes.clone();
-    marked
-        .retain(|node| ours.contains(node) && !is_down(node) && bit(ctx.looked, *node, needed) != Bit::Clear);
+    marked.retain(|node| {
+        ours.contains(node) && !is_seen_down(&views, *node) && bit(ctx.looked, *node, needed) != Bit::Clear
+    });
     if marked.is_empty() {
         return None;
     }
+
     let list = names(ledger, &marked);
     if matches!(ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
         return Some(Verdict::Wait(format!(
@@ -121,16 +129,21 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     Some(verdict::attempt(ctx, Act::Recommission { nodes: marked }, &format!("recommissioning {list}")))
 }
 
+fn is_seen_down(views: &[Seen<'_>], node: NodeId) -> bool {
+    let mut rows = views.iter().filter_map(|view| view.row(node));
+    rows.any(|(row, now)| row.expiration.is_some_and(|expiration| expiration <= now))
+}
+
 /// Returns the checks for the end of a suspension, if nodes are marked next.
 fn checks(state: &State) -> Option<Checks> {
     Some(Checks { when: When::Start, request: state.ledger.next_removal()?, stopped: BTreeSet::new() })
 }
 
 pub(super) fn look_to_continue(state: &State, is_checked: bool, at: Timestamp) -> Look {
-    match checks(state).filter(|_| !is_checked) {
-        Some(checks) => preflight::look(state, checks, at),
-        None => look(state, at),
+    if !is_checked && let Some(checks) = checks(state) {
+        return preflight::look(state, checks, at);
     }
+    look(state, at)
 }
 
 /// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is needed.
@@ -145,37 +158,48 @@ fn is_still_marked(ctx: &Ctx<'_>) -> bool {
 
 /// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
 pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: &mut bool) -> Verdict {
-    if let Some(checks) = checks(ctx.state).filter(|_| !*is_checked) {
-        let assessment = ctx.assess(&checks);
-        let Some(first) = assessment.refusals().next().filter(|_| !is_still_marked(ctx)) else {
-            *is_checked = true;
-            return Verdict::Again;
-        };
-        *polls += 1;
-        // Ranges may still be regaining the replicas that they dropped before the suspension.
-        let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
-        if *polls < POLLS || has_time && assessment.refusals().all(Finding::may_pass) {
-            return Verdict::Wait(format!("the checks to pass: {}", first.message));
+    if !*is_checked && let Some(checks) = checks(ctx.state) {
+        if let Some(verdict) = await_passing_checks(ctx, &checks, polls) {
+            return verdict;
         }
-        let evidence = assessment.refusals().map(ToString::to_string).collect();
-        return Verdict::stop_with(
-            StopReason::Suspended,
-            format!("still paused: {}", first.message),
-            evidence,
-            Vec::new(),
-        );
+        *is_checked = true;
+        return Verdict::Again;
     }
-    let (plan, done) = (ctx.plan(), ctx.state.ledger.cursor);
-    let rate = |step: &Step| match step {
-        Step::SetSetting { name, value } if RATE_SETTINGS.contains(&name.as_str()) => {
-            unless_done(judge_set(ctx, name, value))
+
+    let plan = ctx.plan();
+    for step in plan.steps.iter().take(ctx.state.ledger.cursor) {
+        if let Step::SetSetting { name, value } = step
+            && RATE_SETTINGS.contains(&name.as_str())
+            && let Some(verdict) = unless_done(judge_set(ctx, name, value))
+        {
+            return verdict;
         }
-        _ => None,
-    };
-    if let Some(verdict) = plan.steps.iter().take(done).find_map(rate) {
-        return verdict;
     }
-    let off = ctx.state.ledger.switched_off.clone();
-    let restoring = off.iter().find_map(|name| unless_done(judge_restore(ctx, name)));
-    restoring.unwrap_or_else(|| Verdict::Done("the pause has ended, and balancing is as before".to_owned()))
+
+    for name in ctx.state.ledger.switched_off.clone() {
+        if let Some(verdict) = unless_done(judge_restore(ctx, &name)) {
+            return verdict;
+        }
+    }
+    Verdict::Done("the pause has ended, and balancing is as before".to_owned())
+}
+
+/// Returns a wait while the checks refuse a new mark, and a stop if they keep refusing.
+fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> Option<Verdict> {
+    let assessment = ctx.assess(checks);
+    let first = assessment.refusals().next()?;
+    if is_still_marked(ctx) {
+        return None;
+    }
+
+    *polls += 1;
+    // Ranges may still be regaining the replicas that they dropped before the suspension.
+    let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
+    if *polls < POLLS || (has_time && assessment.refusals().all(Finding::may_pass)) {
+        return Some(Verdict::Wait(format!("the checks to pass: {}", first.message)));
+    }
+
+    let message = format!("still paused: {}", first.message);
+    let evidence = assessment.refusals().map(ToString::to_string).collect();
+    Some(Verdict::stop_with(StopReason::Suspended, message, evidence, Vec::new()))
 }

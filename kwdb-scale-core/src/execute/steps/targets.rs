@@ -51,7 +51,9 @@ pub(super) fn need_factors(obs: &Observation) -> bool {
 /// Counts the ranges by their number of replicas.
 pub(super) fn factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Factors {
     let mut factors = Factors::new();
-    ranges.into_iter().for_each(|range| *factors.entry(range.replicas.len() as u32).or_default() += 1);
+    for range in ranges {
+        *factors.entry(range.replicas.len() as u32).or_default() += 1;
+    }
     factors
 }
 
@@ -63,8 +65,11 @@ pub(super) fn targets(
     stores: impl Iterator<Item = (NodeId, u64)> + Clone,
 ) -> Vec<f64> {
     let settled = layout(obs).settled(factors, obs.counted_members());
-    let weight =
-        |node| settled.get(&Member::Node(node)).copied().filter(|_| !factors.is_empty()).unwrap_or(1.0);
+    let weight = |node| match settled.get(&Member::Node(node)) {
+        Some(weight) if !factors.is_empty() => *weight,
+        _ => 1.0,
+    };
+
     let ranges: u64 = stores.clone().map(|(_, ranges)| ranges).sum();
     let weights: f64 = stores.clone().map(|(node, _)| weight(node)).sum();
     stores.map(|(node, _)| ranges as f64 * weight(node) / weights).collect()

@@ -8,7 +8,7 @@ use super::emptiness::pinned;
 use super::join::candidate;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, seen, successor};
+use super::view::{Bit, Seen, ask, bit, seen, successor};
 use super::{certify, hook, install, setting, stop};
 use crate::execute::event::Look;
 use crate::execute::state::State;
@@ -22,10 +22,13 @@ use crate::topology::{HostName, NodeId};
 pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.wanted_back().into_keys().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
-    first.extend((!state.ledger.goal.extra_options().hooks.is_empty()).then_some(Query::Stores));
+    if !state.ledger.goal.extra_options().hooks.is_empty() {
+        first.push(Query::Stores);
+    }
     if !names.is_empty() {
         first.push(Query::Settings(names));
     }
+
     let mut further = vec![Query::Liveness];
     if work.counts_replicas {
         let stores = pinned(&state.ledger.plan, &Vec::from_iter(state.ledger.withdrawable()));
@@ -37,111 +40,138 @@ pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
 }
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
-    let needed = ctx.state.views_needed();
     if ctx.state.ending.gives_way()
         && let Some(verdict) = restore_settings(ctx, work)
     {
         return verdict;
     }
+
     let Some(removed) = removed(ctx, work) else { return Verdict::Again };
-    let back = match ctx.state.ending.gives_way() {
-        true if ctx.obs.membership.known().is_none() => {
-            return Verdict::Wait("a member to list the nodes".into());
-        }
-        true => ctx.state.ledger.needed_for_repair(ctx.obs),
-        false => match stayed(ctx) {
-            Ok(stayed) => {
-                (&ctx.state.ledger.recommissionable() - &removed).into_iter().chain(stayed).collect()
-            }
-            Err(waiting) => return waiting,
-        },
+    let returning = match nodes_to_recommission(ctx, &removed) {
+        Ok(nodes) => nodes,
+        Err(waiting) => return waiting,
     };
+
+    let unfinished = recommission(ctx, &returning)
+        .or_else(|| joined_and_died(ctx))
+        .or_else(|| certify::judge_undo(ctx))
+        .or_else(|| install::judge_undo(ctx))
+        .or_else(|| restore_settings(ctx, work))
+        .or_else(|| stop_if_drained(ctx, &returning))
+        .or_else(|| hook::judge_undo(ctx, &removed));
+    if let Some(verdict) = unfinished {
+        return verdict;
+    }
+
+    let gone = possibly_marked(ctx, &ctx.state.ledger.stopped);
+    if gone.is_empty() {
+        return Verdict::Done(describe_marks(ctx, &returning, &removed));
+    }
+    if let Some(verdict) = tell_owners(ctx, work, &gone) {
+        return verdict;
+    }
+
+    let list = names(&ctx.state.ledger, &gone);
+    let back = if returning.is_empty() {
+        String::new()
+    } else {
+        format!("recommissioned {}; ", names(&ctx.state.ledger, &returning))
+    };
+    Verdict::Done(format!(
+        "{back}{list} was already told to stop, so it stays marked and leaves{}",
+        failed_stops(ctx, work)
+    ))
+}
+
+/// Returns the nodes that become members again. An undo that gives way to a repair takes only those that the
+/// repair needs.
+fn nodes_to_recommission(ctx: &mut Ctx<'_>, removed: &BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Verdict> {
+    if ctx.state.ending.gives_way() {
+        if ctx.obs.membership.known().is_none() {
+            return Err(Verdict::Wait("a member to list the nodes".into()));
+        }
+        return Ok(ctx.state.ledger.needed_for_repair(ctx.obs));
+    }
+
+    let still_up = stayed(ctx)?;
+    Ok(ctx.state.ledger.recommissionable().difference(removed).copied().chain(still_up).collect())
+}
+
+/// Returns those of `nodes` that the members do not confirm as unmarked.
+fn possibly_marked(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    let needed = ctx.state.views_needed();
+    nodes.iter().copied().filter(|node| bit(ctx.looked, *node, needed) != Bit::Clear).collect()
+}
+
+/// Clears the marks of `nodes`. Returns `None` once the members see them cleared.
+fn recommission(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> {
     // A decommission request with an unknown outcome may have changed state other than the liveness bit.
     // Recommission even if the bit is clear, to revert that too.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
-    let set: Vec<NodeId> =
-        back.iter().copied().filter(|n| in_doubt || bit(ctx.looked, *n, needed) != Bit::Clear).collect();
-    if !set.is_empty() {
-        let list = names(&ctx.state.ledger, &set);
-        if matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
-            let are = verb(&set, "is", "are");
-            return Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked"));
-        }
-        return verdict::attempt(ctx, Act::Recommission { nodes: set }, &format!("recommissioning {list}"));
+    let nodes = if in_doubt { nodes.iter().copied().collect() } else { possibly_marked(ctx, nodes) };
+    if nodes.is_empty() {
+        return None;
     }
-    if let Some(verdict) =
-        joined_and_died(ctx).or_else(|| certify::judge_undo(ctx)).or_else(|| install::judge_undo(ctx))
-    {
-        return verdict;
+
+    let list = names(&ctx.state.ledger, &nodes);
+    if matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
+        let needed = ctx.state.views_needed();
+        let are = verb(&nodes, "is", "are");
+        return Some(Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked")));
     }
-    if let Some(verdict) = restore_settings(ctx, work) {
-        return verdict;
-    }
+    Some(verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}")))
+}
+
+/// Stops the undo if a recommissioned node is drained, because only a restart ends a drain.
+fn stop_if_drained(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>) -> Option<Verdict> {
     // The liveness record that shows the recommission is newer than any drain of ours, so it also shows that
     // drain.
-    let is_draining = |n: &NodeId| {
-        seen(ctx.looked).iter().any(|s| s.row(*n).is_some_and(|(r, _)| r.draining == Some(true)))
-    };
-    let draining: Vec<NodeId> = back.iter().copied().filter(is_draining).collect();
-    if !draining.is_empty() {
-        let list = names(&ctx.state.ledger, &draining);
-        return Verdict::stop_with(
-            StopReason::Cancelled,
-            format!(
-                "recommissioned, but {list} {} drained and {} no clients until restarted",
-                verb(&draining, "is", "are"),
-                verb(&draining, "takes", "take")
-            ),
-            Vec::new(),
-            vec![format!("restart {list} with its existing store, then resume the operation")],
+    let views = seen(ctx.looked);
+    let drained: Vec<NodeId> =
+        recommissioned.iter().copied().filter(|node| is_draining(&views, *node)).collect();
+    if drained.is_empty() {
+        return None;
+    }
+
+    let list = names(&ctx.state.ledger, &drained);
+    let message = format!(
+        "recommissioned, but {list} {} drained and {} no clients until restarted",
+        verb(&drained, "is", "are"),
+        verb(&drained, "takes", "take")
+    );
+    let advice = format!("restart {list} with its existing store, then resume the operation");
+    Some(Verdict::stop_with(StopReason::Cancelled, message, Vec::new(), vec![advice]))
+}
+
+fn is_draining(views: &[Seen<'_>], node: NodeId) -> bool {
+    views.iter().filter_map(|view| view.row(node)).any(|(row, _)| row.draining == Some(true))
+}
+
+/// Describes what has become of the operation's marks.
+fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BTreeSet<NodeId>) -> String {
+    let ledger = &ctx.state.ledger;
+    let adopted = possibly_marked(ctx, &ledger.adopted);
+    if !adopted.is_empty() {
+        let list = names(ledger, &adopted);
+        return format!(
+            "the mark that was taken over stays on {list}, and no operation guards the decommission now: \
+             take it over again, or recommission {list}"
         );
     }
-    if let Some(verdict) = hook::judge_undo(ctx, &removed) {
-        return verdict;
+    if ledger.plan.request.operation.takes_over() && ledger.admitted && removed.is_empty() {
+        return format!(
+            "the mark that was taken over has been removed, and is not set again: recommissioned {}",
+            names(ledger, &ledger.marked)
+        );
     }
-    let gone: Vec<NodeId> = ctx
-        .state
-        .ledger
-        .stopped
-        .iter()
-        .copied()
-        .filter(|n| bit(ctx.looked, *n, needed) != Bit::Clear)
-        .collect();
-    if !gone.is_empty() {
-        if let Some(verdict) = tell_owners(ctx, work, &gone) {
-            return verdict;
-        }
-        let list = names(&ctx.state.ledger, &gone);
-        let back = match back.is_empty() {
-            true => String::new(),
-            false => format!("recommissioned {}; ", names(&ctx.state.ledger, &back)),
-        };
-        return Verdict::Done(format!(
-            "{back}{list} was already told to stop, so it stays marked and leaves{}",
-            failed_stops(ctx, work)
-        ));
+
+    if !recommissioned.is_empty() {
+        format!("recommissioned {}", names(ledger, recommissioned))
+    } else if ledger.marked.is_empty() {
+        "no node was marked".to_owned()
+    } else {
+        "no node was recommissioned".to_owned()
     }
-    let adopted = Vec::from_iter(
-        ctx.state.ledger.adopted.iter().copied().filter(|n| bit(ctx.looked, *n, needed) != Bit::Clear),
-    );
-    let list = names(&ctx.state.ledger, &adopted);
-    Verdict::Done(match back.is_empty() {
-        _ if !adopted.is_empty() => format!(
-            "the mark that was taken over stays on {list}, and no operation guards the decommission now: take it over again, or recommission {list}"
-        ),
-        _ if ctx.state.ledger.plan.request.operation.takes_over()
-            && ctx.state.ledger.admitted
-            && removed.is_empty() =>
-        {
-            format!(
-                "the mark that was taken over has been removed, and is not set again: recommissioned {}",
-                names(&ctx.state.ledger, &ctx.state.ledger.marked)
-            )
-        }
-        true if ctx.state.ledger.marked.is_empty() => "no node was marked".to_owned(),
-        true => "no node was recommissioned".to_owned(),
-        false => format!("recommissioned {}", names(&ctx.state.ledger, &back)),
-    })
 }
 
 /// Restores the settings in reverse order of name, so that the rates are restored before the timeout that
@@ -170,7 +200,9 @@ fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
     if let Some(removed) = &work.removed {
         return Some(removed.clone());
     }
-    let (views, needed) = (seen(ctx.looked), ctx.state.views_needed());
+
+    let views = seen(ctx.looked);
+    let needed = ctx.state.views_needed();
     let mut nodes = ctx.state.ledger.withdrawable();
     nodes.retain(|node| {
         let mut rows = views.iter().filter_map(|view| view.row(*node));
@@ -181,6 +213,7 @@ fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
         work.counts_replicas = true;
         return None;
     }
+
     nodes.retain(|node| {
         let stores = pinned(&ctx.state.ledger.plan, &[*node]);
         views.iter().filter(|view| matches!(view.count(&stores), Some((0, _)))).count() >= needed
@@ -196,6 +229,7 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     if !ctx.state.ledger.started.contains(host) || ctx.state.ledger.joined.contains_key(host) {
         return None;
     }
+
     let views = seen(ctx.looked);
     let Some(rows) = views.iter().find_map(|view| view.nodes()) else {
         return Some(Verdict::Wait("a member to list the nodes".into()));
@@ -206,6 +240,7 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     if bit(ctx.looked, node, ctx.state.views_needed()) == Bit::Set {
         return None;
     }
+
     ctx.records.push(Record::Joined { host: host.clone(), node });
     if row.is_live == Some(false) {
         ctx.note(format!("{host} ({node}) has joined and is down: restart it with its existing store"));
@@ -228,9 +263,12 @@ fn tell_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option
         if successor(ctx, node).is_some() {
             continue;
         }
+
         let what = format!("stopping {}", name(&ctx.state.ledger, node));
         match verdict::attempt(ctx, Act::Stop { node }, &what) {
-            Verdict::Stop(stopped) => drop(work.stop_failed.insert(node, stopped.message)),
+            Verdict::Stop(stopped) => {
+                work.stop_failed.insert(node, stopped.message);
+            }
             verdict => return Some(verdict),
         }
     }
@@ -251,23 +289,19 @@ fn failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
 fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
     let needed = ctx.state.views_needed();
     let views = seen(ctx.looked);
-    let is_told_of = |id: &NodeId| views.iter().filter(|view| view.row(*id).is_some()).count() >= needed;
+    let is_reported = |id: &NodeId| views.iter().filter(|view| view.row(*id).is_some()).count() >= needed;
     let unclear: Vec<NodeId> =
-        ctx.state.ledger.stopped.iter().copied().filter(|id| !is_told_of(id)).collect();
+        ctx.state.ledger.stopped.iter().copied().filter(|id| !is_reported(id)).collect();
     if !unclear.is_empty() {
         let list = names(&ctx.state.ledger, &unclear);
         let waiting = format!("{needed} members to report whether {list} {} up", verb(&unclear, "is", "are"));
         return Err(verdict::patience(ctx, waiting));
     }
-    let is_up = |id: &NodeId| {
-        let rows: Vec<_> = views.iter().filter_map(|v| v.row(*id)).collect();
-        rows.len() >= needed
-            && rows
-                .iter()
-                .all(|(row, now)| row.expiration.is_some_and(|e| e > *now) && row.draining == Some(false))
-    };
+
     let stopped = ctx.state.ledger.stopped.iter().copied();
-    let up: Vec<NodeId> = stopped.filter(|id| !ctx.state.ledger.was_marked_before(id) && is_up(id)).collect();
+    let up: Vec<NodeId> = stopped
+        .filter(|id| !ctx.state.ledger.was_marked_before(id) && is_serving(&views, *id, needed))
+        .collect();
     let marked = up.iter().any(|id| bit(ctx.looked, *id, needed) != Bit::Clear);
     if marked && ctx.at.duration_since(ctx.entered()) < ctx.state.policy().act_deadline {
         let list = names(&ctx.state.ledger, &up);
@@ -276,9 +310,19 @@ fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
     Ok(up)
 }
 
+/// Returns `true` if at least `needed` members report on the node, and all see it live and not draining.
+fn is_serving(views: &[Seen<'_>], node: NodeId, needed: usize) -> bool {
+    let rows: Vec<_> = views.iter().filter_map(|view| view.row(node)).collect();
+    rows.len() >= needed
+        && rows
+            .iter()
+            .all(|(row, now)| row.expiration.is_some_and(|e| e > *now) && row.draining == Some(false))
+}
+
 /// Describes the live nodes whose mark the undo does not clear, unless they were stopped or taken over.
 fn marks_kept(state: &State) -> impl Iterator<Item = String> {
-    let (ledger, repaired) = (&state.ledger, state.ledger.removed_gone());
+    let ledger = &state.ledger;
+    let repaired = ledger.removed_gone();
     let live = ledger.marked.difference(&ledger.stopped).filter(|node| state.roster.is_leaving(**node));
     live.filter_map(move |node| {
         let reason = if repaired.contains(node) {
@@ -298,64 +342,93 @@ fn marks_kept(state: &State) -> impl Iterator<Item = String> {
 /// Returns the report of the undo, one fact a line.
 pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     let mut lines = vec![note];
+    report_marked_nodes(state, &mut lines);
+    report_unfinished_start(state, &mut lines);
+    report_certificates(state, &mut lines);
+    lines.extend(install::summary(&state.ledger));
+    report_hooks(state, &mut lines);
+    report_settings(state, &mut lines);
+    report_joined_nodes(state, &mut lines);
+    lines
+}
+
+fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
+    let ledger = &state.ledger;
     if let Work::Undo(Undoing { removed: Some(nodes), .. }) = &state.work {
-        let line = |node: &NodeId| {
-            format!("{} is down and holds no data: it stays removed", name(&state.ledger, *node))
-        };
-        lines.extend(nodes.iter().map(line));
-    }
-    lines.extend(marks_kept(state));
-    if state.ending.gives_way() {
-        let drained = state.ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node));
-        lines.extend(drained.map(|node| {
-            format!(
-                "{} is empty and drained, and stays marked: stop it with a scale-in",
-                name(&state.ledger, node)
-            )
-        }));
-    }
-    if let Some(Step::Join { host, .. }) = state.step_at_hand()
-        && state.ledger.started.contains(host)
-        && !state.ledger.joined.contains_key(host)
-    {
-        let unseen = state.run.over.iter().find_map(|(act, why)| match act {
-            Act::Start { host: started, .. } if started == host => why.as_ref(),
-            _ => None,
-        });
-        lines.push(match unseen {
-            Some(why) => format!("a node was started on host {host} and may still join by itself ({why})"),
-            None => {
-                format!("the node that was started on host {host} did not join, and is no longer running")
-            }
-        });
-        if unseen.is_none() {
-            lines.push(format!("any files that it created in the stores of host {host} remain, and must be removed before another join"));
+        for node in nodes {
+            lines.push(format!("{} is down and holds no data: it stays removed", name(ledger, *node)));
         }
     }
+    lines.extend(marks_kept(state));
+
+    if state.ending.gives_way() {
+        for node in ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node)) {
+            lines.push(format!(
+                "{} is empty and drained, and stays marked: stop it with a scale-in",
+                name(ledger, node)
+            ));
+        }
+    }
+}
+
+fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
+    let Some(Step::Join { host, .. }) = state.step_at_hand() else { return };
+    if !state.ledger.started.contains(host) || state.ledger.joined.contains_key(host) {
+        return;
+    }
+
+    let why_unseen = state.run.over.iter().find_map(|(act, why)| match act {
+        Act::Start { host: started, .. } if started == host => why.as_ref(),
+        _ => None,
+    });
+    if let Some(why) = why_unseen {
+        lines.push(format!("a node was started on host {host} and may still join by itself ({why})"));
+    } else {
+        lines
+            .push(format!("the node that was started on host {host} did not join, and is no longer running"));
+        lines.push(format!(
+            "any files that it created in the stores of host {host} remain, and must be removed before \
+             another join"
+        ));
+    }
+}
+
+fn report_certificates(state: &State, lines: &mut Vec<String>) {
     let archives: BTreeSet<&HostName> = state.ledger.left_archives().map(|c| &c.host).collect();
     for Certification { host, .. } in state.ledger.restorable_certificates() {
         if !state.ledger.started.contains(host) || certify::start_failed(state, host) {
             lines.push(format!("the certificates of host {host} are as they were before"));
         } else if !archives.contains(host) {
             lines.push(format!(
-                "the certificates that were made for host {host} stay there: a node was started with them and may still run"
+                "the certificates that were made for host {host} stay there: a node was started with them \
+                 and may still run"
             ));
         }
     }
+
     for certification in state.ledger.left_archives() {
         lines.push(format!(
             "no archive with the CA's private key is left on host {}, and no temporary file of its join",
             certification.host
         ));
     }
-    lines.extend(install::summary(&state.ledger));
+}
+
+fn report_hooks(state: &State, lines: &mut Vec<String>) {
     lines.extend(state.ledger.failed_hooks());
-    let has_removed_hook = state.ledger.goal.extra_options().hooks.contains(&Hook::Removed);
-    let is_running = |node: &&NodeId| state.roster.is_leaving(**node) && has_removed_hook;
-    lines.extend(state.ledger.stopped.iter().filter(is_running).map(|node| {
+    if !state.ledger.goal.extra_options().hooks.contains(&Hook::Removed) {
+        return;
+    }
+
+    for node in state.ledger.stopped.iter().filter(|node| state.roster.is_leaving(**node)) {
         let name = name(&state.ledger, *node);
-        format!("warning: {name} is still running, so the removed hook did not run; stop it with a scale-in")
-    }));
+        lines.push(format!(
+            "warning: {name} is still running, so the removed hook did not run; stop it with a scale-in"
+        ));
+    }
+}
+
+fn report_settings(state: &State, lines: &mut Vec<String>) {
     let back = state.ledger.wanted_back();
     if let Work::Undo(work) = &state.work {
         lines.extend_from_slice(&work.settings);
@@ -363,6 +436,9 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     for (name, saved) in state.ledger.saved.iter().filter(|(name, _)| !back.contains_key(*name)) {
         lines.push(format!("{name} was set to {} as requested, and is not restored", saved.ours));
     }
+}
+
+fn report_joined_nodes(state: &State, lines: &mut Vec<String>) {
     for (host, node) in &state.ledger.joined {
         lines.push(format!("{node} on host {host} has joined and stays a member"));
         let mut pending = state.ledger.plan.steps.iter().skip(state.ledger.cursor);
@@ -370,5 +446,4 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
             lines.push(format!("the unit on host {host} is not enabled yet: run systemctl enable there"));
         }
     }
-    lines
 }

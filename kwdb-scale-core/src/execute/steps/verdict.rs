@@ -10,11 +10,13 @@ use crate::details::Details;
 use crate::execute::event::{Checks, Looked, Progress, WaitReason};
 use crate::execute::moves::requests::Sender;
 use crate::execute::state::State;
+use crate::fact::Fact;
 use crate::hook::Hook;
+use crate::host_facts::HostFacts;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
-use crate::topology::{NodeClass, NodeId};
+use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// Number of attempts without a pause for an action that fails with a transient error.
 pub(super) const TRIES: u32 = 3;
@@ -117,22 +119,26 @@ impl Ctx<'_> {
     /// Lets `decide` send requests to process ranges.
     pub(in crate::execute) fn send(&mut self, decide: impl FnOnce(&mut Sender<'_>)) {
         let Some(via) = self.state.gateways(self.at).first().copied().cloned() else { return };
-        let (at, poll, requests) = (self.at, self.state.policy().poll, &mut self.state.run.requests);
         let mut sender = Sender {
-            at,
+            at: self.at,
             looked: self.looked,
             obs: self.obs,
-            requests,
             via,
             may_request_series: self.state.ledger.plan.may_request_series(),
-            poll,
+            poll: self.state.policy().poll,
+            requests: &mut self.state.run.requests,
             notes: Vec::new(),
             wake: None,
         };
         decide(&mut sender);
+
         let Sender { notes, wake, .. } = sender;
-        notes.into_iter().for_each(|note| self.note(note));
-        wake.into_iter().for_each(|at| self.wake(at));
+        for note in notes {
+            self.note(note);
+        }
+        if let Some(at) = wake {
+            self.wake(at);
+        }
     }
 
     /// Schedules the next poll for `at` or sooner.
@@ -155,7 +161,8 @@ pub(in crate::execute) fn yielded(state: &State, evidence: Vec<String>) -> Stopp
     Stopped {
         reason: StopReason::Yielded,
         message: format!(
-            "another operation marked {other} at the same time and continues; this one has undone its changes"
+            "another operation marked {other} at the same time and continues; this one has undone its \
+             changes"
         ),
         evidence,
         next: vec!["make a new plan when the other operation has ended".to_owned()],
@@ -177,13 +184,14 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     if !kind.is_transient() {
         return Verdict::stop(StopReason::ActFailed, format!("{what} failed: {message}"));
     }
+
     // After a resume the retries start from scratch.
-    let (Some(since), Some(last)) = (pacing.failing_since, pacing.acted_at) else {
-        return Verdict::Act(act);
-    };
+    let Some(since) = pacing.failing_since else { return Verdict::Act(act) };
+    let Some(last) = pacing.acted_at else { return Verdict::Act(act) };
     if pacing.tries < TRIES {
         return Verdict::Act(act);
     }
+
     let patience = ctx.state.policy().act_deadline.saturating_mul(4);
     if ctx.at.duration_since(since) >= patience {
         // The error is transient, so use a stop reason that allows a plain resume. `ActFailed` would call for
@@ -193,6 +201,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
             format!("{what} failed, {} times in {patience:#}: {message}", pacing.tries),
         );
     }
+
     let doublings = (pacing.tries - TRIES).min(DOUBLINGS);
     let pause = FIRST_PAUSE.saturating_mul(1 << doublings);
     if ctx.at.duration_since(last) >= pause {
@@ -220,6 +229,7 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     if ctx.state.has_changed_nothing() {
         return Verdict::Unfit(why);
     }
+
     let closed_for = ctx.gate_closed_for();
     let limit = ctx.state.policy().stall_after;
     let first = why.first().cloned().unwrap_or_default();
@@ -227,12 +237,30 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
         let message = format!("cannot continue after waiting {limit:#}: {first}");
         return Verdict::stop_with(StopReason::GateClosed, message, why, Vec::new());
     }
+
     // Report the problem only if it lasts for more than one poll.
     if !closed_for.is_zero() {
         let held_up = format!("held up: {first}{}", afterwards(ctx));
         ctx.note(held_up);
     }
     Verdict::Wait(first)
+}
+
+/// Returns this poll's inspection of `host`, or the verdict that waits for one.
+pub(super) fn require_host_facts<'a>(ctx: &mut Ctx<'a>, host: &HostName) -> Result<&'a HostFacts, Verdict> {
+    match ctx.looked.hosts.get(host) {
+        Some(Fact::Known(facts)) => Ok(facts),
+        Some(Fact::Unknown(why)) => Err(gate(ctx, vec![format!("host {host} is unknown: {why}")])),
+        None => Err(Verdict::Again),
+    }
+}
+
+/// Returns the addresses at which something listens on `host`, or the verdict that waits until they are known.
+pub(super) fn require_listeners<'a>(ctx: &mut Ctx<'a>, host: &HostName) -> Result<&'a [Address], Verdict> {
+    match &require_host_facts(ctx, host)?.listening {
+        Fact::Known(addresses) => Ok(addresses),
+        Fact::Unknown(why) => Err(gate(ctx, vec![format!("ports of host {host} are unknown: {why}")])),
+    }
 }
 
 /// Returns the members that have gone down since the plan was made, including those that the operation added.
@@ -252,6 +280,7 @@ fn afterwards(ctx: &Ctx<'_>) -> String {
         [] => "as soon as that clears".to_owned(),
         _ => format!("when {} {} back", back.join(", "), verb(&down, "is", "are")),
     };
+
     match ctx.state.step_at_hand() {
         Some(Step::Drain { node }) => format!(". {} is empty, and is drained {when}", name(ledger, *node)),
         Some(Step::Stop { node }) => format!(". {} is empty, and is stopped {when}", name(ledger, *node)),

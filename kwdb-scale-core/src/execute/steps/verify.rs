@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::names::{name, names, short, verb};
 use super::shares;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, counted, health_queries, replicated, seen, successor, unfit};
+use super::view::{Bit, Seen, ask, bit, counted, health_queries, replicated, seen, successor, unfit};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::work::Verifying;
@@ -22,6 +22,7 @@ pub(super) fn look(state: &State, work: &Verifying, at: Timestamp, left: &[NodeI
     first.extend(health_queries());
     first.push(Query::Streams);
     first.extend(work.shares.clone());
+
     let mut look = ask(state, at, &first, &[Query::Cluster, Query::Liveness]);
     look.processes.extend(left.iter().filter_map(|n| state.stop_target(*n, at)));
     look.certificates = super::certify::look_end(state, at);
@@ -50,10 +51,12 @@ pub(super) fn judge(
             None => why.push(format!("no new node has joined on host {host}")),
         }
     }
+
     let needed = ctx.state.views_needed();
     // Another operation may have removed members since. One that is still being emptied fails the health
     // check below.
     expected.retain(|id| bit(ctx.looked, *id, needed) != Bit::Set);
+
     let views = seen(ctx.looked);
     if views.iter().filter(|v| v.liveness().is_some()).count() < needed {
         return Verdict::Wait(format!("{needed} remaining members to answer"));
@@ -61,25 +64,9 @@ pub(super) fn judge(
     if let Some(verdict) = super::gone::runs_again(ctx) {
         return verdict;
     }
-    let plan = ctx.plan();
+
     for view in &views {
-        if let Some(cluster) = view.cluster()
-            && cluster.cluster_id != plan.cluster_id
-        {
-            why.push(format!("{} answers for another cluster ({})", view.gateway, cluster.cluster_id));
-        }
-        for id in &expected {
-            let live = view.row(*id).is_some_and(|(r, now)| {
-                r.expiration.is_some_and(|e| e > now) && r.decommissioning == Some(false)
-            });
-            if !live {
-                why.push(format!(
-                    "{} is not a live member according to {}",
-                    name(&ctx.state.ledger, *id),
-                    view.gateway
-                ));
-            }
-        }
+        why.extend(membership_problems(ctx, view, &expected));
     }
     for id in left {
         why.extend(not_left(ctx, *id, finish, needed));
@@ -89,6 +76,7 @@ pub(super) fn judge(
     if !why.is_empty() {
         return verdict::gate(ctx, why);
     }
+
     if let Some(verdict) = super::certify::judge_end(ctx) {
         return verdict;
     }
@@ -100,8 +88,38 @@ pub(super) fn judge(
     }
 
     super::streams::remember(ctx);
+    Verdict::Done(describe_end_state(ctx, &views, left, finish))
+}
+
+/// Describes how one gateway's view differs from the planned cluster with the `expected` live members.
+fn membership_problems(ctx: &Ctx<'_>, view: &Seen<'_>, expected: &BTreeSet<NodeId>) -> Vec<String> {
+    let ledger = &ctx.state.ledger;
+    let mut problems = Vec::new();
+    if let Some(cluster) = view.cluster()
+        && cluster.cluster_id != ledger.plan.cluster_id
+    {
+        problems.push(format!("{} answers for another cluster ({})", view.gateway, cluster.cluster_id));
+    }
+
+    for id in expected {
+        let is_live_member = view.row(*id).is_some_and(|(row, now)| {
+            row.expiration.is_some_and(|expiration| expiration > now) && row.decommissioning == Some(false)
+        });
+        if !is_live_member {
+            problems.push(format!(
+                "{} is not a live member according to {}",
+                name(ledger, *id),
+                view.gateway
+            ));
+        }
+    }
+    problems
+}
+
+fn describe_end_state(ctx: &Ctx<'_>, views: &[Seen<'_>], left: &[NodeId], finish: Finish) -> String {
     let witnesses =
         ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
+
     let end = if finish == Finish::Stop {
         "removed"
     } else if left.iter().all(|node| ctx.state.roster.is_leaving(*node)) {
@@ -113,12 +131,13 @@ pub(super) fn judge(
         [] => String::new(),
         _ => format!("{} {} {end}; ", names(&ctx.state.ledger, left), verb(left, "is", "are")),
     };
-    Verdict::Done(format!(
+
+    format!(
         "{left}{} members are live (confirmed by {}); {}",
         ctx.obs.members().len(),
         witnesses.map(|gateway| short(&ctx.state.ledger, gateway.node)).collect::<Vec<_>>().join(" and "),
         replicated(ctx),
-    ))
+    )
 }
 
 /// Returns the reason why a node does not count as having left yet, if any.
@@ -127,6 +146,7 @@ fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<
     if bit(ctx.looked, id, needed) != Bit::Set {
         return Some(format!("{needed} members do not confirm that {name} is marked"));
     }
+
     let node = ctx.obs.nodes.get(&id)?;
     match (&node.replicas, finish) {
         (Fact::Unknown(why), _) => Some(format!("the replicas on {name} are unknown: {why}")),

@@ -169,6 +169,7 @@ pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<St
     if let Some(reason) = obs.membership.why_unknown() {
         return vec![format!("membership is unknown: {reason}")];
     }
+
     for node in obs.nodes.values().filter(|n| !leaving.contains(&n.id)) {
         let name = name(&ctx.state.ledger, node.id);
         match node.class {
@@ -207,38 +208,33 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
     if !missing.is_empty() {
         return (missing, Vec::new());
     }
-    match range_health(ctx.obs, members, &BTreeSet::new()) {
-        Fact::Unknown(reason) => (vec![format!("range health is unknown: {reason}")], Vec::new()),
-        Fact::Known(health) => {
-            let (mut lines, mut ids) = (Vec::new(), Vec::new());
-            if !health.unavailable.is_empty() {
-                let list: Vec<String> =
-                    health.unavailable.iter().take(limit).map(ToString::to_string).collect();
-                lines.push(format!("{} unavailable", ranges(health.unavailable.len())));
-                lines.push(format!("unavailable: {}", list.join(", ")));
-            }
-            if ctx.state.ledger.plan.start_mode == StartMode::MultiReplica {
-                if !health.unmapped.is_empty() {
-                    lines.push(format!(
-                        "{} with a replica on an unknown store",
-                        ranges(health.unmapped.len())
-                    ));
-                }
-                let short = short(ctx, &health);
-                ids = short.iter().map(|u| u.range).collect();
-                if !short.is_empty() {
-                    let list: Vec<String> = short
-                        .iter()
-                        .take(limit)
-                        .map(|u| format!("{} ({} of {})", u.range, u.have, u.need))
-                        .collect();
-                    lines.push(format!("{} under-replicated", ranges(short.len())));
-                    lines.push(format!("under-replicated: {}", list.join(", ")));
-                }
-            }
-            (lines, ids)
-        }
+    let health = match range_health(ctx.obs, members, &BTreeSet::new()) {
+        Fact::Known(health) => health,
+        Fact::Unknown(reason) => return (vec![format!("range health is unknown: {reason}")], Vec::new()),
+    };
+
+    let mut lines = Vec::new();
+    if !health.unavailable.is_empty() {
+        let list: Vec<String> = health.unavailable.iter().take(limit).map(ToString::to_string).collect();
+        lines.push(format!("{} unavailable", ranges(health.unavailable.len())));
+        lines.push(format!("unavailable: {}", list.join(", ")));
     }
+    if ctx.state.ledger.plan.start_mode != StartMode::MultiReplica {
+        return (lines, Vec::new());
+    }
+
+    if !health.unmapped.is_empty() {
+        lines.push(format!("{} with a replica on an unknown store", ranges(health.unmapped.len())));
+    }
+
+    let short = short(ctx, &health);
+    if !short.is_empty() {
+        let list: Vec<String> =
+            short.iter().take(limit).map(|u| format!("{} ({} of {})", u.range, u.have, u.need)).collect();
+        lines.push(format!("{} under-replicated", ranges(short.len())));
+        lines.push(format!("under-replicated: {}", list.join(", ")));
+    }
+    (lines, short.iter().map(|u| u.range).collect())
 }
 
 /// Returns the under-replicated ranges that KWDB can repair now.
@@ -261,14 +257,17 @@ fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId
     if down.is_empty() {
         return BTreeSet::new();
     }
-    let on_them =
-        |range: &RangeRow| (range.range_id, range.replicas.iter().filter(|s| down.contains(s)).count());
-    let there: BTreeMap<RangeId, usize> = ctx.obs.ranges.known().into_iter().flatten().map(on_them).collect();
-    let lacks_no_more = |u: &&UnderReplicated| {
-        let there = there.get(&u.range).copied().unwrap_or(0);
-        usize::try_from(u.need.saturating_sub(u.have)).is_ok_and(|lacking| lacking <= there)
-    };
-    health.under_replicated.iter().filter(lacks_no_more).map(|u| u.range).collect()
+
+    let ranges = ctx.obs.ranges.known().into_iter().flatten();
+    let dead_replicas: BTreeMap<RangeId, usize> = ranges
+        .map(|range| (range.range_id, range.replicas.iter().filter(|store| down.contains(store)).count()))
+        .collect();
+
+    let waiting = health.under_replicated.iter().filter(|short| {
+        let dead = dead_replicas.get(&short.range).copied().unwrap_or(0);
+        usize::try_from(short.need.saturating_sub(short.have)).is_ok_and(|lacking| lacking <= dead)
+    });
+    waiting.map(|short| short.range).collect()
 }
 
 /// Describes the replication of the ranges for a step's evidence: either all have their replicas, or some
@@ -281,15 +280,17 @@ pub(super) fn replicated(ctx: &Ctx<'_>) -> String {
         Fact::Known(health) => health.under_replicated.len(),
         Fact::Unknown(why) => return format!("range health is unknown: {why}"),
     };
+
     if ctx.state.ledger.plan.start_mode != StartMode::MultiReplica {
         return format!("all {} are available", ranges(all));
     }
     if down.is_empty() || short == 0 {
         return format!("all {} have their replicas", ranges(all));
     }
+
     format!(
-        "{short} of {} {} a replica because {} {} down: restart it, or KWDB replaces its replicas once it counts as dead \
-         ({TIME_UNTIL_DEAD})",
+        "{short} of {} {} a replica because {} {} down: restart it, or KWDB replaces its replicas once it \
+         counts as dead ({TIME_UNTIL_DEAD})",
         ranges(all),
         if short == 1 { "lacks" } else { "lack" },
         names(&ctx.state.ledger, &down),
@@ -359,6 +360,7 @@ pub(super) fn not_there(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
     if let Some(other) = successor(ctx, node) {
         return Some(format!("{other} is at {} now, not {name}", pinned.address));
     }
+
     match ctx.obs.nodes.get(&node).map(|n| &n.address) {
         Some(Fact::Known(address)) if *address == pinned.address => None,
         Some(Fact::Known(address)) => {
@@ -375,8 +377,7 @@ fn ranges(n: usize) -> String {
 
 /// Returns the nodes that are not marked, except those that were already dead when the plan was made.
 pub(super) fn remaining<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
-    let ledger = &ctx.state.ledger;
-    let was_down =
-        |id: &NodeId| ledger.plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Dead);
-    ctx.obs.nodes.values().filter(move |n| n.decommissioning == Fact::Known(false) && !was_down(&n.id))
+    ctx.obs.nodes.values().filter(move |node| {
+        node.decommissioning == Fact::Known(false) && !known_as(ctx, node.id, NodeClass::Dead)
+    })
 }
