@@ -37,7 +37,7 @@ pub(in crate::execute) struct Copies {
 
 impl Copies {
     /// Updates the copies from the complete list of ranges that are left to move.
-    pub(in crate::execute) fn seen<'a>(
+    pub(in crate::execute) fn update<'a>(
         &mut self,
         at: Timestamp,
         left: impl IntoIterator<Item = &'a RangeRow>,
@@ -74,10 +74,10 @@ impl Copies {
         }
     }
 
-    /// Like [`seen`](Self::seen), for a partial list that includes all ranges with a learner.
-    pub(in crate::execute) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+    /// Like [`update`](Self::update), for a partial list that includes all ranges with a learner.
+    pub(in crate::execute) fn update_partly(&mut self, at: Timestamp, some: &[RangeRow]) {
         let before = self.by_range.clone();
-        self.seen(at, some);
+        self.update(at, some);
         self.is_idle_series = false;
 
         for (range, copy) in before {
@@ -161,7 +161,7 @@ mod tests {
     fn a_lasting_learner_counts_as_progress() {
         let mut copies = Copies::default();
         for at in 0..100 {
-            copies.seen(t(at), [&range(&[1, 2, 5], Some(3))]);
+            copies.update(t(at), [&range(&[1, 2, 5], Some(3))]);
         }
         assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(99)), 0));
         assert_eq!(copies.under_way(), Some((RangeId(7), StoreId(3))));
@@ -175,14 +175,14 @@ mod tests {
         {
             let mut copies = Copies::default();
             for (at, learner) in (0..).zip(stores) {
-                copies.seen(t(at), [&range(&[1, 2, 5], learner)]);
+                copies.update(t(at), [&range(&[1, 2, 5], learner)]);
             }
             assert_eq!(copies.last_good(), None, "{copies:?}");
             assert!(
                 copies.failing().next().is_some_and(|(range, times, _)| range == RangeId(7) && times >= 3)
             );
             // A further attempt does not count as progress either.
-            copies.seen(t(10), [&range(&[1, 2, 5], Some(3))]);
+            copies.update(t(10), [&range(&[1, 2, 5], Some(3))]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
         }
     }
@@ -197,26 +197,26 @@ mod tests {
             (1..=10).map(of).collect()
         };
         for (at, copied) in (0..).zip([1, 0, 2, 0]) {
-            copies.seen(t(at), &all(copied));
+            copies.update(t(at), &all(copied));
         }
         assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(2)), 0));
         for (at, copied) in (4..).zip([3, 0]) {
-            copies.seen(t(at), &all(copied));
+            copies.update(t(at), &all(copied));
         }
         assert_eq!((copies.last_good(), copies.failing().count()), (None, 3));
-        copies.seen(t(6), &all(4));
+        copies.update(t(6), &all(4));
         assert_eq!(copies.last_good(), Some(t(6)), "it may be a large one that comes to its end");
     }
 
     #[test]
     fn a_learner_that_became_a_replica_has_not_failed() {
         let mut copies = Copies::default();
-        copies.seen(t(0), [&range(&[1, 2, 5], Some(3))]);
-        copies.seen(t(1), [&range(&[1, 2, 5, 3], Some(4))]);
-        copies.seen(t(2), [&range(&[1, 2, 5, 3, 4], None)]);
+        copies.update(t(0), [&range(&[1, 2, 5], Some(3))]);
+        copies.update(t(1), [&range(&[1, 2, 5, 3], Some(4))]);
+        copies.update(t(2), [&range(&[1, 2, 5, 3, 4], None)]);
         assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(1)), 0));
         assert!(copies.wait_for_scanner());
-        copies.seen(t(3), []);
+        copies.update(t(3), []);
         assert!(copies.last_good().is_none() && !copies.wait_for_scanner());
     }
 }

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::permission::{self, is_balancing_series, may_request};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
-use super::watch::{DrainWatch, LAST};
+use super::watch::{DrainWatch, LAST_REPLICAS};
 use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
@@ -20,36 +20,36 @@ use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
 
 /// Maximum number of ranges in a list. Each costs the server a request or two.
-pub(in crate::execute) const LISTED: u32 = 256;
+pub(in crate::execute) const MAX_LISTED: u32 = 256;
 /// Maximum number of concurrent requests for small ranges.
 const MOST_AT_ONCE: usize = 8;
 /// Time for which a request counts towards the concurrency limit. An older one is only waiting for its
 /// receiver, and causes no load.
-const WORKS_FOR: SignedDuration = SignedDuration::from_secs(2);
+const COUNTS_AS_LOAD_FOR: SignedDuration = SignedDuration::from_secs(2);
 /// Maximum number of unanswered requests.
 const MOST_OPEN: usize = 32;
 /// A query counts as slow if it takes this many times as long as the fastest one, and longer than
 /// [`SLOW_AT_LEAST`].
-const SLOWER: i32 = 8;
+const SLOW_FACTOR: i32 = 8;
 const SLOW_AT_LEAST: SignedDuration = SignedDuration::from_millis(100);
 /// The pause after a sign that the cluster is busy.
 const PAUSE: SignedDuration = SignedDuration::from_secs(5);
 /// The cluster counts as busy if its replicate queues hold this many replicas more than twice the lowest
 /// number seen.
-const BUSY: u64 = 16;
+const BUSY_QUEUE_MARGIN: u64 = 16;
 /// Maximum age of a list of ranges. After that the servers may have begun to move them.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 /// Time to wait after a range's lease has moved. A store queues a range by itself when it gets the lease,
 /// which our listing can cause. The resulting copy shows within this time.
-const NEW_LEASE: SignedDuration = SignedDuration::from_millis(700);
+const LEASE_SETTLES_AFTER: SignedDuration = SignedDuration::from_millis(700);
 /// Maximum length of a server's error that is kept.
-const LONGEST_WORDS: usize = 300;
+const MAX_ERROR_CHARS: usize = 300;
 
 /// Schedules the requests of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Nudges {
     /// `true` once small ranges are requested too, not only large ones.
-    on: bool,
+    requests_small: bool,
     at_once: usize,
     /// The small ranges of the last list, with their lease holders.
     small: VecDeque<(RangeId, NodeId)>,
@@ -74,7 +74,7 @@ pub(in crate::execute) struct Nudges {
     asked: u64,
     errors: BTreeMap<&'static str, u64>,
     /// The server's error for each range that could not move.
-    why: BTreeMap<RangeId, String>,
+    refusals: BTreeMap<RangeId, String>,
 }
 
 /// The state of a wait for replicas to move.
@@ -95,7 +95,7 @@ pub(in crate::execute) struct Moving<'a> {
 }
 
 /// Returns the list of moving ranges, if the poll has read one.
-pub(in crate::execute) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
+pub(in crate::execute) fn listed_moves(looked: &Looked) -> Option<&[MoveRow]> {
     looked.replies.iter().find_map(|reply| match &reply.result.as_ref().ok()?.rows {
         Rows::Moves(rows) => Some(rows.as_slice()),
         _ => None,
@@ -120,10 +120,10 @@ impl Nudges {
         let sizes = (!stores.is_empty()).then_some(Query::Sizes);
         let moves = Query::Moves {
             stores,
-            ranges: ranges.iter().take(LISTED as usize).copied().collect(),
-            limit: LISTED,
+            ranges: ranges.iter().take(MAX_LISTED as usize).copied().collect(),
+            limit: MAX_LISTED,
         };
-        for query in [Query::Stores, permission::settings()].into_iter().chain(sizes).chain([moves]) {
+        for query in [Query::Stores, permission::settings_query()].into_iter().chain(sizes).chain([moves]) {
             look.add(&via.sql_address, query);
         }
     }
@@ -140,9 +140,9 @@ impl Nudges {
     }
 
     /// Processes the result of a poll, and sends the requests that are due.
-    pub(in crate::execute) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
+    pub(in crate::execute) fn send_due(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let at = sender.at;
-        self.answers(sender);
+        self.record_answers(sender);
 
         let may_send = moving.pace != Pace::Server && sender.requests.are_possible(sender.looked);
         if may_send {
@@ -150,7 +150,7 @@ impl Nudges {
         }
         let is_held = !may_send || self.is_paused(at);
 
-        let rows = listed(sender.looked);
+        let rows = listed_moves(sender.looked);
         if has_asked_for_list(sender.looked) {
             self.listed = Some((at, sender.looked.leases_took));
         }
@@ -182,7 +182,7 @@ impl Nudges {
     /// Sets the time of the next list, and asks for a poll at that time if requests depend on it.
     fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
         let Some((listed, took)) = self.listed else { return };
-        let is_needed = !is_held && (self.on || self.has_large);
+        let is_needed = !is_held && (self.requests_small || self.has_large);
 
         // Lists take at most a tenth of the time if they only show progress, a quarter for large ranges, and
         // half for small ones.
@@ -216,19 +216,19 @@ impl Nudges {
         let Moving { pace, left, watch, leaving, .. } = *moving;
         let Sender { at, obs, .. } = *sender;
 
-        self.latency(at, sender.looked.quickest);
-        self.queues(at, obs, leaving);
+        self.back_off_if_slow(at, sender.looked.quickest);
+        self.back_off_if_queues_grow(at, obs, leaving);
         if let Some(short) = short_of_replicas(obs, leaving)
             && short > *self.short.get_or_insert(short)
         {
-            self.hold(at);
+            self.back_off(at);
             sender.notes.push(
                 "other ranges are under-replicated: KWDB moves these at its own pace until those recover",
             );
         }
 
-        if !self.on && (pace == Pace::Full || left <= LAST || watch.is_fading(at)) {
-            self.on = true;
+        if !self.requests_small && (pace == Pace::Full || left <= LAST_REPLICAS || watch.is_fading(at)) {
+            self.requests_small = true;
             self.list_next = None;
             sender.notes.push(match pace {
                 Pace::Full if leaving.is_empty() => "speeding up the copies",
@@ -242,7 +242,7 @@ impl Nudges {
     /// that the request would interrupt.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
         let obs = sender.obs;
-        let speed = Speed::of(obs, moving.filling);
+        let speed = Speed::from_settings(obs, moving.filling);
         let wanted = rows.iter().filter(|row| (moving.wanted)(row) && may_request(sender, row));
         self.has_large = wanted.clone().any(|row| speed.is_large(row));
 
@@ -252,7 +252,7 @@ impl Nudges {
             ready.partition(|row| speed.is_large(row) && (row.range.is_series() || !moving.only_drops));
 
         self.small.clear();
-        if self.on {
+        if self.requests_small {
             self.small.extend(small.iter().filter_map(|row| range_and_lease_holder(obs, row)));
         }
 
@@ -280,13 +280,13 @@ impl Nudges {
     }
 
     fn has_settled_lease(&self, at: Timestamp, range: RangeId) -> bool {
-        self.leases.get(&range).is_some_and(|(_, since)| at.duration_since(*since) >= NEW_LEASE)
+        self.leases.get(&range).is_some_and(|(_, since)| at.duration_since(*since) >= LEASE_SETTLES_AFTER)
     }
 
     fn send_small(&mut self, sender: &mut Sender<'_>) {
         let requests = &sender.requests;
         let working = requests.open().filter(|(range, since)| {
-            !self.large.contains_key(range) && sender.at.duration_since(*since) < WORKS_FOR
+            !self.large.contains_key(range) && sender.at.duration_since(*since) < COUNTS_AS_LOAD_FOR
         });
         let room_to_work = self.at_once.max(1).saturating_sub(working.count());
         let room_to_open = MOST_OPEN.saturating_sub(requests.open().count());
@@ -299,7 +299,7 @@ impl Nudges {
 
     /// Returns the servers' errors for the ranges that did not move.
     pub(in crate::execute) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
-        self.why.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
+        self.refusals.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
 
     /// Summarizes the requests, if there were any.
@@ -310,11 +310,11 @@ impl Nudges {
     }
 
     /// Counts the answers of a poll. Each answer allows one more concurrent request, and an error halves them.
-    fn answers(&mut self, sender: &mut Sender<'_>) {
+    fn record_answers(&mut self, sender: &mut Sender<'_>) {
         self.forget_ended_copies(sender);
 
         for (range, result) in &sender.looked.nudged {
-            self.why.remove(range);
+            self.refusals.remove(range);
             self.asked += 1;
 
             let kind = match result {
@@ -322,7 +322,7 @@ impl Nudges {
                 Ok(Enqueued::Stale(_)) => Some("stale"),
                 Ok(Enqueued::Raced(_)) => Some("raced"),
                 Ok(Enqueued::Failed(words)) => {
-                    self.why.insert(*range, words.chars().take(LONGEST_WORDS).collect());
+                    self.refusals.insert(*range, words.chars().take(MAX_ERROR_CHARS).collect());
                     Some("refused")
                 }
                 Err((PortErrorKind::Deadline, _)) => Some("too long"),
@@ -334,7 +334,7 @@ impl Nudges {
 
             match result {
                 Ok(_) => self.at_once = (self.at_once.max(1) + 1).min(MOST_AT_ONCE),
-                Err(_) => self.hold(sender.at),
+                Err(_) => self.back_off(sender.at),
             }
         }
     }
@@ -356,34 +356,34 @@ impl Nudges {
 
     /// Pauses requests after two slow polls in a row. Our SQL latency serves as a measure of the clients'
     /// latency.
-    fn latency(&mut self, at: Timestamp, took: Option<SignedDuration>) {
+    fn back_off_if_slow(&mut self, at: Timestamp, took: Option<SignedDuration>) {
         let Some(took) = took else { return };
         let quickest = self.quickest.map_or(took, |q| q.min(took));
         self.quickest = Some(quickest);
 
-        let slow = took > SLOW_AT_LEAST && took > quickest.saturating_mul(SLOWER);
+        let slow = took > SLOW_AT_LEAST && took > quickest.saturating_mul(SLOW_FACTOR);
         self.slow = if slow { self.slow + 1 } else { 0 };
         if self.slow >= 2 {
             self.slow = 0;
-            self.hold(at);
+            self.back_off(at);
         }
     }
 
     /// Pauses requests when the servers' replicate queues grow, because the scanner is then not the
     /// bottleneck.
-    fn queues(&mut self, at: Timestamp, obs: &Observation, leaving: &[NodeId]) {
-        let gauges = staying(obs, leaving).filter_map(|s| s.status.replicate_pending);
+    fn back_off_if_queues_grow(&mut self, at: Timestamp, obs: &Observation, leaving: &[NodeId]) {
+        let gauges = staying_stores(obs, leaving).filter_map(|s| s.status.replicate_pending);
         let Some(pending) = gauges.reduce(u64::saturating_add) else { return };
         let least = self.pending.map_or(pending, |least| least.min(pending));
         self.pending = Some(least);
 
         // Do not extend a running pause, because the reported queue length may be older than the pause.
-        if pending > least.saturating_mul(2).saturating_add(BUSY) && !self.is_paused(at) {
-            self.hold(at);
+        if pending > least.saturating_mul(2).saturating_add(BUSY_QUEUE_MARGIN) && !self.is_paused(at) {
+            self.back_off(at);
         }
     }
 
-    fn hold(&mut self, at: Timestamp) {
+    fn back_off(&mut self, at: Timestamp) {
         self.at_once = (self.at_once / 2).max(1);
         self.paused_until = Some(later(at, PAUSE));
     }
@@ -402,7 +402,7 @@ fn range_and_lease_holder(obs: &Observation, row: &MoveRow) -> Option<(RangeId, 
     Some((row.range.range_id, holder.id))
 }
 
-fn staying<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Item = &'a Store> {
+fn staying_stores<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Item = &'a Store> {
     obs.nodes.values().filter(|n| !leaving.contains(&n.id)).flat_map(|n| n.stores.values())
 }
 
@@ -410,7 +410,7 @@ fn staying<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Ite
 /// `None` if no gauge was read. If no live node is leaving, counts only unavailable ranges, because
 /// under-replicated ones are expected then.
 fn short_of_replicas(obs: &Observation, leaving: &[NodeId]) -> Option<u64> {
-    let gauges = staying(obs, leaving).filter_map(|s| {
+    let gauges = staying_stores(obs, leaving).filter_map(|s| {
         let short = if leaving.is_empty() { 0 } else { s.status.ranges_underreplicated? };
         Some(s.status.ranges_unavailable?.saturating_add(short))
     });

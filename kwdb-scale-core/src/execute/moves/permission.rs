@@ -4,7 +4,7 @@
 //! replicate_queue.go). And the server keeps changing a requested range until nothing is left to do, so a request
 //! that begins by dropping a replica may continue with a copy. These rules therefore hold for every request.
 
-use super::receivers::takers;
+use super::receivers::possible_receivers;
 use super::requests::Sender;
 use crate::assess::{Disk, PROJECTED};
 use crate::fact::Fact;
@@ -13,7 +13,7 @@ use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALAN
 use crate::rows::{MoveRow, Query, RangeKind};
 
 /// Returns the query for the settings that requests depend on. It belongs in the poll that lists the ranges.
-pub(super) fn settings() -> Query {
+pub(super) fn settings_query() -> Query {
     Query::Settings(
         [RECOVERY_RATE, REBALANCE_RATE, TS_REBALANCE, TS_DEAD_REBALANCE].map(str::to_owned).into(),
     )
@@ -26,7 +26,7 @@ pub(super) fn may_request(sender: &Sender<'_>, row: &MoveRow) -> bool {
         RangeKind::TimeSeries => {
             sender.may_request_series
                 && switches_allow(sender.obs, row)
-                && takers(sender.obs, row).all(|store| has_room(store, row))
+                && possible_receivers(sender.obs, row).all(|store| has_room(store, row))
         }
         RangeKind::Unknown => false,
     }

@@ -18,11 +18,11 @@ use crate::rows::MoveRow;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 
 /// A range is large if its copy takes this many seconds.
-const LARGE: f64 = 1.0;
+const LARGE_COPY_SECONDS: f64 = 1.0;
 /// Copies are assumed to be no faster than this many bytes a second, whatever the setting allows.
-const FASTEST: u64 = 128 << 20;
+const MAX_COPY_SPEED: u64 = 128 << 20;
 /// The highest accepted probability that KWDB's own queue interrupts a copy.
-const RISK: f64 = 1.0 / 3.0;
+const MAX_COLLISION_RISK: f64 = 1.0 / 3.0;
 /// A store's scanner visits one replica a second, and all of them within this many seconds.
 const SCAN_ROUND: f64 = 600.0;
 
@@ -32,18 +32,18 @@ pub(in crate::execute) struct Speed(u64);
 
 impl Speed {
     /// Returns KWDB's limit for the copies that balance ranges onto `filling`, or for all others if that is empty.
-    pub(in crate::execute) fn of(obs: &Observation, filling: &[StoreId]) -> Self {
+    pub(in crate::execute) fn from_settings(obs: &Observation, filling: &[StoreId]) -> Self {
         Self(obs.rate(if filling.is_empty() { RECOVERY_RATE } else { REBALANCE_RATE }))
     }
 
     /// Returns the seconds that a copy takes. A range of unknown size counts as large.
     fn seconds(self, row: &MoveRow) -> f64 {
-        let speed = if row.range.is_series() { SERIES_SPEED } else { self.0.clamp(1, FASTEST) };
-        row.bytes.map_or(LARGE, |bytes| bytes as f64 / speed as f64)
+        let speed = if row.range.is_series() { SERIES_SPEED } else { self.0.clamp(1, MAX_COPY_SPEED) };
+        row.bytes.map_or(LARGE_COPY_SECONDS, |bytes| bytes as f64 / speed as f64)
     }
 
     pub(in crate::execute) fn is_large(self, row: &MoveRow) -> bool {
-        self.seconds(row) >= LARGE
+        self.seconds(row) >= LARGE_COPY_SECONDS
     }
 }
 
@@ -76,7 +76,7 @@ pub(in crate::execute) fn choose(
     obs: &Observation,
     filling: &[StoreId],
 ) -> Vec<Choice> {
-    let speed = Speed::of(obs, filling);
+    let speed = Speed::from_settings(obs, filling);
     let room = if filling.is_empty() { usize::MAX } else { filling.len().saturating_sub(ours.len()) };
     let mut copies = large_copies_by_receiver(rows, ours, speed);
     let busy = stores_with_busy_queue(rows, ours);
@@ -85,7 +85,8 @@ pub(in crate::execute) fn choose(
     let choices = wanted.iter().filter_map(|row| {
         let holder = row.lease_store?;
         let node = obs.node_of_store(holder)?;
-        let candidates = takers(obs, row).filter(|store| filling.is_empty() || filling.contains(&store.id));
+        let candidates =
+            possible_receivers(obs, row).filter(|store| filling.is_empty() || filling.contains(&store.id));
         let (receiver, most_copies) = idle_receiver(candidates, &copies)?;
 
         let seconds = speed.seconds(row) * f64::from(1 + most_copies);
@@ -93,7 +94,7 @@ pub(in crate::execute) fn choose(
         // A request to a leaving lease holder only makes it transfer the lease, so it cannot collide with a
         // copy. The new holder then queues the range by itself.
         let hands_over = node.decommissioning == Fact::Known(true);
-        if risk > RISK && !hands_over {
+        if risk > MAX_COLLISION_RISK && !hands_over {
             return None;
         }
 
@@ -174,7 +175,10 @@ fn collision_risk(holder: &Store, seconds: f64, wanted: &[&MoveRow], busy: &BTre
 }
 
 /// Returns the stores of the live members that have no replica of the range.
-pub(super) fn takers<'a>(obs: &'a Observation, row: &'a MoveRow) -> impl Iterator<Item = &'a Store> {
+pub(super) fn possible_receivers<'a>(
+    obs: &'a Observation,
+    row: &'a MoveRow,
+) -> impl Iterator<Item = &'a Store> {
     let members = obs.of_class(NodeClass::Member);
     members.filter(|node| !node.holds(&row.range)).flat_map(|node| node.stores.values())
 }

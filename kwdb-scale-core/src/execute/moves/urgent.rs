@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::nudge::{LISTED, listed};
+use super::nudge::{MAX_LISTED, listed_moves};
 use super::permission::{self, may_request};
 use super::receivers::Speed;
 use super::requests::{DEADLINE, Sender};
@@ -19,7 +19,7 @@ use crate::topology::{NodeId, RangeId, StoreId};
 /// Maximum number of unanswered requests.
 const AT_ONCE: usize = 8;
 /// The pause before another lookup of a range that is being copied.
-const AGAIN: SignedDuration = SignedDuration::from_millis(500);
+const LOOKUP_PAUSE: SignedDuration = SignedDuration::from_millis(500);
 /// Maximum age of a lookup. After that the servers may have begun to copy its ranges.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
@@ -47,7 +47,7 @@ pub(in crate::execute) struct Urgent {
 
 impl Urgent {
     /// Adds the lookup of lease holders to a poll.
-    pub(in crate::execute) fn ask(&self, via: &Gateway, look: &mut Look) {
+    pub(in crate::execute) fn add_lookup(&self, via: &Gateway, look: &mut Look) {
         if self.to_list.is_empty() {
             return;
         }
@@ -61,8 +61,8 @@ impl Urgent {
         // Time-series ranges are also judged by their sizes, which cost the server more.
         let ranges = self.ranges_to_list(RangeKind::TimeSeries);
         if !ranges.is_empty() {
-            look.add(&via.sql_address, permission::settings());
-            look.add(&via.sql_address, Query::Moves { stores: Vec::new(), ranges, limit: LISTED });
+            look.add(&via.sql_address, permission::settings_query());
+            look.add(&via.sql_address, Query::Moves { stores: Vec::new(), ranges, limit: MAX_LISTED });
         }
     }
 
@@ -71,7 +71,7 @@ impl Urgent {
     }
 
     /// Processes the result of a poll, and sends the requests that are due.
-    pub(in crate::execute) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
+    pub(in crate::execute) fn send_due(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
         if !sender.requests.are_possible(sender.looked) {
             return self.pause();
         }
@@ -92,7 +92,7 @@ impl Urgent {
     /// Chooses the node to ask for each range that this poll has looked up, or postpones the range.
     fn take_lookup(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
         let Sender { at, obs, .. } = *sender;
-        let leases = leases(sender);
+        let leases = requestable_leases(sender);
         if !self.to_list.is_empty() {
             self.listed = Some(at);
             self.list_next = Some(later(at, sender.looked.leases_took));
@@ -105,7 +105,7 @@ impl Urgent {
             let mut nodes = stores.filter_map(|store| obs.node_of_store(*store));
             match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
                 Some(node) => self.to_ask.push_back((range, node.id)),
-                None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, AGAIN)),
+                None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, LOOKUP_PAUSE)),
                 // It may be left to KWDB for good, and must not keep the others from being listed.
                 None => sender.requests.rest(range, later(at, LIST_LASTS)),
             }
@@ -140,7 +140,7 @@ impl Urgent {
         if free().all(|range| self.seen.contains(range)) {
             self.seen.clear();
         }
-        let unseen = free().filter(|range| !self.seen.contains(range)).take(LISTED as usize);
+        let unseen = free().filter(|range| !self.seen.contains(range)).take(MAX_LISTED as usize);
         self.to_list = unseen.filter_map(|range| Some((*range, wanted.get(range)?.kind))).collect();
     }
 
@@ -158,7 +158,7 @@ impl Urgent {
 
 /// Returns the lease holders of the listed ranges that may be requested now. Ranges that are being copied have no
 /// entry. Nor have large time-series ranges, because nothing here limits the copies for one receiver.
-fn leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
+fn requestable_leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
     let relational =
         sender.looked.replies.iter().filter_map(|reply| match &reply.result.as_ref().ok()?.rows {
             Rows::Leases(rows) => Some(rows),
@@ -167,8 +167,8 @@ fn leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
     let mut leases: BTreeMap<_, _> =
         relational.flatten().map(|row| (row.range_id, row.lease_store)).collect();
 
-    let speed = Speed::of(sender.obs, &[]);
-    for row in listed(sender.looked).unwrap_or_default() {
+    let speed = Speed::from_settings(sender.obs, &[]);
+    for row in listed_moves(sender.looked).unwrap_or_default() {
         if row.range.learners.is_empty() && !speed.is_large(row) && may_request(sender, row) {
             leases.insert(row.range.range_id, row.lease_store);
         }

@@ -54,7 +54,7 @@ const FADING_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
 /// Number of remaining replicas from which a decommission counts as nearly done. The servers' scanners are
 /// slow to reach these last ones.
-pub(in crate::execute) const LAST: u64 = 32;
+pub(in crate::execute) const LAST_REPLICAS: u64 = 32;
 
 /// Tracks the number of replicas left over time, and schedules the next count.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -83,7 +83,7 @@ impl DrainWatch {
     }
 
     /// Records a scan, and schedules the next one after `pause`.
-    pub(in crate::execute) fn scanned(&mut self, at: Timestamp, pause: SignedDuration) {
+    pub(in crate::execute) fn record_scan(&mut self, at: Timestamp, pause: SignedDuration) {
         self.next_scan = at.checked_add(pause).ok();
     }
 
@@ -94,7 +94,7 @@ impl DrainWatch {
 
     /// Records a count. Only a new minimum resets the stall timer, because the count can rise and fall again
     /// when a move is undone.
-    pub(in crate::execute) fn counted(&mut self, at: Timestamp, left: u64) {
+    pub(in crate::execute) fn record_count(&mut self, at: Timestamp, left: u64) {
         self.most = self.most.max(left);
         if self.lowest.is_none_or(|(lowest, _)| left < lowest) {
             self.lowest = Some((left, at));
@@ -105,12 +105,12 @@ impl DrainWatch {
         while self.history.front().is_some_and(|(t, _)| at.duration_since(*t) > RATE_WINDOW) {
             self.history.pop_front();
         }
-        self.best = self.best.max(self.lately(at).unwrap_or(0.0));
+        self.best = self.best.max(self.recent_rate(at).unwrap_or(0.0));
     }
 
     /// Returns the replicas moved per minute over the last [`FADING_WINDOW`], or `None` if the history is
     /// shorter.
-    fn lately(&self, at: Timestamp) -> Option<f64> {
+    fn recent_rate(&self, at: Timestamp) -> Option<f64> {
         let (t0, n0) = self.history.iter().rev().find(|(t, _)| at.duration_since(*t) >= FADING_WINDOW)?;
         let (t1, n1) = self.history.back()?;
         #[allow(clippy::cast_precision_loss)]
@@ -121,7 +121,7 @@ impl DrainWatch {
 
     /// Returns `true` if the rate has fallen below half of its peak, or if nothing has moved at all.
     pub(in crate::execute) fn is_fading(&self, at: Timestamp) -> bool {
-        let Some(rate) = self.lately(at) else { return false };
+        let Some(rate) = self.recent_rate(at) else { return false };
         if self.best > 0.0 {
             return rate < self.best / 2.0;
         }
@@ -142,7 +142,7 @@ impl DrainWatch {
             let left = *left as f64;
             moved * pause.as_secs_f64() * 2.0 >= left * t1.duration_since(*t0).as_secs_f64()
         });
-        *left <= LAST || soon
+        *left <= LAST_REPLICAS || soon
     }
 
     /// Returns the last count, or `u64::MAX` before the first.
@@ -151,28 +151,28 @@ impl DrainWatch {
     }
 
     /// Returns the highest count so far. A count can rise, for example when ranges split.
-    pub(in crate::execute) fn of(&self) -> u64 {
+    pub(in crate::execute) fn highest_count(&self) -> u64 {
         self.most
     }
 
     /// Records which of the remaining ranges are being copied. A copy counts as progress, because a large one
     /// can outlast the stall time.
-    pub(in crate::execute) fn copying<'a>(
+    pub(in crate::execute) fn record_copies<'a>(
         &mut self,
         at: Timestamp,
         left: impl IntoIterator<Item = &'a RangeRow>,
     ) {
-        self.copies.seen(at, left);
+        self.copies.update(at, left);
     }
 
-    /// Like [`copying`](Self::copying), for a list that was cut off after the ranges with a learner.
-    pub(in crate::execute) fn copying_some(&mut self, at: Timestamp, some: &[RangeRow]) {
-        self.copies.seen_some(at, some);
+    /// Like [`record_copies`](Self::record_copies), for a list that was cut off after the ranges with a learner.
+    pub(in crate::execute) fn record_some_copies(&mut self, at: Timestamp, some: &[RangeRow]) {
+        self.copies.update_partly(at, some);
     }
 
     /// Records the bytes that are left, and KWDB's rate limit. If the number has changed, returns the highest
     /// one so far.
-    pub(in crate::execute) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
+    pub(in crate::execute) fn record_bytes(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
         let has_changed = self.bytes.back().is_none_or(|(_, before)| *before != left);
         self.bytes.push_back((at, left));
         while self.bytes.front().is_some_and(|(t, _)| at.duration_since(*t) > BYTES_WINDOW) {
@@ -218,7 +218,7 @@ impl DrainWatch {
     }
 
     /// Returns the recent rate in replicas a minute, and an estimate of the time left.
-    pub(in crate::execute) fn pace(&self) -> (f64, Option<SignedDuration>) {
+    pub(in crate::execute) fn rate_and_eta(&self) -> (f64, Option<SignedDuration>) {
         let Some((t0, n0)) = self.history.front() else { return (0.0, None) };
         let Some((t1, n1)) = self.history.back() else { return (0.0, None) };
 
@@ -248,8 +248,8 @@ mod tests {
     fn total_is_the_highest_replica_count_so_far() {
         let mut watch = DrainWatch::default();
         for (second, left, of) in [(0, 308, 308), (2, 372, 372), (4, 100, 372)] {
-            watch.counted(t(second), left);
-            assert_eq!(watch.of(), of);
+            watch.record_count(t(second), left);
+            assert_eq!(watch.highest_count(), of);
         }
     }
 
@@ -275,13 +275,13 @@ mod tests {
     #[test]
     fn only_a_new_lowest_count_is_progress() {
         let mut d = DrainWatch::default();
-        d.counted(t(0), 10);
-        d.counted(t(20), 12);
-        d.counted(t(40), 10);
+        d.record_count(t(0), 10);
+        d.record_count(t(20), 12);
+        d.record_count(t(40), 10);
         assert_eq!(d.idle(t(40)), SignedDuration::from_secs(40));
-        d.counted(t(60), 5);
+        d.record_count(t(60), 5);
         assert_eq!(d.idle(t(60)), SignedDuration::ZERO);
-        let (rate, eta) = d.pace();
+        let (rate, eta) = d.rate_and_eta();
         assert!((rate - 5.0).abs() < 0.01, "{rate}");
         assert_eq!(eta.unwrap().as_secs(), 60);
     }
@@ -291,18 +291,18 @@ mod tests {
         let mut d = DrainWatch::default();
         let mut left = 100;
         for second in 0..30 {
-            d.counted(t(second), left);
+            d.record_count(t(second), left);
             assert!(!d.is_fading(t(second)), "at {second} s");
             left -= 2;
         }
         let last = (30..45).find(|second| {
-            d.counted(t(*second), left);
+            d.record_count(t(*second), left);
             d.is_fading(t(*second))
         });
         assert_eq!(last, Some(36));
         let mut stuck = DrainWatch::default();
         let first = (0..60).find(|second| {
-            stuck.counted(t(*second), 5);
+            stuck.record_count(t(*second), 5);
             stuck.is_fading(t(*second))
         });
         assert_eq!(first, Some(20));
@@ -313,15 +313,15 @@ mod tests {
         let pause = SignedDuration::from_secs(2);
         let mut d = DrainWatch::default();
         assert!(!d.ends_soon(pause), "nothing was counted");
-        d.counted(t(0), 300);
+        d.record_count(t(0), 300);
         assert!(!d.ends_soon(pause));
-        d.counted(t(2), 260);
+        d.record_count(t(2), 260);
         assert!(!d.ends_soon(pause), "twenty a second: thirteen seconds");
-        d.counted(t(4), 80);
+        d.record_count(t(4), 80);
         assert!(d.ends_soon(pause), "ninety a second");
-        d.counted(t(6), 80);
+        d.record_count(t(6), 80);
         assert!(!d.ends_soon(pause), "it came to a halt");
-        d.counted(t(8), LAST);
+        d.record_count(t(8), LAST_REPLICAS);
         assert!(d.ends_soon(pause), "the last ones");
     }
 
@@ -329,7 +329,7 @@ mod tests {
     fn next_scan_is_due_only_after_the_pause() {
         let mut d = DrainWatch::default();
         assert!(d.scan_due(t(0)));
-        d.scanned(t(0), SignedDuration::from_secs(9));
+        d.record_scan(t(0), SignedDuration::from_secs(9));
         assert!(!d.scan_due(t(8)) && d.scan_due(t(9)));
     }
 }

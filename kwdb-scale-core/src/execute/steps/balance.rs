@@ -12,9 +12,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::names::name;
 use super::spread;
-use super::targets::{RANGES_LEFT, Threshold, factors, need_factors, targets};
+use super::targets::{RANGE_TOLERANCE, Threshold, count_by_factor, need_factors, target_range_counts};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::ask;
+use super::view::poll_gateways;
 use crate::execute::event::{Look, Progress, WaitReason};
 use crate::execute::moves::copies::Copies;
 use crate::execute::state::{State, scan_pause};
@@ -31,12 +31,12 @@ const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 const LEASE_THRESHOLD: f64 = 0.05;
 /// The difference in leases that the allocator always tolerates (`shouldTransferLeaseWithoutStats`,
 /// allocator.go).
-const LEASES_LEFT: f64 = 5.0;
+const LEASE_TOLERANCE: f64 = 5.0;
 /// The time without progress after which a spread that is nearly even has settled. For any other, the copies are
 /// watched from then on.
-const QUIET: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
+const SETTLES_AFTER: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
 
-pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
+pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
     let mut queries = vec![Query::Liveness, Query::Nodes, setting];
 
@@ -50,8 +50,8 @@ pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
         queries.push(Query::Stores);
     }
 
-    let mut look = ask(state, at, &queries, &[]);
-    spread::look(state, work, at, &mut look);
+    let mut look = poll_gateways(state, at, &queries, &[]);
+    spread::add_queries(state, work, at, &mut look);
     look
 }
 
@@ -63,11 +63,11 @@ struct Count {
     leases: u64,
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let has_ranges = std::mem::take(&mut work.lists_ranges)
         || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
     let is_brief = work.rounds.is_on && !has_ranges;
-    spread::judge(ctx, work);
+    spread::request_moves(ctx, work);
 
     // A poll between two rounds of requests has not read the counts of the stores.
     if is_brief {
@@ -88,7 +88,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         return Verdict::Again;
     }
 
-    match evenness(ctx, work) {
+    match decide_from_counts(ctx, work) {
         // The counts can be even although the new nodes have only relational ranges. List the ranges once
         // more, to report the time-series ones.
         Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
@@ -97,7 +97,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         }
         Verdict::Done(note) => {
             ctx.detail(work.moves.nudges.summary());
-            Verdict::Done(with_series(ctx, note))
+            Verdict::Done(append_series_counts(ctx, note))
         }
         waits => waits,
     }
@@ -116,27 +116,27 @@ fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdi
     work.samples.reset();
 
     let causes = fallen.iter().map(|id| format!("{} is down", name(&ctx.state.ledger, *id))).collect();
-    Some(verdict::gate(ctx, causes))
+    Some(verdict::await_preconditions(ctx, causes))
 }
 
 /// Takes the replication factors and the copies from a poll that has asked for the ranges.
 fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
     if work.stalled.is_some() {
-        work.moves.watch.scanned(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
+        work.moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
     }
     let Fact::Known(ranges) = &ctx.obs.ranges else {
         // A copy from an earlier poll may have ended long ago.
         work.stalled = None;
         return;
     };
-    work.factors = factors(ranges);
+    work.factors = count_by_factor(ranges);
     let Some(copies) = &mut work.stalled else { return };
 
     // In a busy cluster, copies between old members never stop.
     let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
     let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
     let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
-    copies.seen(ctx.at, watched);
+    copies.update(ctx.at, watched);
 }
 
 /// Records the unevenness of the counts, and returns the time since the last progress.
@@ -145,14 +145,14 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
 /// watched copy that has finished.
 fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
     let (least, since) = work.best.get_or_insert((uneven, ctx.at));
-    if uneven + RANGES_LEFT < *least || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
+    if uneven + RANGE_TOLERANCE < *least || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
         *least = least.min(uneven);
         *since = ctx.at;
         work.stalled = None;
     }
 
     let idle = ctx.at.duration_since(*since);
-    if idle >= QUIET.min(ctx.state.policy().settled_after) {
+    if idle >= SETTLES_AFTER.min(ctx.state.policy().settled_after) {
         work.stalled.get_or_insert_default();
     }
     idle
@@ -169,7 +169,7 @@ fn failed_copies(ctx: &Ctx<'_>, work: &Balancing) -> Option<String> {
 /// Appends the number of time-series ranges on each new node to `note`, if the cluster has any. The step does
 /// not wait for these, because KWDB balances only the total number of ranges.
 #[allow(clippy::cast_precision_loss)]
-fn with_series(ctx: &Ctx<'_>, note: String) -> String {
+fn append_series_counts(ctx: &Ctx<'_>, note: String) -> String {
     let ranges = match &ctx.obs.ranges {
         Fact::Known(ranges) => ranges,
         Fact::Unknown(why) => {
@@ -206,8 +206,8 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
 }
 
 /// Decides whether the spread is even, has settled, or needs more time.
-fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
-    let counts = match counts(ctx) {
+fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
+    let counts = match read_store_counts(ctx) {
         Ok(counts) => counts,
         Err(why) => {
             work.samples.reset();
@@ -220,13 +220,14 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let Threshold(threshold) = if is_off { Threshold::default() } else { configured };
     let figures = describe_counts(&counts);
 
-    let targets = targets(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
+    let targets = target_range_counts(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
     // Shift each count by its store's target, so that all counts can be compared with the mean.
     let average = mean(counts.iter().map(|c| c.ranges));
     let levels =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
-    let are_leases_even = within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASES_LEFT, f64::ceil);
-    let even = are_leases_even && within(levels.clone(), threshold, RANGES_LEFT, f64::floor);
+    let are_leases_even =
+        within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASE_TOLERANCE, f64::ceil);
+    let even = are_leases_even && within(levels.clone(), threshold, RANGE_TOLERANCE, f64::floor);
 
     if !even {
         work.samples.reset();
@@ -238,7 +239,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let idle = time_without_progress(ctx, work, unevenness(levels.clone()));
     let failure = failed_copies(ctx, work);
     let is_near = is_near(levels, threshold);
-    let patience = if is_near { policy.settled_after.min(QUIET) } else { policy.settled_after };
+    let patience = if is_near { policy.settled_after.min(SETTLES_AFTER) } else { policy.settled_after };
     let is_late = ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline;
 
     if !even && idle >= patience && !is_late {
@@ -273,7 +274,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     if let Some(failure) = failure {
         return Verdict::Wait(format!("an even spread, but {failure}"));
     }
-    match on_new(ctx, &counts, &targets) {
+    match report_spread_progress(ctx, &counts, &targets) {
         Some(reason) => Verdict::Moving(reason),
         None => Verdict::Wait(format!("an even spread ({figures})")),
     }
@@ -304,7 +305,7 @@ fn describe_counts(counts: &[Count]) -> String {
 
 /// Reports how many ranges the new nodes have, and how many they should get.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
-fn on_new(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitReason> {
+fn report_spread_progress(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitReason> {
     let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
     let new: Vec<_> = counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
     let ranges: u64 = new.iter().map(|(count, _)| count.ranges).sum();
@@ -318,7 +319,7 @@ fn on_new(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitRe
 }
 
 /// Returns the counts of every store of the live members, or the reason why they are unavailable.
-fn counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
+fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
     let now = match &ctx.obs.server_time {
         Fact::Known(now) => *now,
         Fact::Unknown(why) => return Err(why.clone()),
@@ -373,7 +374,7 @@ fn within(
 
 /// Returns `true` within twice the allocator's limits. KWDB often stops a little short of those.
 fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
-    within(ranges, 2.0 * threshold, 2.0 * RANGES_LEFT, f64::floor)
+    within(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE, f64::floor)
 }
 
 /// Returns the sum of the distances of all values from the mean.

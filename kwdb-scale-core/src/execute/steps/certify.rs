@@ -60,7 +60,7 @@ pub(in crate::execute) fn job_of(
 }
 
 /// Returns the installation that the journal records for `host`, or a new one.
-fn certification(
+fn recorded_or_new_certification(
     state: &State,
     at: Timestamp,
     host: &HostName,
@@ -83,7 +83,7 @@ fn certification(
     }
 }
 
-pub(super) fn look(
+pub(super) fn build_poll(
     state: &State,
     work: &Certifying,
     at: Timestamp,
@@ -91,7 +91,7 @@ pub(super) fn look(
     method: Certificates,
     authority: &str,
 ) -> Look {
-    let certification = certification(state, at, host, method, authority);
+    let certification = recorded_or_new_certification(state, at, host, method, authority);
     let mut look = Look { certificates: vec![job(state, at, &certification)], ..Look::default() };
     if work.inspects_host {
         look.hosts.push(host.clone());
@@ -99,7 +99,7 @@ pub(super) fn look(
     look
 }
 
-pub(super) fn judge(
+pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Certifying,
     host: &HostName,
@@ -109,14 +109,14 @@ pub(super) fn judge(
     let facts = match ctx.looked.certificates.get(host) {
         Some(Fact::Known(facts)) => facts.clone(),
         Some(Fact::Unknown(why)) => {
-            return verdict::patience(
+            return verdict::wait_or_time_out(
                 ctx,
                 format!("an inspection of the certificates of host {host} ({why})"),
             );
         }
         None => return Verdict::Again,
     };
-    let mut certification = certification(ctx.state, ctx.at, host, method, authority);
+    let mut certification = recorded_or_new_certification(ctx.state, ctx.at, host, method, authority);
 
     // An action whose answer was lost may still take effect.
     let in_doubt = match &ctx.state.ledger.last {
@@ -209,13 +209,13 @@ fn with_leftovers(mut verdict: Verdict, leftovers: &[String]) -> Verdict {
 
 /// Returns the certificates to inspect at the end of an operation: those of hosts that joined with an
 /// archive.
-pub(super) fn look_end(state: &State, at: Timestamp) -> Vec<CertifyHost> {
+pub(super) fn inspections_at_end(state: &State, at: Timestamp) -> Vec<CertifyHost> {
     state.ledger.joined_by_archive().map(|c| job(state, at, c)).collect()
 }
 
 /// Cleans up after a `deploy.sh join` that was interrupted after its node had joined. Returns `None` if
 /// nothing is left.
-pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+pub(super) fn clean_up_after_joins(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let joined: Vec<Certification> = ctx.state.ledger.joined_by_archive().cloned().collect();
     for certification in joined {
         let host = &certification.host;
@@ -223,7 +223,7 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
             Some(Fact::Known(facts)) => facts,
             Some(Fact::Unknown(why)) => {
                 let what = format!("an inspection of the files that the join left on host {host} ({why})");
-                return Some(verdict::patience(ctx, what));
+                return Some(verdict::wait_or_time_out(ctx, what));
             }
             None => return Some(Verdict::Again),
         };
@@ -259,7 +259,7 @@ fn await_join_cleanup(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<Stri
 }
 
 /// Returns the certificates to inspect in an undo.
-pub(super) fn look_undo(state: &State, at: Timestamp) -> Vec<CertifyHost> {
+pub(super) fn inspections_for_undo(state: &State, at: Timestamp) -> Vec<CertifyHost> {
     state
         .ledger
         .restorable_certificates()
@@ -278,7 +278,7 @@ pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
 
 /// Restores the old certificates on hosts where no node runs with the new ones. Returns `None` if nothing is
 /// left to do.
-pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+pub(super) fn restore_certificates(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
     let joined = ledger.joined_by_archive().filter(|c| ledger.started.contains(&c.host));
     let mut begun = ledger.restorable_certificates().chain(joined);

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, seen};
+use super::view::{MarkState, gateway_views, mark_state, poll_gateways};
 use crate::assess::safety::directory_objections;
 use crate::execute::event::Look;
 use crate::execute::state::State;
@@ -22,18 +22,18 @@ use crate::ports::StoreContent;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId, StoreId};
 
-pub(super) fn look(state: &State, at: Timestamp, host: &HostName, stores: &BTreeSet<StoreId>) -> Look {
+pub(super) fn build_poll(state: &State, at: Timestamp, host: &HostName, stores: &BTreeSet<StoreId>) -> Look {
     let queries =
         [Query::Liveness, Query::Nodes, Query::ReplicaCounts(stores.iter().copied().collect::<Vec<_>>())];
     // Gossip forgets the address of a node that is down, but its stores keep it.
     let with_stores = [&queries[..], &[Query::Stores]].concat();
 
-    let mut look = ask(state, at, &with_stores, &queries);
+    let mut look = poll_gateways(state, at, &with_stores, &queries);
     look.hosts.push(host.clone());
     look
 }
 
-pub(super) fn judge(
+pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     host: &HostName,
     nodes: &[NodeId],
@@ -55,7 +55,7 @@ pub(super) fn judge(
     if let Err(verdict) = require_no_listener(ctx, host) {
         return verdict;
     }
-    if let Some(verdict) = not_removed(ctx, host, nodes, stores) {
+    if let Some(verdict) = block_unless_removed(ctx, host, nodes, stores) {
         return verdict;
     }
     if let Some(verdict) = stop_if_address_reused(ctx, host, nodes) {
@@ -89,12 +89,12 @@ fn directories_left(
             Fact::Known(StoreContent::InUse(names)) => names,
             Fact::Unknown(why) => {
                 let problem = format!("{} of host {host} is unknown: {why}", directory.path);
-                return Err(verdict::gate(ctx, vec![problem]));
+                return Err(verdict::await_preconditions(ctx, vec![problem]));
             }
         };
 
         // Files may be missing if an earlier attempt has cleared them.
-        if let Some(why) = differs(directory, names, ctx.state.ledger.attempted) {
+        if let Some(why) = difference_from_consent(directory, names, ctx.state.ledger.attempted) {
             let message = format!("host {host}: {why}; nothing more was cleared");
             let advice = "make a new plan, which lists the current files".to_owned();
             return Err(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
@@ -120,7 +120,11 @@ fn require_no_listener(ctx: &mut Ctx<'_>, host: &HostName) -> Result<(), Verdict
 
 /// Describes how a directory differs from the listing that the user consented to. If `tried` is set, missing
 /// files are accepted, because an earlier attempt may have cleared them.
-pub(super) fn differs(directory: &OldDirectory, names: &[String], tried: bool) -> Option<String> {
+pub(super) fn difference_from_consent(
+    directory: &OldDirectory,
+    names: &[String],
+    tried: bool,
+) -> Option<String> {
     let listed: BTreeSet<&String> = directory.entries.iter().map(|e| &e.name).collect();
     let there: BTreeSet<&String> = names.iter().collect();
     let path = &directory.path;
@@ -140,37 +144,37 @@ pub(super) fn differs(directory: &OldDirectory, names: &[String], tried: bool) -
 }
 
 /// Returns a wait or a stop unless the nodes are proven to be removed.
-fn not_removed(
+fn block_unless_removed(
     ctx: &mut Ctx<'_>,
     host: &HostName,
     nodes: &[NodeId],
     stores: &BTreeSet<StoreId>,
 ) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     for node in nodes {
         let up = views
             .iter()
-            .filter_map(|v| v.row(*node))
+            .filter_map(|v| v.liveness_of(*node))
             .any(|(row, now)| row.expiration.is_none_or(|e| e > now));
-        match bit(ctx.looked, *node, needed) {
-            Bit::Set if !up => {}
-            Bit::Unclear => {
-                return Some(verdict::patience(
+        match mark_state(ctx.looked, *node, needed) {
+            MarkState::Set if !up => {}
+            MarkState::Unclear => {
+                return Some(verdict::wait_or_time_out(
                     ctx,
                     format!("{needed} members to confirm that {node} is removed"),
                 ));
             }
-            Bit::Set | Bit::Clear => {
+            MarkState::Set | MarkState::Clear => {
                 let message = format!("{node} is no longer removed; its data on host {host} was not touched");
                 return Some(Verdict::stop(StopReason::GateClosed, message));
             }
         }
     }
 
-    let counts: Vec<u64> = views.iter().filter_map(|v| v.count(stores)).map(|(n, _)| n).collect();
+    let counts: Vec<u64> = views.iter().filter_map(|v| v.replica_count(stores)).map(|(n, _)| n).collect();
     if counts.len() < needed {
-        return Some(verdict::patience(
+        return Some(verdict::wait_or_time_out(
             ctx,
             format!("{needed} members to count the replicas on {}", names(&ctx.state.ledger, nodes)),
         ));
@@ -186,7 +190,7 @@ fn not_removed(
 
 /// Stops the operation if a node other than the removed `nodes` has the host's address.
 fn stop_if_address_reused(ctx: &Ctx<'_>, host: &HostName, nodes: &[NodeId]) -> Option<Verdict> {
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     let address = ctx.state.ledger.plan.request.inventory.hosts.get(host).map(|h| &h.address);
     let live = views.iter().filter_map(|v| v.nodes()).flatten().find(|row| {
         row.address.as_ref() == address && row.is_live == Some(true) && !nodes.contains(&row.node_id)

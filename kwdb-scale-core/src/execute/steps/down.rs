@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::verdict::Ctx;
-use super::view::{seen, successor};
+use super::view::{gateway_views, successor};
 use crate::execute::state::Down;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult};
@@ -16,21 +16,21 @@ use crate::topology::NodeId;
 /// and older releases every 4.5 s for 9 s.
 const LEAST_EXPIRY: SignedDuration = SignedDuration::from_millis(7_500);
 /// Allowance for clock differences between members.
-const MARGIN: SignedDuration = SignedDuration::from_millis(50);
+const CLOCK_MARGIN: SignedDuration = SignedDuration::from_millis(50);
 
 /// Returns the number of members that report the node's liveness as expired.
-pub(super) fn expired(ctx: &Ctx<'_>, node: NodeId) -> usize {
-    let views = seen(ctx.looked);
-    let rows = views.iter().filter_map(|view| view.row(node));
+pub(super) fn count_expired_views(ctx: &Ctx<'_>, node: NodeId) -> usize {
+    let views = gateway_views(ctx.looked);
+    let rows = views.iter().filter_map(|view| view.liveness_of(node));
     rows.filter(|(row, now)| row.expiration.is_some_and(|e| e <= *now)).count()
 }
 
 /// Returns the time until the node's liveness has expired for every member that answered.
 pub(super) fn expires_in(ctx: &Ctx<'_>, node: NodeId) -> SignedDuration {
-    let views = seen(ctx.looked);
-    let rows = views.iter().filter_map(|view| view.row(node));
+    let views = gateway_views(ctx.looked);
+    let rows = views.iter().filter_map(|view| view.liveness_of(node));
     let left = rows.filter_map(|(row, now)| Some(row.expiration?.duration_since(now)));
-    left.max().unwrap_or_default().saturating_add(MARGIN)
+    left.max().unwrap_or_default().saturating_add(CLOCK_MARGIN)
 }
 
 /// Updates the node's state from this poll.
@@ -41,8 +41,8 @@ pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     let ended_there = ledger.ended_there.contains(&node);
 
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
-    let answers = seen(ctx.looked).iter().filter(|view| view.row(node).is_some()).count();
-    let expired = expired(ctx, node);
+    let answers = gateway_views(ctx.looked).iter().filter(|view| view.liveness_of(node).is_some()).count();
+    let expired = count_expired_views(ctx, node);
     let is_replaced = successor(ctx, node).is_some();
 
     let at = ctx.at;
@@ -71,13 +71,13 @@ pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
 }
 
 /// Resets the node's state just before its stop command, and remembers when its process started.
-pub(super) fn begins(ctx: &mut Ctx<'_>, node: NodeId) {
+pub(super) fn reset_before_stop(ctx: &mut Ctx<'_>, node: NodeId) {
     let started_at = ctx.obs.nodes.get(&node).and_then(|n| n.started_at.known().copied());
     ctx.state.run.down.insert(node, Down { started_at, ..Down::default() });
 }
 
 /// Returns `true` if the node's stop command succeeded in this run.
-pub(super) fn is_told(ctx: &Ctx<'_>, node: NodeId) -> bool {
+pub(super) fn was_told_to_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
     ctx.state.run.down.get(&node).is_some_and(|down| down.is_told)
 }
 
@@ -95,7 +95,7 @@ pub(super) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
 /// Returns the time until which a stopped node must stay down: the policy's `stays_down` after its liveness
 /// expired. If its host has continuously shown the process as exited, counts from the earliest possible
 /// expiry instead, if that is sooner.
-pub(super) fn stays_until(ctx: &Ctx<'_>, node: NodeId) -> Timestamp {
+pub(super) fn must_stay_down_until(ctx: &Ctx<'_>, node: NodeId) -> Timestamp {
     let stays_down = ctx.state.policy().stays_down;
     let down = ctx.state.run.down.get(&node);
     let since_expiry = later(down.and_then(|d| d.expired_since).unwrap_or(ctx.at), stays_down);

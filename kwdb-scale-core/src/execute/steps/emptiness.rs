@@ -10,9 +10,9 @@ use jiff::Timestamp;
 
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{self, Bit, bit, seen};
+use super::view::{self, MarkState, gateway_views, mark_state};
 use crate::execute::event::{Look, Progress};
-use crate::execute::moves::nudge::{self, LISTED};
+use crate::execute::moves::nudge::{self, MAX_LISTED};
 use crate::execute::state::{State, scan_pause};
 use crate::execute::work::Removal;
 use crate::journal::StopReason;
@@ -44,19 +44,19 @@ pub(super) enum Count {
 }
 
 /// Returns the stores that the nodes had when the plan was made.
-pub(super) fn pinned(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
+pub(super) fn planned_stores(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
     nodes.iter().filter_map(|n| plan.leaving(*n)).flat_map(|l| l.stores.iter().copied()).collect()
 }
 
 /// Returns a poll with the queries of the proof. `first` goes to the first member, and must include the liveness.
-pub(super) fn look(
+pub(super) fn build_poll(
     state: &State,
     work: &Removal,
     at: Timestamp,
     nodes: &[NodeId],
     mut first: Vec<Query>,
 ) -> Look {
-    let count = Query::ReplicaCounts(pinned(&state.ledger.plan, nodes).into_iter().collect());
+    let count = Query::ReplicaCounts(planned_stores(&state.ledger.plan, nodes).into_iter().collect());
     let is_due = work.moves.watch.scan_due(at);
     let asks_both = is_due && work.is_confirming;
 
@@ -68,7 +68,7 @@ pub(super) fn look(
         further.push(count);
     }
 
-    let mut look = view::ask(state, at, &first, &further);
+    let mut look = view::poll_gateways(state, at, &first, &further);
     if asks_both {
         look.statuses = state.gateways(at).into_iter().map(|via| (via.clone(), nodes.to_vec())).collect();
     }
@@ -76,20 +76,24 @@ pub(super) fn look(
 }
 
 /// Returns a wait or a stop unless two members report that all nodes are still marked.
-pub(super) fn unless_marked(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Option<Verdict> {
+pub(super) fn block_unless_marked(
+    ctx: &mut Ctx<'_>,
+    work: &mut Removal,
+    nodes: &[NodeId],
+) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
-    let mut bits = nodes.iter().map(|id| (*id, bit(ctx.looked, *id, needed)));
-    let (id, bit) = bits.find(|(_, bit)| *bit != Bit::Set)?;
-    if bit == Bit::Clear {
-        return Some(recommissioned(ctx, id));
+    let mut marks = nodes.iter().map(|id| (*id, mark_state(ctx.looked, *id, needed)));
+    let (id, mark) = marks.find(|(_, mark)| *mark != MarkState::Set)?;
+    if mark == MarkState::Clear {
+        return Some(stop_for_recommission(ctx, id));
     }
 
     work.samples.reset();
     let name = name(&ctx.state.ledger, id);
-    Some(verdict::patience(ctx, format!("{needed} members to confirm that {name} is still marked")))
+    Some(verdict::wait_or_time_out(ctx, format!("{needed} members to confirm that {name} is still marked")))
 }
 
-pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
+pub(super) fn stop_for_recommission(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     Verdict::stop_with(
         StopReason::Recommissioned,
         format!("{} was recommissioned by someone else during the operation", name(&ctx.state.ledger, node)),
@@ -107,9 +111,12 @@ impl Counts {
         let was_asked = ctx.looked.replies.iter().any(|r| matches!(r.query, Query::ReplicaCounts(_)));
         if was_asked {
             let pause = scan_pause(ctx.state);
-            work.moves.watch.scanned(ctx.at, pause);
+            work.moves.watch.record_scan(ctx.at, pause);
         }
-        Self { was_asked, answers: seen(ctx.looked).iter().filter_map(|view| view.count(stores)).collect() }
+        Self {
+            was_asked,
+            answers: gateway_views(ctx.looked).iter().filter_map(|view| view.replica_count(stores)).collect(),
+        }
     }
 
     /// Returns the count of the first member that answered.
@@ -118,7 +125,7 @@ impl Counts {
     }
 
     /// Reports progress, and starts the proof again unless every count is zero.
-    pub(super) fn judge(&self, ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Count {
+    pub(super) fn record_progress(&self, ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Count {
         report_bytes(ctx, work, nodes, self.left().unwrap_or(work.moves.watch.left()));
 
         let Some(&(left, server_time)) = self.answers.first() else {
@@ -127,16 +134,16 @@ impl Counts {
             }
             work.samples.reset();
             let names = names(&ctx.state.ledger, nodes);
-            return Count::Failed(verdict::patience(
+            return Count::Failed(verdict::wait_or_time_out(
                 ctx,
                 format!("a member to count the replicas on {names}"),
             ));
         };
 
-        if left > 0 || objection(ctx, nodes).is_none() {
+        if left > 0 || status_objection(ctx, nodes).is_none() {
             ctx.state.pacing.gate_since = None;
         }
-        report(ctx, work, nodes, left);
+        report_replicas(ctx, work, nodes, left);
 
         if self.answers.iter().any(|(left, _)| *left > 0) {
             work.samples.reset();
@@ -163,9 +170,9 @@ impl Counts {
             let names = names(&ctx.state.ledger, nodes);
             return Err(Verdict::Wait(format!("{needed} members to count the replicas on {names}")));
         }
-        if let Some(waiting) = objection(ctx, nodes) {
+        if let Some(waiting) = status_objection(ctx, nodes) {
             work.samples.reset();
-            return Err(verdict::patience(ctx, waiting));
+            return Err(verdict::wait_or_time_out(ctx, waiting));
         }
 
         let wanted = ctx.state.policy().samples.max(1);
@@ -184,17 +191,17 @@ impl Counts {
 }
 
 /// Records a count, and reports it if it has changed.
-fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
+fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
     // After a resume the first count is below the total, so also use the count from the time of the mark.
     let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
     let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
 
     let drain = &mut work.moves.watch;
     let has_changed = drain.left() != left;
-    drain.counted(ctx.at, left);
+    drain.record_count(ctx.at, left);
     if has_changed {
-        let (per_minute, eta) = drain.pace();
-        ctx.notify.push(Progress::Replicas { left, of: drain.of().max(held), per_minute, eta });
+        let (per_minute, eta) = drain.rate_and_eta();
+        ctx.notify.push(Progress::Replicas { left, of: drain.highest_count().max(held), per_minute, eta });
     }
 }
 
@@ -202,7 +209,7 @@ fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
 fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replicas: u64) {
     let plan = ctx.plan();
     let has_blocks = work.sizes.record_blocks(ctx.looked, nodes);
-    match logical_on(ctx, &pinned(&plan, nodes), replicas) {
+    match logical_bytes_left(ctx, &planned_stores(&plan, nodes), replicas) {
         Some(logical) => work.sizes.record_list(logical),
         None if has_blocks => {}
         None => return,
@@ -217,8 +224,8 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
     let left = work.sizes.left();
     let speed = mixed_speed(ctx.obs.rate(RECOVERY_RATE), left.series_share());
     let watch = &mut work.moves.watch;
-    let Some(of) = watch.sized(ctx.at, left.total(), speed.round() as u64) else { return };
-    ctx.notify.push(Progress::Bytes { left: left.total(), of, eta: watch.pace().1 });
+    let Some(of) = watch.record_bytes(ctx.at, left.total(), speed.round() as u64) else { return };
+    ctx.notify.push(Progress::Bytes { left: left.total(), of, eta: watch.rate_and_eta().1 });
 
     let of = work.sizes.most_series(left.series);
     if of > 0 {
@@ -231,13 +238,13 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
 }
 
 /// Returns the logical bytes of the `replicas` that are left on `stores`, if this poll has read them.
-fn logical_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
-    let rows = nudge::listed(ctx.looked)?;
+fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
+    let rows = nudge::listed_moves(ctx.looked)?;
     let sizes = ctx.details().sizes?.known()?.clone();
     let mut logical = Logical::sum(rows, |range| {
         range.replicas.iter().filter(|store| stores.contains(store)).count() as f64
     })?;
-    if rows.len() < LISTED as usize {
+    if rows.len() < MAX_LISTED as usize {
         return Some(logical);
     }
 
@@ -260,7 +267,7 @@ fn wake_for_count(ctx: &mut Ctx<'_>, work: &Removal, due: Timestamp) {
 
 /// Describes what to wait for, unless the decommission status from every queried member shows the nodes as
 /// marked and empty. Also returns `None` if the port cannot read the status.
-fn objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
+fn status_objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     ctx.looked.statuses.iter().find_map(|(gateway, answer)| {
         let statuses = match answer {
             Ok(None) => return None,

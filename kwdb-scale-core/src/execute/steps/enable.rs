@@ -5,7 +5,7 @@ use crate::journal::{Act, ActResult};
 use crate::topology::HostName;
 
 /// A failure does not stop the operation: the node runs, and a repair may be waiting.
-pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
     if matches!(ctx.state.ledger.last, Some((Act::Enable { .. }, ActResult::Done(_)))) {
         return Verdict::Done(format!("the node on {host} starts at boot"));
     }

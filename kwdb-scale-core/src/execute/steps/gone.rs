@@ -11,12 +11,15 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::emptiness::{self, Count, Counts, pinned};
+use super::emptiness::{self, Count, Counts, planned_stores};
 use super::leave::changed_identity;
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, missing, remaining, successor, unfit_members};
+use super::view::{
+    MarkState, describe_missing_nodes, health_queries, mark_state, member_problems, poll_gateways,
+    remaining_members, successor,
+};
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;
@@ -35,25 +38,25 @@ use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 use crate::zone::ZoneSet;
 
 /// Time to wait after a failed mark command, in case the liveness table shows that the mark was set anyway.
-const SHOWS: SignedDuration = SignedDuration::from_secs(5);
+const MARK_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
 /// One round of the servers' scanners, plus jitter. The repair may begin this long after a store counts as
 /// dead.
-const SCANNER: SignedDuration = SignedDuration::from_mins(20);
+const SCANNER_ROUND: SignedDuration = SignedDuration::from_mins(20);
 /// Time without progress after which the wait names the member that may be delaying the repair.
-const IDLE: SignedDuration = SignedDuration::from_mins(1);
+const EXPLAIN_IDLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
-fn settings() -> Query {
+fn time_until_dead_query() -> Query {
     Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()])
 }
 
-pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
+pub(super) fn build_mark_poll(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
     let mut first = vec![Query::Liveness, Query::Nodes, Query::Stores];
     if gate.reads_health {
         first = health_queries().to_vec();
     }
-    first.push(settings());
+    first.push(time_until_dead_query());
 
-    let mut look = ask(state, at, &first, &[Query::Liveness]);
+    let mut look = poll_gateways(state, at, &first, &[Query::Liveness]);
     if gate.reads_health {
         ask_every_member(state, &mut look);
         look.processes.extend(nodes.iter().filter_map(|n| state.stop_target(*n, at)));
@@ -71,23 +74,24 @@ pub(super) fn ask_every_member(state: &State, look: &mut Look) {
     }
 }
 
-pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
+pub(super) fn decide_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
-    let bits: Vec<Bit> = nodes.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
+    let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
     let list = names(&ctx.state.ledger, nodes);
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
-    if bits.iter().all(|b| *b == Bit::Set) && ours {
+    if marks.iter().all(|b| *b == MarkState::Set) && ours {
         return Verdict::Done(format!(
             "{list} {} marked (confirmed by {needed} members)",
             verb(nodes, "is", "are")
         ));
     }
-    if bits.contains(&Bit::Unclear) {
+    if marks.contains(&MarkState::Unclear) {
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }
 
-    let lately = ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < SHOWS);
+    let lately =
+        ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < MARK_SHOWS_WITHIN);
     match &ctx.state.ledger.last {
         Some((Act::MarkGone { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
             return Verdict::Wait(format!("{needed} members to see the mark of {list}"));
@@ -101,13 +105,13 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         _ => {}
     }
 
-    if let Some(verdict) = alive(ctx, nodes) {
+    if let Some(verdict) = stop_if_alive(ctx, nodes) {
         return verdict;
     }
     if let Some(why) = changed_identity(ctx, nodes) {
         return Verdict::stop(StopReason::GateClosed, why);
     }
-    if let Some(verdict) = not_known_yet(ctx, nodes) {
+    if let Some(verdict) = await_stores_counted_dead(ctx, nodes) {
         return verdict;
     }
 
@@ -116,17 +120,17 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         return Verdict::Again;
     }
     let leaving: BTreeSet<NodeId> = nodes.iter().copied().collect();
-    let mut why = unfit_members(ctx, &leaving);
-    why.extend(without_majority(ctx));
+    let mut why = member_problems(ctx, &leaving);
+    why.extend(majority_problems(ctx));
     if !why.is_empty() {
-        return verdict::gate(ctx, why);
+        return verdict::await_preconditions(ctx, why);
     }
     verdict::attempt(ctx, Act::MarkGone { nodes: nodes.to_vec() }, &format!("marking {list}"))
 }
 
 /// Returns a verdict if a supposedly dead node is running: a member sees it live, or its host shows its
 /// process.
-fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+fn stop_if_alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let by = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
         by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
@@ -161,7 +165,7 @@ fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
 
 /// Unless a new host has joined, waits until every member considers the dead nodes' stores dead. Before that,
 /// a member would remove live replicas instead of dead ones.
-fn not_known_yet(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+fn await_stores_counted_dead(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     if !ctx.state.ledger.plan.change.add.is_empty() {
         return None;
     }
@@ -170,15 +174,15 @@ fn not_known_yet(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
         if let Fact::Unknown(why) = until {
             let dead = names(&ctx.state.ledger, nodes);
             let waiting = format!("{node} to report when it counts the stores of {dead} as dead ({why})");
-            return Some(verdict::patience(ctx, waiting));
+            return Some(verdict::wait_or_time_out(ctx, waiting));
         }
     }
-    last_to_know(ctx, nodes).map(Verdict::Wait)
+    describe_last_unaware_member(ctx, nodes).map(Verdict::Wait)
 }
 
 /// Describes the wait for the last member to consider the dead nodes' stores dead. Returns `None` if all
 /// members already do.
-fn last_to_know(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
+fn describe_last_unaware_member(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     let known = |(node, until): (NodeId, Fact<Timestamp>)| until.known().map(|until| (*until, node));
     let (until, node) = unaware(ctx.obs, nodes).into_iter().filter_map(known).max()?;
     Some(format!(
@@ -190,8 +194,8 @@ fn last_to_know(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
 }
 
 /// Describes the ranges that have no live majority, or the reason why that is unknown.
-fn without_majority(ctx: &Ctx<'_>) -> Vec<String> {
-    let missing = missing(ctx);
+fn majority_problems(ctx: &Ctx<'_>) -> Vec<String> {
+    let missing = describe_missing_nodes(ctx);
     if !missing.is_empty() {
         return missing;
     }
@@ -217,39 +221,41 @@ fn list_first_ranges(ctx: &Ctx<'_>, ranges: &[RangeId]) -> String {
     ranges.iter().take(limit).map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn look_repair(state: &State, work: &Removal, at: Timestamp, nodes: &[NodeId]) -> Look {
+pub(super) fn build_repair_poll(state: &State, work: &Removal, at: Timestamp, nodes: &[NodeId]) -> Look {
     let mut first = if work.moves.watch.scan_due(at) {
         health_queries().to_vec()
     } else {
         vec![Query::Liveness, Query::Nodes, Query::Stores]
     };
-    first.push(settings());
+    first.push(time_until_dead_query());
 
-    let mut look = emptiness::look(state, work, at, nodes, first);
-    let stores = pinned(&state.ledger.plan, nodes).into_iter().collect();
+    let mut look = emptiness::build_poll(state, work, at, nodes, first);
+    let stores = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     work.moves.ask_for_short(at, &state.gateways(at), stores, &mut look);
     look
 }
 
-pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Verdict {
-    if let Some(verdict) = emptiness::unless_marked(ctx, work, nodes) {
+pub(super) fn decide_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Verdict {
+    if let Some(verdict) = emptiness::block_unless_marked(ctx, work, nodes) {
         return verdict;
     }
     note_returned(ctx, nodes);
 
-    let stores = pinned(&ctx.plan(), nodes);
+    let stores = planned_stores(&ctx.plan(), nodes);
     let counts = Counts::read(ctx, work, &stores);
-    let hindered = hindered(ctx, nodes, counts.was_asked);
+    let hindered = report_hindrance(ctx, nodes, counts.was_asked);
     let ranges = if counts.was_asked { Ranges::read(ctx, &stores) } else { Ranges::default() };
-    send(ctx, &mut work.moves, &ranges, counts.left(), counts.was_asked, hindered.is_some());
+    request_repairs(ctx, &mut work.moves, &ranges, counts.left(), counts.was_asked, hindered.is_some());
 
-    let server_time = match counts.judge(ctx, work, nodes) {
+    let server_time = match counts.record_progress(ctx, work, nodes) {
         Count::Skipped => {
-            let waiting = stall::waiting(ctx, &work.moves, nodes, work.moves.watch.left());
+            let waiting = stall::wait_for_replicas(ctx, &work.moves, nodes, work.moves.watch.left());
             return hindered.map_or(waiting, Verdict::Wait);
         }
         Count::Failed(verdict) => return verdict,
-        Count::Left(left) => return moving(ctx, &mut work.moves, left, nodes, &ranges, hindered),
+        Count::Left(left) => {
+            return wait_unless_stalled(ctx, &mut work.moves, left, nodes, &ranges, hindered);
+        }
         Count::Zero(server_time) => server_time,
     };
 
@@ -324,7 +330,7 @@ fn has_surplus_voters(range: &RangeRow, zones: &ZoneSet, members: usize) -> bool
 }
 
 /// Asks servers to process ranges before their scanners would, unless the repair is `hindered`.
-fn send(
+fn request_repairs(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
     ranges: &Ranges,
@@ -356,15 +362,15 @@ fn send(
         only_drops: moves.only_drops,
         wanted: &|row| moves.short.contains(&row.range.range_id),
     };
-    ctx.send(|sender| moves.nudges.judge(sender, &moving));
+    ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
 /// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
 /// dead nodes stay marked meanwhile.
-fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
-    let mut why = unfit_others(ctx, nodes);
+fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
+    let mut why = problems_of_other_members(ctx, nodes);
     if scanned {
-        why.extend(without_majority(ctx));
+        why.extend(majority_problems(ctx));
     }
     let first = why.first()?.clone();
 
@@ -378,9 +384,9 @@ fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String
 }
 
 /// Describes the members that are down, draining or not live, and the nodes that the gateway does not know.
-fn unfit_others(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
-    let others = remaining(ctx).filter(|node| !nodes.contains(&node.id));
-    others.filter_map(|node| describe_if_unhealthy(ctx, node)).chain(missing(ctx)).collect()
+fn problems_of_other_members(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
+    let others = remaining_members(ctx).filter(|node| !nodes.contains(&node.id));
+    others.filter_map(|node| describe_if_unhealthy(ctx, node)).chain(describe_missing_nodes(ctx)).collect()
 }
 
 fn describe_if_unhealthy(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
@@ -408,7 +414,7 @@ fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
 
 /// Waits while the remaining replicas are being replaced. If they stall, stops the operation with an
 /// explanation.
-fn moving(
+fn wait_unless_stalled(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
     left: u64,
@@ -417,20 +423,26 @@ fn moving(
     hindered: Option<String>,
 ) -> Verdict {
     let limit = ctx.state.policy().stall_after;
-    moves.watch.copying(ctx.at, &ranges.on_dead);
+    moves.watch.record_copies(ctx.at, &ranges.on_dead);
     let idle = moves.watch.idle(ctx.at);
 
     // Most repairs finish before the last member considers the stores dead, so mention that member only when
     // replicas have stopped moving.
-    let unaware = || if idle >= IDLE.min(limit / 2) { last_to_know(ctx, nodes) } else { None };
+    let unaware = || {
+        if idle >= EXPLAIN_IDLE_AFTER.min(limit / 2) {
+            describe_last_unaware_member(ctx, nodes)
+        } else {
+            None
+        }
+    };
     let waiting = match hindered.clone().or_else(unaware) {
         Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
-        None => stall::waiting(ctx, moves, nodes, left),
+        None => stall::wait_for_replicas(ctx, moves, nodes, left),
     };
 
     // This is no stall yet if a member starts its repairs only once it considers the stores dead.
     let may_begin_later = match (dead_for_all(ctx.obs, nodes), &ctx.obs.server_time) {
-        (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER) > *now,
+        (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER_ROUND) > *now,
         _ => idle < limit.saturating_mul(2),
     };
     let has_begun = moves.watch.copies().keep_failing();
@@ -438,7 +450,7 @@ fn moving(
         return waiting;
     }
 
-    let verdict = stall::stalled(ctx, moves, left, nodes, &ranges.on_dead, "been replaced");
+    let verdict = stall::stop_with_diagnosis(ctx, moves, left, nodes, &ranges.on_dead, "been replaced");
     let Verdict::Stop(mut stopped) = verdict else { return verdict };
     if let Some(why) = hindered {
         stopped.reason = StopReason::GateClosed;
@@ -451,7 +463,7 @@ fn moving(
 
 /// Returns a wait or a stop if a removed node is running again. It has no replicas, and the user has to stop
 /// it.
-pub(super) fn runs_again(ctx: &Ctx<'_>) -> Option<Verdict> {
+pub(super) fn block_if_running_again(ctx: &Ctx<'_>) -> Option<Verdict> {
     let gone = ctx.state.ledger.plan.gone();
     let by = seen_alive(ctx.obs, &gone);
     let (id, _) = by.first()?;

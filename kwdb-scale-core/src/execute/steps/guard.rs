@@ -20,7 +20,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, remaining, unfit};
+use super::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways, remaining_members};
 use super::{leave, rivals};
 use crate::execute::event::Look;
 use crate::execute::moves::urgent::Wanted;
@@ -38,7 +38,7 @@ use crate::topology::{NodeId, RangeId};
 
 /// Time after the start of the step during which ranges are counted more often. Ranges that we send to the
 /// replicate queues have dropped their replicas by then.
-const YOUNG: SignedDuration = SignedDuration::from_mins(1);
+const FREQUENT_COUNTS_FOR: SignedDuration = SignedDuration::from_mins(1);
 
 /// Returns `true` while the operation must keep running, because a node is marked and ranges may still drop
 /// replicas.
@@ -60,13 +60,13 @@ pub(in crate::execute) fn is_needed(state: &State) -> bool {
     }
 }
 
-pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
+pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
     let guard = &work.guard;
     let withdrawn = !state.ledger.withdrawn.is_empty();
     let mut look = if withdrawn {
-        ask(state, at, &health_queries(), &[Query::Liveness])
+        poll_gateways(state, at, &health_queries(), &[Query::Liveness])
     } else {
-        leave::look_empty(state, work, at, nodes)
+        leave::build_emptying_poll(state, work, at, nodes)
     };
     if guard.is_over && !withdrawn {
         return look;
@@ -87,11 +87,11 @@ pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeI
             look.asks.push((gateway.sql_address.clone(), Query::Liveness));
         }
     }
-    guard.urgent.ask(first, &mut look);
+    guard.urgent.add_lookup(first, &mut look);
     look
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. })) {
         // The last action succeeded, so reset the retry count for the next one.
         ctx.state.pacing.tries = 0;
@@ -99,16 +99,18 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) ->
     }
 
     if !ctx.state.ledger.withdrawn.is_empty() {
-        return withdrawn(ctx, work, nodes);
+        return decide_while_recommissioned(ctx, work, nodes);
     }
-    if let Some(verdict) = mark_to_be_seen(ctx, nodes).or_else(|| watch(ctx, &mut work.guard, nodes)) {
+    if let Some(verdict) =
+        await_visible_mark(ctx, nodes).or_else(|| protect_shrinking_ranges(ctx, &mut work.guard, nodes))
+    {
         return verdict;
     }
-    if let Some(verdict) = rivals::judge(ctx, &mut work.guard, nodes) {
+    if let Some(verdict) = rivals::resolve_race(ctx, &mut work.guard, nodes) {
         return verdict;
     }
 
-    let verdict = leave::judge_empty(ctx, work, nodes);
+    let verdict = leave::decide_emptying(ctx, work, nodes);
     if work.guard.is_over { verdict } else { hold_while_guarding(&work.guard, verdict) }
 }
 
@@ -136,33 +138,34 @@ fn hold_while_guarding(guard: &Guard, verdict: Verdict) -> Verdict {
 }
 
 /// Returns a wait until the members see a mark that was just set again.
-fn mark_to_be_seen(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+fn await_visible_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let done = matches!(
         &ctx.state.ledger.last,
         Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_)))
     );
     let needed = ctx.state.views_needed();
-    let seen = nodes.iter().all(|n| bit(ctx.looked, *n, needed) == Bit::Set);
-    (done && !seen && is_recent(ctx)).then(|| {
+    let seen = nodes.iter().all(|n| mark_state(ctx.looked, *n, needed) == MarkState::Set);
+    (done && !seen && has_acted_recently(ctx)).then(|| {
         Verdict::Wait(format!("{needed} members to see the mark of {}", names(&ctx.state.ledger, nodes)))
     })
 }
 
-fn is_recent(ctx: &Ctx<'_>) -> bool {
+fn has_acted_recently(ctx: &Ctx<'_>) -> bool {
     let limit = ctx.state.policy().act_deadline;
     ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < limit)
 }
 
 /// Counts the ranges that are dropping replicas, and recommissions the leaving nodes if a remaining member is
 /// down or draining.
-fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
+fn protect_shrinking_ranges(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
     if guard.is_over {
         return None;
     }
     count_shrinking(ctx, guard, nodes);
     let left = guard.left.clone()?;
-    let troubles: Vec<(NodeId, String)> =
-        remaining(ctx).filter_map(|n| trouble(ctx, n).map(|why| (n.id, why))).collect();
+    let troubles: Vec<(NodeId, String)> = remaining_members(ctx)
+        .filter_map(|n| describe_if_down_or_draining(ctx, n).map(|why| (n.id, why)))
+        .collect();
 
     if left.ranges.is_empty() {
         guard.urgent.pause();
@@ -181,9 +184,9 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
 
     if let Some((_, why)) = troubles.first() {
         guard.urgent.pause();
-        return take_back(ctx, guard, nodes, why);
+        return recommission_live_nodes(ctx, guard, nodes, why);
     }
-    send(ctx, guard, nodes, &left);
+    request_replica_drops(ctx, guard, nodes, &left);
     None
 }
 
@@ -195,7 +198,7 @@ fn count_shrinking(ctx: &Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) {
     guard.left = Some(found);
 
     // At first, counting may take half of the time, because this phase is short.
-    let is_young = ctx.at.duration_since(ctx.entered()) < YOUNG;
+    let is_young = ctx.at.duration_since(ctx.entered()) < FREQUENT_COUNTS_FOR;
     let pause = if is_young { ctx.state.pacing.scan_took } else { scan_pause(ctx.state) };
     guard.next_count = Some(later(ctx.at, pause));
 }
@@ -218,7 +221,7 @@ fn await_heartbeats(
     troubles: &[(NodeId, String)],
 ) -> Option<Verdict> {
     let expirations: BTreeMap<NodeId, Timestamp> =
-        remaining(ctx).filter_map(|n| Some((n.id, *n.expiration.known()?))).collect();
+        remaining_members(ctx).filter_map(|n| Some((n.id, *n.expiration.known()?))).collect();
     let mut unproven = guard.unproven.take().unwrap_or_else(|| expirations.clone());
     unproven.retain(|node, expired| expirations.get(node).is_none_or(|now| now <= expired));
 
@@ -232,12 +235,12 @@ fn await_heartbeats(
     };
 
     // If no leaving node can return either, waiting for the lost member's heartbeat protects nothing.
-    let verdict = take_back(ctx, guard, nodes, why);
+    let verdict = recommission_live_nodes(ctx, guard, nodes, why);
     guard.is_over = verdict.is_none();
     verdict
 }
 
-fn trouble(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
+fn describe_if_down_or_draining(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
     let name = name(&ctx.state.ledger, node.id);
     if node.is_healthy() == Fact::Known(false) {
         return Some(format!("{name} is down"));
@@ -250,14 +253,14 @@ fn is_up(ctx: &Ctx<'_>, node: NodeId) -> bool {
 }
 
 fn is_marked_and_down(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    bit(ctx.looked, node, ctx.state.views_needed()) == Bit::Set
+    mark_state(ctx.looked, node, ctx.state.views_needed()) == MarkState::Set
         && ctx.obs.nodes.get(&node).is_some_and(|n| n.is_healthy() == Fact::Known(false))
 }
 
 /// Sends the ranges that must drop replicas to their queues, once all members show the mark.
-fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking) {
+fn request_replica_drops(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking) {
     let needed = ctx.state.views_needed();
-    let shown = nodes.iter().all(|n| bit(ctx.looked, *n, needed) == Bit::Set);
+    let shown = nodes.iter().all(|n| mark_state(ctx.looked, *n, needed) == MarkState::Set);
     // If a concurrent operation has just marked a node, one of the two is about to recommission, and these
     // ranges may then need all their replicas.
     if !shown || guard.rivals.is_fresh(ctx.at) {
@@ -269,12 +272,17 @@ fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking
         .iter()
         .map(|r| Wanted { range: r.range, kind: r.kind, voters: r.voters.clone() })
         .collect();
-    ctx.send(|sender| guard.urgent.judge(sender, &wanted));
+    ctx.send(|sender| guard.urgent.send_due(sender, &wanted));
 }
 
 /// Recommissions the live leaving nodes. A dead one stays marked, because otherwise nothing would repair its
 /// ranges.
-fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) -> Option<Verdict> {
+fn recommission_live_nodes(
+    ctx: &mut Ctx<'_>,
+    guard: &mut Guard,
+    nodes: &[NodeId],
+    why: &str,
+) -> Option<Verdict> {
     let can_come_back = ctx.state.ledger.withdrawable();
     let live: Vec<NodeId> =
         nodes.iter().copied().filter(|n| can_come_back.contains(n) && is_up(ctx, *n)).collect();
@@ -302,7 +310,7 @@ fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) 
 
 /// Returns the ranges that have dropped replicas and need them back, and the number of replicas that they
 /// lack. Omits ranges that have all their voters, even if one is down, because the queue cannot help them.
-fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
+fn ranges_to_regrow(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
     let health = range_health(ctx.obs, members, &BTreeSet::new());
     let need: BTreeMap<RangeId, u32> =
         health.known().into_iter().flat_map(|h| &h.under_replicated).map(|u| (u.range, u.need)).collect();
@@ -321,7 +329,7 @@ fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
 
 /// Handles the time after a temporary recommission: waits until the cluster is healthy, then marks the nodes
 /// again.
-fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+fn decide_while_recommissioned(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
 
     // A repair may have marked a node since. Recommissioning it would turn it into a dead member again.
@@ -329,14 +337,14 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
     taken_back.retain(|node| !is_marked_and_down(ctx, *node));
 
     let list = names(&ctx.state.ledger, &taken_back);
-    let bits: Vec<Bit> = taken_back.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
-    let is_clear = bits.iter().all(|b| *b == Bit::Clear);
+    let marks: Vec<MarkState> = taken_back.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
+    let is_clear = marks.iter().all(|b| *b == MarkState::Clear);
     work.guard.is_withdrawn = is_clear;
 
-    let trouble = remaining(ctx).find_map(|node| trouble(ctx, node));
+    let trouble = remaining_members(ctx).find_map(|node| describe_if_down_or_draining(ctx, node));
     if !is_clear && trouble.is_some() {
         let done = matches!(&ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
-        if done && is_recent(ctx) {
+        if done && has_acted_recently(ctx) {
             return Verdict::Wait(format!(
                 "{needed} members to see that {list} {} no longer marked",
                 verb(&taken_back, "is", "are")
@@ -345,7 +353,7 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
         let act = Act::Recommission { nodes: taken_back };
         return verdict::attempt(ctx, act, &format!("recommissioning {list}"));
     }
-    if bits.contains(&Bit::Unclear) {
+    if marks.contains(&MarkState::Unclear) {
         return Verdict::Wait(format!(
             "{needed} members to agree on whether {list} {} marked",
             verb(&taken_back, "is", "are")
@@ -360,12 +368,12 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
 fn mark_again_when_healthy(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], list: &str) -> Verdict {
     let needed = ctx.state.views_needed();
     // This includes nodes that stayed marked because they are down.
-    let is_set = |n: &NodeId| bit(ctx.looked, *n, needed) == Bit::Set;
+    let is_set = |n: &NodeId| mark_state(ctx.looked, *n, needed) == MarkState::Set;
     let marked: BTreeSet<NodeId> = nodes.iter().copied().filter(is_set).collect();
     let counted = ctx.obs.counted_members();
 
-    let (wanted, lacking) = grown_back(ctx, counted);
-    ctx.send(|sender| work.guard.urgent.judge(sender, &wanted));
+    let (wanted, lacking) = ranges_to_regrow(ctx, counted);
+    ctx.send(|sender| work.guard.urgent.send_due(sender, &wanted));
     // Restart the timeout whenever ranges regain replicas.
     if ctx.obs.ranges.known().is_some() && work.guard.least_lacking.is_none_or(|least| lacking < least) {
         work.guard.least_lacking = Some(lacking);
@@ -374,7 +382,7 @@ fn mark_again_when_healthy(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[Node
 
     // If all nodes are marked already, skip the health check and repeat the mark, so that the journal records
     // it.
-    let why = if marked.len() < nodes.len() { unfit(ctx, &marked, counted) } else { Vec::new() };
+    let why = if marked.len() < nodes.len() { health_problems(ctx, &marked, counted) } else { Vec::new() };
     let Some(first) = why.first().cloned() else {
         ctx.state.pacing.gate_since = None;
         // Replicas have moved back meanwhile, so reset the step's state.

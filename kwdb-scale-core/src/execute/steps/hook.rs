@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::emptiness::pinned;
+use super::emptiness::planned_stores;
 use super::names::{address, name};
 use super::stop;
 use super::verdict::{Ctx, Verdict};
-use super::view::ask;
+use super::view::poll_gateways;
 use crate::execute::event::Look;
 use crate::execute::owed::Owed;
 use crate::execute::state::State;
@@ -23,7 +23,7 @@ use crate::request::NodeRef;
 use crate::rows::Query;
 use crate::topology::NodeId;
 
-fn id(ledger: &Ledger, node: &NodeRef) -> Option<NodeId> {
+fn resolve_node(ledger: &Ledger, node: &NodeRef) -> Option<NodeId> {
     match node {
         NodeRef::Id(id) => Some(*id),
         NodeRef::Host(host) => ledger.joined.get(host).copied(),
@@ -43,7 +43,7 @@ pub(super) fn add_queries(state: &State, at: Timestamp, look: &mut Look) {
     }
 }
 
-fn owed(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
+fn owed_hook(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
     let ledger = &ctx.state.ledger;
     let address = Fact::from_option(address(ledger, node), "the plan does not have this node");
     match address.map(|address| Owed::by(ctx.obs, node, address)) {
@@ -55,9 +55,9 @@ fn owed(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
 }
 
 /// Starts a planned hook, or skips it if it no longer matches the node's state.
-fn start(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
+fn start_or_skip(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
     let ledger = &ctx.state.ledger;
-    let reason = match owed(ctx, node) {
+    let reason = match owed_hook(ctx, node) {
         Err(waiting) => return waiting,
         Ok(Owed::Hook(owed)) if (owed == Hook::Joined) == (hook == Hook::Joined) => {
             return Verdict::StartHook(hook, node);
@@ -83,24 +83,24 @@ fn announces_later(ledger: &Ledger, node: NodeId) -> bool {
     ledger.plan.steps.iter().any(is_its_hook) && !has_succeeded(ledger, Hook::Joined, node)
 }
 
-pub(super) fn look(state: &State, at: Timestamp, hook: Hook, node: &NodeRef) -> Look {
+pub(super) fn build_poll(state: &State, at: Timestamp, hook: Hook, node: &NodeRef) -> Look {
     let mut look = Look::default();
     if hook == Hook::Leaving
         && let NodeRef::Id(node) = node
         && !state.ledger.plan.request.operation.is_gone()
     {
-        let count = Query::ReplicaCounts(pinned(&state.ledger.plan, &[*node]).into_iter().collect());
+        let count = Query::ReplicaCounts(planned_stores(&state.ledger.plan, &[*node]).into_iter().collect());
         let queries = [Query::Liveness, count];
-        look = ask(state, at, &queries, &queries);
+        look = poll_gateways(state, at, &queries, &queries);
     }
 
     add_queries(state, at, &mut look);
     look
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     let ledger = &ctx.state.ledger;
-    let Some(node) = id(ledger, node) else {
+    let Some(node) = resolve_node(ledger, node) else {
         return Verdict::stop(StopReason::Journal, format!("the journal does not record a join of {node}"));
     };
     let what = format!("the {hook} hook for {}", name(ledger, node));
@@ -109,7 +109,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     if ledger.plan.request.operation.is_gone() {
         return match run {
             Some(_) => Verdict::Done(format!("{what} was started; a repair does not wait for hooks")),
-            None => start(ctx, hook, node),
+            None => start_or_skip(ctx, hook, node),
         };
     }
 
@@ -121,15 +121,17 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
         }
         None if was_started_here => Verdict::AwaitHook,
         // The operation may have been resumed long after the node was proven empty.
-        _ if hook == Hook::Leaving => stop::unless_empty(ctx, node).unwrap_or_else(|| start(ctx, hook, node)),
-        _ => start(ctx, hook, node),
+        _ if hook == Hook::Leaving => {
+            stop::block_unless_empty(ctx, node).unwrap_or_else(|| start_or_skip(ctx, hook, node))
+        }
+        _ => start_or_skip(ctx, hook, node),
     }
 }
 
 /// Restarts the hooks of a repair that an earlier run did not finish. Their steps are already done.
 pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let (hook, node) = *ctx.state.run.interrupted_hooks.first()?;
-    let verdict = start(ctx, hook, node);
+    let verdict = start_or_skip(ctx, hook, node);
     if matches!(verdict, Verdict::Wait(_)) {
         // The repair continues meanwhile, but later hooks must not overtake this one.
         return matches!(ctx.state.step_at_hand(), Some(Step::Hook { .. }) | None).then_some(verdict);
@@ -145,7 +147,7 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 /// those that stay.
 ///
 /// `emptied` are the marked nodes that went down by themselves and hold no replicas.
-pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Verdict> {
+pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Verdict> {
     let state = &*ctx.state;
     let ledger = &state.ledger;
     let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
@@ -161,7 +163,7 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Ve
         candidates.filter(|(hook, node)| asked.contains(hook) && has_yet_to_start(state, *hook, *node));
 
     let may_wait = ctx.at.duration_since(ctx.entered()) < state.policy().act_deadline;
-    due.find_map(|(hook, node)| match owed(ctx, node) {
+    due.find_map(|(hook, node)| match owed_hook(ctx, node) {
         Err(waiting) => Some(waiting),
         Ok(Owed::Hook(owed)) if owed == hook => Some(Verdict::StartHook(hook, node)),
         Ok(Owed::Hook(Hook::Leaving)) if hook == Hook::Removed && may_wait => {
@@ -209,7 +211,7 @@ fn was_skipped(ledger: &Ledger, run: &HookRun) -> bool {
         return false;
     }
     ledger.plan.steps.iter().take(ledger.cursor).any(|step| match step {
-        Step::Hook { hook, node } => *hook == run.hook && id(ledger, node) == Some(run.node),
+        Step::Hook { hook, node } => *hook == run.hook && resolve_node(ledger, node) == Some(run.node),
         _ => false,
     })
 }

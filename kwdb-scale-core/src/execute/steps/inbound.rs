@@ -18,7 +18,13 @@ use crate::topology::{Address, HostName};
 use crate::version::Capabilities;
 
 /// Adds the connections from the members' hosts to a poll, until they are proven.
-pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName, look: &mut Look) {
+pub(super) fn add_connection_tests(
+    state: &State,
+    work: &Joining,
+    at: Timestamp,
+    host: &HostName,
+    look: &mut Look,
+) {
     if !work.reads_health || work.is_inbound_done {
         return;
     }
@@ -75,7 +81,7 @@ fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) 
             let port = format!("the {service} port {to} ({symptom})");
             ctx.note(format!(
                 "warning: host {from} cannot reach {port}, so {}; open that port",
-                harm(*service)
+                effect_of_blocked_port(*service)
             ));
             work.blocked.insert(key, format!("host {from} to reach {port}"));
         }
@@ -93,7 +99,7 @@ fn symptom(facts: &HostFacts, connection: &Reach) -> Option<&'static str> {
     }
 }
 
-fn harm(service: Service) -> &'static str {
+fn effect_of_blocked_port(service: Service) -> &'static str {
     match service {
         Service::Brpc => "time-series queries can hang or fail",
         _ => "the node gets no range, and queries through it fail",

@@ -16,7 +16,7 @@ fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
 
 /// Performs the next action of the installation. A resumed step starts again with the first action, but does
 /// not copy complete files twice.
-pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installation) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installation) -> Verdict {
     let next = match &ctx.state.ledger.last {
         Some((Act::Install { action, .. }, ActResult::Done(_))) => {
             // The failures of one action do not count against the next.
@@ -52,7 +52,7 @@ pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
 }
 
 /// Returns a stop if a check refuses a host that the operation has installed.
-pub(super) fn refusal(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
+pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
     let plan = ctx.plan();
     let findings = ctx.assess(&checks(&ctx.state.ledger, host)?).findings;
     let (refusals, warnings): (Vec<_>, Vec<_>) =
@@ -72,7 +72,7 @@ pub(super) fn refusal(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
 }
 
 /// Removes an installation whose node was never started. Returns `None` if there is none left.
-pub(super) fn judge_undo(ctx: &Ctx<'_>) -> Option<Verdict> {
+pub(super) fn remove_unused(ctx: &Ctx<'_>) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
     let (host, _) = ledger
         .installed

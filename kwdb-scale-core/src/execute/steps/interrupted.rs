@@ -9,11 +9,11 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::join::candidate;
+use super::join::find_new_node;
 use super::limits;
 use super::names::{name, names};
 use super::verdict::{Ctx, Verdict};
-use super::view::seen;
+use super::view::gateway_views;
 use crate::execute::event::{ACT_MARGIN, Begun};
 use crate::execute::state::{Stage, State};
 use crate::fact::Fact;
@@ -24,7 +24,7 @@ use crate::topology::{Address, HostName, NodeId};
 
 /// Returns the actions that may still be running. In an undo this includes every start whose node has not
 /// joined, because the node can still join after its start command has returned.
-fn open(state: &State) -> Vec<Act> {
+fn possibly_running_acts(state: &State) -> Vec<Act> {
     let mut acts = state.ledger.begun.clone();
     if state.stage == Stage::Undo {
         for step in &state.ledger.plan.steps {
@@ -89,13 +89,13 @@ fn begun_mark(state: &State, nodes: &[NodeId]) -> BegunMark {
 
 /// Returns the longest time that waiting for the interrupted actions may take.
 pub(in crate::execute) fn extra_time(state: &State) -> SignedDuration {
-    let acts = open(state);
+    let acts = possibly_running_acts(state);
     let acts = acts.iter().chain(&state.ledger.begun);
     acts.map(|act| limits::act_deadline(state, act).saturating_add(ACT_MARGIN)).max().unwrap_or_default()
 }
 
 pub(in crate::execute) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
-    open(state)
+    possibly_running_acts(state)
         .into_iter()
         .filter_map(|act| check_request(state, at, &act).map(|begun| (act, begun)))
         .collect()
@@ -145,7 +145,10 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
             if confirm_absence(ctx, act) {
                 return Ok(None);
             }
-            Err(Verdict::Wait(format!("{} to finish, in case it is still in progress", words(ctx, act))))
+            Err(Verdict::Wait(format!(
+                "{} to finish, in case it is still in progress",
+                describe_act(ctx, act)
+            )))
         }
         // The join step applies its own deadline to a starting node.
         Fact::Known(Some(what)) if is_late && !is_forward_start(ctx, act) => Err(Verdict::stop_with(
@@ -161,12 +164,12 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
         Fact::Unknown(why) if is_late => {
             ctx.note(format!(
                 "cannot check if {} is still in progress ({why}); assuming that it ended within {limit:#}",
-                words(ctx, act)
+                describe_act(ctx, act)
             ));
             Ok(Some(why))
         }
         Fact::Unknown(why) => {
-            let words = words(ctx, act);
+            let words = describe_act(ctx, act);
             Err(Verdict::Wait(format!(
                 "{words} to end, for up to {limit:#}, because that cannot be checked ({why})"
             )))
@@ -175,8 +178,8 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
 }
 
 fn live_new_node(ctx: &Ctx<'_>, host: &HostName, address: &Address) -> Option<NodeId> {
-    let views = seen(ctx.looked);
-    let mut rows = views.iter().filter_map(|view| candidate(ctx.state, view.nodes()?, host, address));
+    let views = gateway_views(ctx.looked);
+    let mut rows = views.iter().filter_map(|view| find_new_node(ctx.state, view.nodes()?, host, address));
     rows.find(|row| row.is_live == Some(true)).map(|row| row.node_id)
 }
 
@@ -194,7 +197,7 @@ fn is_forward_start(ctx: &Ctx<'_>, act: &Act) -> bool {
     matches!(act, Act::Start { .. }) && ctx.state.stage == Stage::Step
 }
 
-fn words(ctx: &Ctx<'_>, act: &Act) -> String {
+fn describe_act(ctx: &Ctx<'_>, act: &Act) -> String {
     let ledger = &ctx.state.ledger;
     match act {
         Act::Mark { nodes } | Act::MarkGone { nodes } | Act::Confirm { nodes } => {

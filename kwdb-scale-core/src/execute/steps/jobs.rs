@@ -2,7 +2,7 @@
 
 use super::names::name;
 use super::verdict::{Ctx, Verdict};
-use super::view::remaining;
+use super::view::remaining_members;
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::rows::JobRow;
@@ -19,7 +19,7 @@ pub(super) fn await_transfers(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let list =
         jobs.iter().map(|job| format!("{} {}", job.job_type, job.job_id)).collect::<Vec<_>>().join(", ");
 
-    if let Some(down) = remaining(ctx).find(|node| node.is_healthy() == Fact::Known(false)) {
+    if let Some(down) = remaining_members(ctx).find(|node| node.is_healthy() == Fact::Known(false)) {
         let name = name(&ctx.state.ledger, down.id);
         let message = format!("stopped waiting for {list}, because {name} is down");
         let advice =

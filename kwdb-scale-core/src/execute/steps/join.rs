@@ -11,7 +11,10 @@ use jiff::Timestamp;
 
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
+use super::view::{
+    count_usable_members, describe_replication, gateway_views, health_queries, poll_gateways,
+    range_problems_with_ids,
+};
 use super::{inbound, install, started};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
@@ -28,9 +31,10 @@ use crate::request::Pace;
 use crate::rows::{NodeRow, Query};
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
-const CLEAR_NEW: &str = "clear the new store if this start created its files and no process uses them";
+const CLEAR_STORE_ADVICE: &str =
+    "clear the new store if this start created its files and no process uses them";
 
-pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName) -> Look {
+pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &HostName) -> Look {
     let mut first = vec![Query::Cluster, Query::Liveness, Query::Nodes];
     if work.reads_health {
         first.extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
@@ -46,7 +50,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
         }
     }
 
-    let mut look = ask(state, at, &first, &[Query::Liveness, Query::Nodes]);
+    let mut look = poll_gateways(state, at, &first, &[Query::Liveness, Query::Nodes]);
     look.checks = checks.map(Box::new);
     if work.reads_health
         && let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host)
@@ -59,14 +63,14 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
         look.hosts.push(host.clone());
     }
 
-    inbound::look(state, work, at, host, &mut look);
-    started::look(&work.started, state.step_at_hand(), &mut look);
+    inbound::add_connection_tests(state, work, at, host, &mut look);
+    started::add_inspection(&work.started, state.step_at_hand(), &mut look);
     work.moves.ask_for_short(at, &state.gateways(at), Vec::new(), &mut look);
     look
 }
 
 /// Records the number of under-replicated ranges as progress, and asks servers to process them.
-fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
+fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
     // An empty list means that something else is wrong, or that the health is unknown. Do not record a count
     // of zero, because no later count would look like progress.
     if short.is_empty() {
@@ -78,8 +82,8 @@ fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
     let left = u64::try_from(short.len()).unwrap_or(u64::MAX);
     let ids: BTreeSet<RangeId> = short.iter().copied().collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten().filter(|range| ids.contains(&range.range_id));
-    moves.watch.counted(ctx.at, left);
-    moves.watch.copying(ctx.at, ranges);
+    moves.watch.record_count(ctx.at, left);
+    moves.watch.record_copies(ctx.at, ranges);
 
     if !ctx.looked.can_nudge || pace == Pace::Server {
         return;
@@ -94,11 +98,11 @@ fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
         only_drops: false,
         wanted: &|row| ids.contains(&row.range.range_id),
     };
-    ctx.send(|sender| moves.nudges.judge(sender, &moving));
+    ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
 /// Returns the node at `address` that is new since the plan was made, and has not joined for another host.
-pub(super) fn candidate<'a>(
+pub(super) fn find_new_node<'a>(
     state: &State,
     rows: &'a [NodeRow],
     host: &HostName,
@@ -114,7 +118,7 @@ pub(super) fn candidate<'a>(
         .max_by_key(|r| (r.is_live == Some(true), r.node_id))
 }
 
-pub(super) fn judge(
+pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
     host: &HostName,
@@ -122,20 +126,20 @@ pub(super) fn judge(
     mode: &StartMode,
     join: &[Address],
 ) -> Verdict {
-    let found = seen(ctx.looked)
+    let found = gateway_views(ctx.looked)
         .iter()
-        .find_map(|s| s.nodes().and_then(|rows| candidate(ctx.state, rows, host, address)).cloned());
+        .find_map(|s| s.nodes().and_then(|rows| find_new_node(ctx.state, rows, host, address)).cloned());
     match found {
-        Some(row) => match prove(ctx, work, host, address, mode, &row) {
+        Some(row) => match prove_membership(ctx, work, host, address, mode, &row) {
             Ok(outcome) => Verdict::Done(outcome),
             Err(verdict) => verdict,
         },
-        None => start(ctx, work, host, address, mode, join),
+        None => start_node(ctx, work, host, address, mode, join),
     }
 }
 
 /// Starts the node unless it was already started. Called while no new node is at the address.
-fn start(
+fn start_node(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
     host: &HostName,
@@ -143,7 +147,7 @@ fn start(
     mode: &StartMode,
     join: &[Address],
 ) -> Verdict {
-    if !seen(ctx.looked).iter().any(|s| s.nodes().is_some()) {
+    if !gateway_views(ctx.looked).iter().any(|s| s.nodes().is_some()) {
         return Verdict::Wait("a member to list the nodes".into());
     }
 
@@ -191,10 +195,10 @@ fn start(
     }
 
     stop_if_host_in_use(ctx, work, host, facts, listening)
-        .or_else(|| stale_join_list(ctx, host, join))
-        .or_else(|| conflicting_flags(ctx, facts))
-        .or_else(|| install::refusal(ctx, host))
-        .or_else(|| super::streams::closed_gate(ctx))
+        .or_else(|| stop_if_join_list_stale(ctx, host, join))
+        .or_else(|| block_if_flags_conflict(ctx, facts))
+        .or_else(|| install::stop_if_refused(ctx, host))
+        .or_else(|| super::streams::block_if_enabled(ctx))
         .unwrap_or_else(|| verdict::attempt(ctx, act, &format!("starting the node on host {host}")))
 }
 
@@ -205,7 +209,7 @@ fn await_appearance(host: &HostName, address: &Address) -> Verdict {
 fn stop_for_failed_start(host: &HostName, message: String, evidence: Vec<String>) -> Verdict {
     let next = vec![
         format!("read the start output and the node's log on host {host}, and fix the cause"),
-        format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
+        format!("{CLEAR_STORE_ADVICE}; then resume the operation, or make another plan"),
     ];
     Verdict::stop_with(StopReason::ActFailed, message, evidence, next)
 }
@@ -253,7 +257,7 @@ fn stop_if_host_in_use(
 
     // Files that this operation did not create may belong to a member.
     let advice = if tried && users.is_empty() {
-        format!("read the start output on host {host}; {CLEAR_NEW}, then resume")
+        format!("read the start output on host {host}; {CLEAR_STORE_ADVICE}, then resume")
     } else {
         format!("leave the files on host {host} alone; undo the operation, and make a new plan")
     };
@@ -261,7 +265,7 @@ fn stop_if_host_in_use(
 }
 
 /// Stops the operation if other operations have removed every member through which the new node would join.
-fn stale_join_list(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> Option<Verdict> {
+fn stop_if_join_list_stale(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> Option<Verdict> {
     let may_be_listed = |node: &Node| node.address.known().is_none_or(|address| join.contains(address));
     let mut members = ctx.obs.nodes.values().filter(|node| node.decommissioning != Fact::Known(true));
     if ctx.obs.membership.known().is_none() || members.any(may_be_listed) {
@@ -275,11 +279,12 @@ fn stale_join_list(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> Option<V
 }
 
 /// Compares the start flags again: hours may have passed since the preflight.
-fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
+fn block_if_flags_conflict(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
     Some(match flag_conflicts(ctx.obs, &ctx.details(), host).into_iter().next()? {
-        FlagConflict::MembersUnknown(why) => {
-            verdict::gate(ctx, vec![format!("the start flags of the members are unknown: {why}")])
-        }
+        FlagConflict::MembersUnknown(why) => verdict::await_preconditions(
+            ctx,
+            vec![format!("the start flags of the members are unknown: {why}")],
+        ),
         FlagConflict::Host { message, cure } => {
             let next = vec![cure];
             Verdict::stop_with(
@@ -294,7 +299,7 @@ fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
 
 /// Verifies that the new node at the address is a full member. Returns the step's result, or the verdict
 /// of the first condition that does not hold.
-fn prove(
+fn prove_membership(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
     host: &HostName,
@@ -321,13 +326,13 @@ fn prove(
         return Err(verdict);
     }
     require_replicated(ctx, &mut work.moves)?;
-    let startable = startable(ctx, work, host, address, mode, id)?;
+    let startable = ensure_restartable(ctx, work, host, address, mode, id)?;
 
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
     let cluster = &ctx.state.ledger.plan.cluster_id;
     let proof = format!(
         "{agreeing} members of cluster {cluster} see {name} live at {address}{ready}; {}",
-        replicated(ctx)
+        describe_replication(ctx)
     );
     ctx.detail(Some(proof));
     ctx.detail(work.moves.nudges.summary());
@@ -362,9 +367,9 @@ fn require_same_mode_and_build(
 /// Returns the number of members that see the node live at its address, if they are enough.
 fn require_seen_live(ctx: &Ctx<'_>, id: NodeId, address: &Address, name: &str) -> Result<usize, Verdict> {
     let mut agreeing = 0;
-    for view in seen(ctx.looked) {
+    for view in gateway_views(ctx.looked) {
         let Some(nodes) = view.nodes() else { continue };
-        let Some((liveness, now)) = view.row(id) else { continue };
+        let Some((liveness, now)) = view.liveness_of(id) else { continue };
         if liveness.decommissioning == Some(true) {
             let message = format!("{name} is marked as decommissioning");
             return Err(Verdict::stop(StopReason::GateClosed, message));
@@ -390,7 +395,7 @@ fn require_own_sql_answer(ctx: &Ctx<'_>, host: &HostName, id: NodeId, name: &str
     let plan = &ctx.state.ledger.plan;
     let entry = plan.request.inventory.hosts.get(host);
     let sql_address = entry.map(|entry| entry.sql_address.as_ref().unwrap_or(&entry.address));
-    let own_view = seen(ctx.looked).into_iter().find(|view| Some(view.gateway) == sql_address);
+    let own_view = gateway_views(ctx.looked).into_iter().find(|view| Some(view.gateway) == sql_address);
     let Some(answer) = own_view.and_then(|view| view.cluster()) else {
         return Err(Verdict::Wait(format!("{name} to answer SQL itself")));
     };
@@ -427,9 +432,9 @@ fn require_ready(ctx: &mut Ctx<'_>, address: &Address, name: &str) -> Result<&'s
 
 /// Waits until every range has its replicas, and speeds up the copies meanwhile.
 fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdict> {
-    let (trouble, short) = trouble_and_short(ctx, counted(ctx));
+    let (trouble, short) = range_problems_with_ids(ctx, count_usable_members(ctx));
     let Some(first) = trouble.first() else { return Ok(()) };
-    hasten(ctx, moves, short);
+    speed_up_replication(ctx, moves, short);
 
     let mut waiting = format!("every range to have its replicas: {first}");
     if let Some((range, times, store)) = moves.watch.copies().failing().next() {
@@ -450,7 +455,7 @@ fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdic
 /// that it hears is its own (`updateNodeAddress`, gossip.go). That happens when it reuses the address of a
 /// removed node, which the members gossip for two hours. Without the file, the next start fails with "cluster
 /// start mode file does not exist".
-fn startable(
+fn ensure_restartable(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
     host: &HostName,

@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::emptiness::{self, Count, Counts, pinned, recommissioned};
+use super::emptiness::{self, Count, Counts, planned_stores, stop_for_recommission};
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, remaining, seen, unfit};
+use super::view::{
+    MarkState, gateway_views, health_problems, health_queries, mark_state, poll_gateways, remaining_members,
+};
 use crate::execute::event::Look;
-use crate::execute::moves::nudge::{LISTED, Moving};
+use crate::execute::moves::nudge::{MAX_LISTED, Moving};
 use crate::execute::state::State;
 use crate::execute::work::{Emptying, Gate};
 use crate::fact::Fact;
@@ -19,34 +21,34 @@ use crate::request::Pace;
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 
-pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp) -> Look {
+pub(super) fn build_mark_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
     let first = if gate.reads_health {
         health_queries().to_vec()
     } else {
         vec![Query::Liveness, Query::Nodes, Query::Stores]
     };
-    ask(state, at, &first, &[Query::Liveness])
+    poll_gateways(state, at, &first, &[Query::Liveness])
 }
 
-pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
+pub(super) fn decide_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
-    let bits: Vec<Bit> = nodes.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
+    let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
     let names = names(&ctx.state.ledger, nodes);
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
-    if bits.iter().all(|b| *b == Bit::Set) && ours {
+    if marks.iter().all(|b| *b == MarkState::Set) && ours {
         return Verdict::Done(format!(
             "{names} {} marked (confirmed by {needed} members)",
             verb(nodes, "is", "are")
         ));
     }
-    for (node, mark) in nodes.iter().zip(&bits) {
-        if *mark == Bit::Clear && ctx.state.ledger.adopted.contains(node) {
-            return recommissioned(ctx, *node);
+    for (node, mark) in nodes.iter().zip(&marks) {
+        if *mark == MarkState::Clear && ctx.state.ledger.adopted.contains(node) {
+            return stop_for_recommission(ctx, *node);
         }
     }
 
-    if bits.contains(&Bit::Unclear) {
+    if marks.contains(&MarkState::Unclear) {
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }
     if matches!(ctx.state.ledger.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_)))) {
@@ -67,9 +69,9 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     // health check.
     let leaving: BTreeSet<NodeId> = if ours { nodes.iter().copied().collect() } else { BTreeSet::new() };
     let counted = ctx.obs.counted_members();
-    let why = unfit(ctx, &leaving, counted);
+    let why = health_problems(ctx, &leaving, counted);
     if !why.is_empty() {
-        return verdict::gate(ctx, why);
+        return verdict::await_preconditions(ctx, why);
     }
     verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
 }
@@ -97,13 +99,13 @@ pub(super) fn changed_identity(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String
     None
 }
 
-pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let stores: Vec<StoreId> = pinned(&state.ledger.plan, nodes).into_iter().collect();
+pub(super) fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
     if work.removal.moves.watch.scan_due(at) && work.lists_ranges {
-        first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
+        first.push(Query::RangesOn { stores: stores.clone(), limit: MAX_LISTED });
     }
-    let mut look = emptiness::look(state, &work.removal, at, nodes, first);
+    let mut look = emptiness::build_poll(state, &work.removal, at, nodes, first);
 
     // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
     // on one that has no quorum.
@@ -119,16 +121,16 @@ pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &
     look
 }
 
-pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
-    if let Some(verdict) = emptiness::unless_marked(ctx, &mut work.removal, nodes) {
+pub(super) fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+    if let Some(verdict) = emptiness::block_unless_marked(ctx, &mut work.removal, nodes) {
         return verdict;
     }
-    note_events(ctx, nodes);
+    note_outages_and_restarts(ctx, nodes);
 
     let plan = ctx.plan();
-    let stores = pinned(&plan, nodes);
+    let stores = planned_stores(&plan, nodes);
     let counts = Counts::read(ctx, &mut work.removal, &stores);
-    work.is_hindered = remaining(ctx).any(|node| node.is_healthy() == Fact::Known(false));
+    work.is_hindered = remaining_members(ctx).any(|node| node.is_healthy() == Fact::Known(false));
 
     let moves = &mut work.removal.moves;
     let drain = Moving {
@@ -143,15 +145,20 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
         wanted: &|row| row.range.replicas.iter().any(|store| stores.contains(store)),
     };
     if !work.guard.is_urgent() {
-        ctx.send(|sender| moves.nudges.judge(sender, &drain));
+        ctx.send(|sender| moves.nudges.send_due(sender, &drain));
     }
 
-    let server_time = match counts.judge(ctx, &mut work.removal, nodes) {
+    let server_time = match counts.record_progress(ctx, &mut work.removal, nodes) {
         Count::Skipped => {
-            return stall::waiting(ctx, &work.removal.moves, nodes, work.removal.moves.watch.left());
+            return stall::wait_for_replicas(
+                ctx,
+                &work.removal.moves,
+                nodes,
+                work.removal.moves.watch.left(),
+            );
         }
         Count::Failed(verdict) => return verdict,
-        Count::Left(left) => return moving(ctx, work, left, nodes),
+        Count::Left(left) => return wait_unless_stalled(ctx, work, left, nodes),
         Count::Zero(server_time) => server_time,
     };
     work.lists_ranges = false;
@@ -168,14 +175,14 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
 }
 
 /// Waits while the remaining replicas are moving. If they stall, stops the operation with an explanation.
-fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -> Verdict {
+fn wait_unless_stalled(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -> Verdict {
     let moves = &mut work.removal.moves;
-    let listed = seen(ctx.looked).iter().find_map(|v| v.leftovers().map(<[RangeRow]>::to_vec));
+    let listed = gateway_views(ctx.looked).iter().find_map(|v| v.ranges_left().map(<[RangeRow]>::to_vec));
     if let Some(ranges) = &listed {
-        if ranges.len() < LISTED as usize {
-            moves.watch.copying(ctx.at, ranges);
+        if ranges.len() < MAX_LISTED as usize {
+            moves.watch.record_copies(ctx.at, ranges);
         } else {
-            moves.watch.copying_some(ctx.at, ranges);
+            moves.watch.record_some_copies(ctx.at, ranges);
         }
     }
 
@@ -185,18 +192,18 @@ fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -
     // Ask for the ranges once before stopping, so that the stop can name them.
     let awaits_list = listed.is_none() && !was_wanted;
     if !is_stalled || awaits_list {
-        return stall::waiting(ctx, moves, nodes, left);
+        return stall::wait_for_replicas(ctx, moves, nodes, left);
     }
 
     let ranges = listed.unwrap_or_else(|| {
         ctx.note("the ranges that are left could not be listed");
         Vec::new()
     });
-    stall::stalled(ctx, moves, left, nodes, &ranges, "moved")
+    stall::stop_with_diagnosis(ctx, moves, left, nodes, &ranges, "moved")
 }
 
 /// Reports nodes that went down or restarted. Neither ends the wait.
-fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
+fn note_outages_and_restarts(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let plan = ctx.plan();
     let mut notes = Vec::new();
     for node in ctx.obs.nodes.values() {

@@ -1,4 +1,5 @@
-//! The logic of the steps. For each step, `look` builds the poll and `judge` decides from its results.
+//! The logic of the steps. For each step, `build_poll` lists what to read, and `decide` turns the results into
+//! a verdict.
 
 mod balance;
 pub(super) mod certify;
@@ -52,28 +53,32 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
 
 fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.step_at_hand(), &state.work) {
-        (_, Work::Preflight { .. }) => preflight::look(state, preflight::checks(&state.ledger), at),
-        (_, Work::Recheck { .. }) => preflight::look(state, recheck::checks(state), at),
-        (_, Work::Undo(work)) => undo::look(state, work, at),
-        (_, Work::Suspend) => suspend::look(state, at),
-        (_, Work::Continue { is_checked, .. }) => suspend::look_to_continue(state, *is_checked, at),
+        (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(&state.ledger), at),
+        (_, Work::Recheck { .. }) => preflight::build_poll(state, recheck::checks(state), at),
+        (_, Work::Undo(work)) => undo::build_poll(state, work, at),
+        (_, Work::Suspend) => suspend::build_poll(state, at),
+        (_, Work::Continue { is_checked, .. }) => suspend::build_continuation_poll(state, *is_checked, at),
         (Some(Step::SetSetting { name, .. } | Step::RestoreSetting { name }), _) => {
-            setting::look(state, at, name)
+            setting::build_poll(state, at, name)
         }
-        (Some(Step::ClearData { host, stores, .. }), _) => clear::look(state, at, host, stores),
+        (Some(Step::ClearData { host, stores, .. }), _) => clear::build_poll(state, at, host, stores),
         (Some(Step::Certify { host, method, authority }), Work::Certify(work)) => {
-            certify::look(state, work, at, host, *method, authority)
+            certify::build_poll(state, work, at, host, *method, authority)
         }
-        (Some(Step::Join { host, .. }), Work::Join(work)) => join::look(state, work, at, host),
-        (Some(Step::AwaitBalance), Work::Balance(work)) => balance::look(state, work, at),
-        (Some(Step::Mark { .. }), Work::Gated(gate)) => leave::look_mark(state, gate, at),
-        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::look(state, work, at, nodes),
-        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::look_mark(state, gate, at, nodes),
-        (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::look_repair(state, work, at, nodes),
-        (Some(Step::Drain { node }), Work::Gated(gate)) => stop::look_at_gate(state, gate, at, &[*node]),
-        (Some(Step::Stop { .. }), Work::Gated(gate)) => stop::look(state, gate, at),
-        (Some(Step::Hook { hook, node }), _) => hook::look(state, at, *hook, node),
-        (Some(Step::Verify { left, .. }), Work::Verify(work)) => verify::look(state, work, at, left),
+        (Some(Step::Join { host, .. }), Work::Join(work)) => join::build_poll(state, work, at, host),
+        (Some(Step::AwaitBalance), Work::Balance(work)) => balance::build_poll(state, work, at),
+        (Some(Step::Mark { .. }), Work::Gated(gate)) => leave::build_mark_poll(state, gate, at),
+        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::build_poll(state, work, at, nodes),
+        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::build_mark_poll(state, gate, at, nodes),
+        (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => {
+            gone::build_repair_poll(state, work, at, nodes)
+        }
+        (Some(Step::Drain { node }), Work::Gated(gate)) => {
+            stop::build_precondition_poll(state, gate, at, &[*node])
+        }
+        (Some(Step::Stop { .. }), Work::Gated(gate)) => stop::build_poll(state, gate, at),
+        (Some(Step::Hook { hook, node }), _) => hook::build_poll(state, at, *hook, node),
+        (Some(Step::Verify { left, .. }), Work::Verify(work)) => verify::build_poll(state, work, at, left),
         _ => Look::default(),
     }
 }
@@ -87,34 +92,34 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
 
     let plan = ctx.plan();
     match (plan.steps.get(ctx.state.ledger.cursor), work) {
-        (_, Work::Preflight { polls }) => preflight::judge(ctx, polls),
-        (_, Work::Recheck { polls }) => recheck::judge(ctx, polls),
-        (_, Work::Undo(work)) => undo::judge(ctx, work),
-        (_, Work::Suspend) => suspend::judge(ctx),
-        (_, Work::Continue { polls, is_checked }) => suspend::judge_to_continue(ctx, polls, is_checked),
-        (Some(Step::SetSetting { name, value }), _) => setting::judge_set(ctx, name, value),
-        (Some(Step::RestoreSetting { name }), _) => setting::judge_restore(ctx, name),
+        (_, Work::Preflight { polls }) => preflight::decide(ctx, polls),
+        (_, Work::Recheck { polls }) => recheck::decide(ctx, polls),
+        (_, Work::Undo(work)) => undo::decide(ctx, work),
+        (_, Work::Suspend) => suspend::decide(ctx),
+        (_, Work::Continue { polls, is_checked }) => suspend::decide_continuation(ctx, polls, is_checked),
+        (Some(Step::SetSetting { name, value }), _) => setting::ensure_set(ctx, name, value),
+        (Some(Step::RestoreSetting { name }), _) => setting::ensure_restored(ctx, name),
         (Some(Step::ClearData { host, nodes, stores, directories }), _) => {
-            clear::judge(ctx, host, nodes, stores, directories)
+            clear::decide(ctx, host, nodes, stores, directories)
         }
         (Some(Step::Certify { host, method, authority }), Work::Certify(work)) => {
-            certify::judge(ctx, work, host, *method, authority)
+            certify::decide(ctx, work, host, *method, authority)
         }
         (Some(Step::Join { host, address, mode, join }), Work::Join(work)) => {
-            join::judge(ctx, work, host, address, mode, join)
+            join::decide(ctx, work, host, address, mode, join)
         }
-        (Some(Step::Install { host, installation }), _) => install::judge(ctx, host, installation),
-        (Some(Step::Hook { hook, node }), _) => hook::judge(ctx, *hook, node),
-        (Some(Step::Enable { host }), _) => enable::judge(ctx, host),
-        (Some(Step::AwaitBalance), Work::Balance(work)) => balance::judge(ctx, work),
-        (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::judge_mark(ctx, gate, nodes),
-        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::judge(ctx, work, nodes),
-        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::judge_mark(ctx, gate, nodes),
-        (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::judge_repair(ctx, work, nodes),
-        (Some(Step::Drain { node }), Work::Gated(gate)) => stop::judge_drain(ctx, gate, *node),
-        (Some(Step::Stop { node }), Work::Gated(gate)) => stop::judge(ctx, gate, *node),
+        (Some(Step::Install { host, installation }), _) => install::decide(ctx, host, installation),
+        (Some(Step::Hook { hook, node }), _) => hook::decide(ctx, *hook, node),
+        (Some(Step::Enable { host }), _) => enable::decide(ctx, host),
+        (Some(Step::AwaitBalance), Work::Balance(work)) => balance::decide(ctx, work),
+        (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::decide_mark(ctx, gate, nodes),
+        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::decide(ctx, work, nodes),
+        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::decide_mark(ctx, gate, nodes),
+        (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::decide_repair(ctx, work, nodes),
+        (Some(Step::Drain { node }), Work::Gated(gate)) => stop::decide_drain(ctx, gate, *node),
+        (Some(Step::Stop { node }), Work::Gated(gate)) => stop::decide(ctx, gate, *node),
         (Some(Step::Verify { members, joined, left, finish }), Work::Verify(work)) => {
-            verify::judge(ctx, work, members, joined, left, *finish)
+            verify::decide(ctx, work, members, joined, left, *finish)
         }
         // The step and its state do not match, because the caller has changed the public ledger between two
         // events.

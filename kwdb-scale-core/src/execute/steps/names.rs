@@ -24,7 +24,7 @@ pub(in crate::execute) fn name(ledger: &Ledger, node: NodeId) -> String {
 
 /// Returns a short name such as `n5`, or `node 6` if the node's host is unknown. Used for a second mention in
 /// a sentence.
-pub(super) fn short(ledger: &Ledger, node: NodeId) -> String {
+pub(super) fn short_name(ledger: &Ledger, node: NodeId) -> String {
     host(ledger, node).map_or_else(|| node.to_string(), ToString::to_string)
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::clear::differs;
+use super::clear::difference_from_consent;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::seen;
+use super::view::gateway_views;
 use crate::assess::{Change, Finding, When};
 use crate::details::Details;
 use crate::execute::event::{Checks, Look};
@@ -21,13 +21,13 @@ use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
 /// span the 10 s by which the nodes' own gauges lag.
-const LOOKS: u32 = 8;
+const POLLS_TO_REFUSE: u32 = 8;
 /// The smaller number of polls that suffices once half of the preflight's time limit has passed.
-const LEAST_LOOKS: u32 = 2;
+const MIN_POLLS_TO_REFUSE: u32 = 2;
 
 /// Returns the hosts that planning inspected, so that the checks get the same inputs: the joining hosts, the
 /// hosts of the nodes, and the control host.
-pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
+pub(super) fn hosts_to_inspect(plan: &Plan) -> Vec<HostName> {
     let inventory = &plan.request.inventory;
     let mut hosts: BTreeSet<HostName> = plan.change.add.iter().chain(&inventory.control).cloned().collect();
 
@@ -49,11 +49,11 @@ pub(super) fn checks(ledger: &Ledger) -> Checks {
 }
 
 /// Returns a poll that reads the whole cluster for `checks`.
-pub(super) fn look(state: &State, checks: Checks, at: Timestamp) -> Look {
+pub(super) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
     let first = [full_survey(), Details::QUERIES.into()].concat();
-    let mut look = super::view::ask(state, at, &first, &view_survey());
+    let mut look = super::view::poll_gateways(state, at, &first, &view_survey());
     let plan = &state.ledger.plan;
-    look.hosts = hosts(plan);
+    look.hosts = hosts_to_inspect(plan);
     look.checks = Some(Box::new(checks));
 
     if plan.request.operation.is_gone() {
@@ -65,8 +65,8 @@ pub(super) fn look(state: &State, checks: Checks, at: Timestamp) -> Look {
     look
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
-    let answered = seen(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
+pub(super) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
+    let answered = gateway_views(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
     if answered < ctx.state.views_needed() && *polls < verdict::TRIES {
         *polls += 1;
         return Verdict::Wait(format!("{} remaining members to answer", ctx.state.views_needed()));
@@ -76,12 +76,12 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let assessment = ctx.assess(&checks(&ctx.state.ledger));
     let now = Fingerprint::of(ctx.obs, &[]);
     let mut drift = plan.fingerprint.drift(&now);
-    drift.extend(restarted(&plan, ctx.obs));
+    drift.extend(drift_from_restarts(&plan, ctx.obs));
     let refusing: Vec<&Finding> = assessment.refusals().collect();
     let refusals: Vec<String> =
-        refusing.iter().map(ToString::to_string).chain(old_data(&plan, ctx.obs)).collect();
+        refusing.iter().map(ToString::to_string).chain(changes_in_old_data(&plan, ctx.obs)).collect();
     if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
-        super::streams::remember(ctx);
+        super::streams::record_gaps(ctx);
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
 
@@ -96,8 +96,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let mut evidence = refusals;
     evidence.extend(drift.iter().map(|d| format!("drift: {d}")));
     if assessment.change != plan.change {
-        let now = text(&assessment.change);
-        let was = text(&plan.change);
+        let now = describe_change(&assessment.change);
+        let was = describe_change(&plan.change);
         evidence.push(format!("drift: the request means {now} now, the plan says {was}"));
     }
 
@@ -112,7 +112,7 @@ fn polls_before_refusal(ctx: &Ctx<'_>) -> u32 {
     let spent = ctx.at.duration_since(ctx.entered());
     let deadline = ctx.state.ledger.plan.policy.join_deadline;
     let is_in_first_half = spent.checked_mul(2).is_some_and(|twice| twice < deadline);
-    if is_in_first_half { LOOKS } else { LEAST_LOOKS }
+    if is_in_first_half { POLLS_TO_REFUSE } else { MIN_POLLS_TO_REFUSE }
 }
 
 fn advice_after_refusal(plan: &Plan, obs: &Observation) -> &'static str {
@@ -133,7 +133,7 @@ fn is_marked_since(plan: &Plan, obs: &Observation) -> bool {
 }
 
 /// Returns the leaving nodes that have restarted since the plan was made.
-fn restarted(plan: &Plan, obs: &Observation) -> Vec<Drift> {
+fn drift_from_restarts(plan: &Plan, obs: &Observation) -> Vec<Drift> {
     plan.leaving
         .iter()
         .filter_map(|leaving| {
@@ -149,7 +149,7 @@ fn restarted(plan: &Plan, obs: &Observation) -> Vec<Drift> {
 
 /// Describes old data that differs from what the user consented to clear. The clearing step checks this too,
 /// but only after earlier steps have changed things.
-fn old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
+fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &plan.steps {
         let Step::ClearData { host, directories, .. } = step else { continue };
@@ -159,13 +159,15 @@ fn old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
             let Fact::Known(StoreContent::InUse(names)) = &store.content else { continue };
             let none = OldDirectory { path: store.path.clone(), aside: None, entries: Vec::new() };
             let planned = directories.iter().find(|d| d.path == store.path).unwrap_or(&none);
-            lines.extend(differs(planned, names, false).map(|why| format!("host {host}: {why}")));
+            lines.extend(
+                difference_from_consent(planned, names, false).map(|why| format!("host {host}: {why}")),
+            );
         }
     }
     lines
 }
 
-fn text(change: &Change) -> String {
+fn describe_change(change: &Change) -> String {
     let add: Vec<String> = change.add.iter().map(ToString::to_string).collect();
     let remove: Vec<String> = change.remove.iter().map(|n| n.0.to_string()).collect();
     format!("{} (add [{}], remove [{}])", change.kind, add.join(", "), remove.join(", "))

@@ -20,7 +20,7 @@ pub(super) fn checks(state: &State) -> Checks {
     Checks { when: When::Mark, request: state.ledger.removal_of(nodes), stopped: BTreeSet::new() }
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let obs = ctx.obs;
     let unknown = [obs.membership.why_unknown(), obs.ranges.why_unknown(), obs.zones.why_unknown()];
     if let Some(why) = unknown.into_iter().flatten().next() {

@@ -16,14 +16,14 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, bit, seen};
+use super::view::{MarkState, gateway_views, mark_state};
 use crate::execute::work::Guard;
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 
 /// A mark that appears more than this long after ours is not part of a race, because an operation would have
 /// seen ours first.
-const SAME_MOMENT: SignedDuration = SignedDuration::from_mins(2);
+const RACE_WINDOW: SignedDuration = SignedDuration::from_mins(2);
 /// Time that the other operation has to recommission its nodes.
 const ROUND: SignedDuration = SignedDuration::from_mins(2);
 
@@ -31,7 +31,7 @@ const ROUND: SignedDuration = SignedDuration::from_mins(2);
 pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
     let ledger = &ctx.state.ledger;
     let roster = &ctx.state.roster;
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     let rows = views.iter().filter_map(|view| view.liveness()).flat_map(|(rows, _)| rows);
     rows.filter(|row| row.decommissioning == Some(true))
         .map(|row| row.node_id)
@@ -43,7 +43,7 @@ pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
 
 /// Decides what to do about nodes that others have marked since our mark. Returns `None` if the step can
 /// continue.
-pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
+pub(super) fn resolve_race(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
     // Once our nodes are removed, neither waiting nor yielding changes anything.
     if nodes.iter().all(|node| ctx.state.roster.is_removed(*node)) {
         return None;
@@ -57,7 +57,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> O
     };
 
     let rivals = &mut guard.rivals;
-    if rivals.since.is_none() && ctx.at.duration_since(ctx.entered()) > SAME_MOMENT {
+    if rivals.since.is_none() && ctx.at.duration_since(ctx.entered()) > RACE_WINDOW {
         rivals.are_late = true;
     }
     let since = *rivals.since.get_or_insert(ctx.at);
@@ -100,7 +100,7 @@ fn node_to_compare(ctx: &Ctx<'_>, since: Timestamp) -> Option<NodeId> {
 /// Marks our nodes again if the other operation has just recommissioned one that both had marked.
 fn restore_shared_mark(ctx: &Ctx<'_>, guard: &Guard, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
-    let is_cleared = nodes.iter().any(|node| bit(ctx.looked, *node, needed) == Bit::Clear);
+    let is_cleared = nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Clear);
     let had_rival = guard.rivals.last.is_some_and(|last| ctx.at.duration_since(last) < ROUND);
     if !is_cleared || !had_rival {
         return None;

@@ -3,15 +3,15 @@
 use jiff::Timestamp;
 
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{ask, seen};
+use super::view::{gateway_views, poll_gateways};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::rows::Query;
 
-pub(super) fn look(state: &State, at: Timestamp, name: &str) -> Look {
-    ask(state, at, &queries(vec![name.to_owned()]), &[])
+pub(super) fn build_poll(state: &State, at: Timestamp, name: &str) -> Look {
+    poll_gateways(state, at, &queries(vec![name.to_owned()]), &[])
 }
 
 /// Returns the queries that changing these settings needs.
@@ -20,12 +20,12 @@ pub(super) fn queries(names: Vec<String>) -> [Query; 2] {
 }
 
 /// Returns the current value of a setting. The outer `None` means that no member answered.
-pub(super) fn current(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
-    seen(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
+pub(super) fn current_value(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
+    gateway_views(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
 }
 
-pub(super) fn judge_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
-    let Some(now) = current(ctx, name) else {
+pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
+    let Some(now) = current_value(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
     let Some(now) = now else {
@@ -44,14 +44,14 @@ pub(super) fn judge_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
     let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
     let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
     if matches!(verdict, Verdict::Act(_))
-        && let Some(stored) = seen(ctx.looked).iter().find_map(|view| view.stored_setting(name))
+        && let Some(stored) = gateway_views(ctx.looked).iter().find_map(|view| view.stored_setting(name))
     {
         ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
     }
     verdict
 }
 
-pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
+pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     let Some(saved) = ctx.state.ledger.saved.get(name).cloned() else {
         return Verdict::Done(format!("{name} was not changed"));
     };
@@ -59,7 +59,7 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
         return Verdict::Done(format!("{name} had no value before, and stays {}", saved.ours));
     };
 
-    let Some(Some(now)) = current(ctx, name) else {
+    let Some(Some(now)) = current_value(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
     if now == old {

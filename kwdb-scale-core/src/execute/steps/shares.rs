@@ -2,9 +2,9 @@
 //!
 //! KWDB balances the number of ranges, so a balanced cluster can still be uneven in bytes and in queries.
 
-use super::names::short;
+use super::names::short_name;
 use super::verdict::Ctx;
-use crate::execute::moves::nudge::listed;
+use crate::execute::moves::nudge::listed_moves;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::NodeClass;
 use crate::version::Capabilities;
@@ -22,10 +22,11 @@ pub(super) fn query(ctx: &Ctx<'_>) -> Option<Query> {
 pub(super) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
     let ledger = &ctx.state.ledger;
     let mut lines = vec![
-        shares(ctx).unwrap_or_else(|| "the nodes' shares of time-series data could not be read".to_owned()),
+        describe_member_shares(ctx)
+            .unwrap_or_else(|| "the nodes' shares of time-series data could not be read".to_owned()),
     ];
 
-    let new_nodes: Vec<String> = ledger.joined.values().map(|node| short(ledger, *node)).collect();
+    let new_nodes: Vec<String> = ledger.joined.values().map(|node| short_name(ledger, *node)).collect();
     lines.push(format!(
         "send clients to {} too: leases follow the clients, and a lease holder serves the queries",
         new_nodes.join(", ")
@@ -44,8 +45,8 @@ pub(super) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
     lines
 }
 
-fn shares(ctx: &Ctx<'_>) -> Option<String> {
-    let rows: Vec<&MoveRow> = listed(ctx.looked)?
+fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
+    let rows: Vec<&MoveRow> = listed_moves(ctx.looked)?
         .iter()
         .filter(|row| row.range.is_series() && !row.range.is_dropped_series())
         .collect();
@@ -58,7 +59,7 @@ fn shares(ctx: &Ctx<'_>) -> Option<String> {
             rows.iter().filter_map(|row| row.lease_store).filter(|store| node.stores.contains_key(store));
         shares.push(format!(
             "{} {:.0} % / {:.0} %",
-            short(&ctx.state.ledger, node.id),
+            short_name(&ctx.state.ledger, node.id),
             percent(bytes, all_bytes),
             percent(leases.count() as u64, rows.len() as u64),
         ));

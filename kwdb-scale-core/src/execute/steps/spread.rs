@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::targets::{Threshold, factors, targets};
+use super::targets::{Threshold, count_by_factor, target_range_counts};
 use super::verdict::Ctx;
 use crate::execute::event::Look;
-use crate::execute::moves::nudge::{Moving, listed};
+use crate::execute::moves::nudge::{Moving, listed_moves};
 use crate::execute::moves::permission::is_balancing_series;
 use crate::execute::moves::receivers::Speed;
 use crate::execute::state::{State, scan_pause};
@@ -34,10 +34,10 @@ use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
 use crate::volume::shuffled;
 
 /// Maximum number of ranges in the first round, and in a round after one that moved no replica.
-const TRIAL: usize = 16;
+const TRIAL_RANGES: usize = 16;
 /// Number of consecutive rounds without a move after which requests end. At the default interval they outlast
 /// the 5 s for which KWDB avoids a store after a failed copy.
-const FUTILE: u32 = 5;
+const MAX_FUTILE_ROUNDS: u32 = 5;
 /// Number of large ranges for each new store that small ones may overtake, including those that are being copied.
 const LARGE_AHEAD: usize = 2;
 
@@ -47,7 +47,7 @@ pub(super) fn is_scan_due(work: &Balancing, at: Timestamp) -> bool {
 }
 
 /// Adds the queries that requests depend on to a poll.
-pub(super) fn look(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
+pub(super) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
     let gateways = state.gateways(at);
     if let Some(via) = gateways.first()
         && work.rounds.is_on
@@ -58,7 +58,7 @@ pub(super) fn look(state: &State, work: &Balancing, at: Timestamp, look: &mut Lo
 }
 
 /// Processes the result of a poll, and sends the requests that are due.
-pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
+pub(super) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
     let Balancing { moves, rounds, .. } = work;
     for (range, _) in &ctx.looked.nudged {
         moves.short.retain(|other| other != range);
@@ -67,23 +67,24 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
 
     let pace = ctx.state.ledger.plan.request.options.pace;
     let was_on = rounds.is_on;
-    rounds.is_on = pace != Pace::Server && !rounds.is_over && may_ask(ctx);
+    rounds.is_on = pace != Pace::Server && !rounds.is_over && are_requests_harmless(ctx);
     if !rounds.is_on {
         moves.short.clear();
     } else if was_on && let Some((left, offered)) = next_round(ctx, rounds, pace) {
-        moves.watch.counted(ctx.at, left);
+        moves.watch.record_count(ctx.at, left);
         moves.nudges.keep_only(&offered);
         moves.short = offered;
     }
 
     if was_on && ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges) {
-        moves.watch.scanned(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
+        moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
     }
     if rounds.is_on {
         ctx.wake(moves.watch.next_scan().unwrap_or(ctx.at));
     }
 
-    let window = window(&moves.short, listed(ctx.looked).unwrap_or_default(), ctx.obs, &rounds.filling);
+    let window =
+        requestable_now(&moves.short, listed_moves(ctx.looked).unwrap_or_default(), ctx.obs, &rounds.filling);
     let moving = Moving {
         pace: if moves.short.is_empty() { Pace::Server } else { pace },
         left: moves.watch.left(),
@@ -93,11 +94,11 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
         only_drops: false,
         wanted: &|row| window.contains(&row.range.range_id),
     };
-    ctx.send(|sender| moves.nudges.judge(sender, &moving));
+    ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
 /// Returns `true` if requests are known to be harmless. They bypass the switches of the replicate queue (`ManuallyEnqueue`, store.go).
-fn may_ask(ctx: &Ctx<'_>) -> bool {
+fn are_requests_harmless(ctx: &Ctx<'_>) -> bool {
     let obs = ctx.obs;
     let ledger = &ctx.state.ledger;
     let plan = &ledger.plan;
@@ -136,7 +137,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let requests_series = awaits_series && ctx.state.ledger.plan.may_request_series();
     let left = relational.replicas + if requests_series { series.replicas } else { 0 };
 
-    let is_futile = rounds.futile >= Some(FUTILE);
+    let is_futile = rounds.futile >= Some(MAX_FUTILE_ROUNDS);
     rounds.is_over = left == 0 || is_futile;
     if is_futile && !is_near_share(left, ranges, &new) {
         ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
@@ -166,7 +167,7 @@ struct Shortfall<'a> {
 
 impl<'a> Shortfall<'a> {
     fn new(obs: &Observation, ranges: &[RangeRow], new: &[&'a Node], kind: RangeKind) -> Self {
-        let mut lacking = lacking(obs, ranges, kind);
+        let mut lacking = lacking_ranges_by_node(obs, ranges, kind);
         lacking.retain(|id, count| *count > 0 && new.iter().any(|node| node.id == *id));
 
         let nodes = new.iter().copied().filter(|node| lacking.contains_key(&node.id)).collect();
@@ -194,7 +195,7 @@ fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
 /// that could replace it, so a fourth node stops at 93 % of its share (allocator_scorer.go).
 fn is_near_share(lacking: u64, ranges: &[RangeRow], new: &[&Node]) -> bool {
     let held: usize = ranges.iter().map(|range| replicas_on(new, range)).sum();
-    lacking <= TRIAL.max(held / 10) as u64
+    lacking <= TRIAL_RANGES.max(held / 10) as u64
 }
 
 fn choose_ranges<'a>(
@@ -216,7 +217,7 @@ fn choose_ranges<'a>(
     // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
     wanted.truncate(usize::try_from(shortfall.replicas.div_ceil(2)).unwrap_or(usize::MAX));
     if rounds.futile != Some(0) {
-        wanted.truncate(TRIAL);
+        wanted.truncate(TRIAL_RANGES);
     }
     wanted
 }
@@ -237,7 +238,7 @@ fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
 
 /// Returns for each member how many more ranges of one kind it needs. KWDB's tolerance is for all ranges
 /// together, so it is applied once, to the relational ones.
-fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
+fn lacking_ranges_by_node(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
     let ranges = movable(ranges, kind);
     let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
     for store in ranges.clone().flat_map(holders) {
@@ -251,22 +252,27 @@ fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<
 
     let threshold = Threshold::read(obs).unwrap_or_default();
     let mut lacking = BTreeMap::new();
-    for ((node, count), target) in stores.iter().zip(targets(obs, &factors(ranges), stores.iter().copied())) {
-        let needed =
-            if kind == RangeKind::TimeSeries { target.round() as u64 } else { threshold.least(target) };
+    for ((node, count), target) in
+        stores.iter().zip(target_range_counts(obs, &count_by_factor(ranges), stores.iter().copied()))
+    {
+        let needed = if kind == RangeKind::TimeSeries {
+            target.round() as u64
+        } else {
+            threshold.fewest_tolerated(target)
+        };
         *lacking.entry(*node).or_default() += needed.saturating_sub(*count);
     }
     lacking
 }
 
 /// Returns the ranges of `offered` that may be requested now: those up to the first few large ones in `rows`.
-fn window(
+fn requestable_now(
     offered: &[RangeId],
     rows: &[MoveRow],
     obs: &Observation,
     filling: &[StoreId],
 ) -> BTreeSet<RangeId> {
-    let speed = Speed::of(obs, filling);
+    let speed = Speed::from_settings(obs, filling);
     let sizes: BTreeMap<RangeId, bool> =
         rows.iter().map(|row| (row.range.range_id, speed.is_large(row))).collect();
     let is_arriving = |row: &&MoveRow| row.range.learners.iter().any(|store| filling.contains(store));

@@ -22,7 +22,7 @@ pub(super) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
 }
 
 /// Returns the wait for `left` replicas on `nodes`. If they move slowly, its text says why.
-pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
+pub(super) fn wait_for_replicas(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
     if left == u64::MAX {
         return Verdict::Wait("the first count of replicas".to_owned());
     }
@@ -47,7 +47,7 @@ pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64)
 
 /// Builds the stop for replicas that have not moved for the policy's stall time, with the remaining ranges,
 /// the likely cause and advice.
-pub(super) fn stalled(
+pub(super) fn stop_with_diagnosis(
     ctx: &Ctx<'_>,
     moves: &Moves,
     left: u64,

@@ -10,11 +10,11 @@ use crate::ports::BegunWork;
 use crate::topology::HostName;
 
 /// Number of polls between inspections of the host. Most nodes join before the first inspection.
-const EVERY: u32 = 5;
+const POLLS_PER_INSPECTION: u32 = 5;
 /// Number of polls after which the node's log is shown.
-const PATIENCE: u32 = 3 * EVERY;
+const POLLS_BEFORE_LOG: u32 = 3 * POLLS_PER_INSPECTION;
 
-pub(super) fn look(work: &Started, step: Option<&Step>, look: &mut Look) {
+pub(super) fn add_inspection(work: &Started, step: Option<&Step>, look: &mut Look) {
     if !work.is_due {
         return;
     }
@@ -37,9 +37,9 @@ pub(super) fn has_exited(ctx: &mut Ctx<'_>, work: &mut Started, host: &HostName,
     work.polls += 1;
     // After a resume, the process may have ended long ago.
     let is_resumed = work.polls == 1 && ctx.state.ledger.last.is_none();
-    work.is_due = is_resumed || work.absences > 0 || work.polls.is_multiple_of(EVERY);
+    work.is_due = is_resumed || work.absences > 0 || work.polls.is_multiple_of(POLLS_PER_INSPECTION);
 
-    if work.polls > PATIENCE && !work.log.is_empty() && !work.is_reported {
+    if work.polls > POLLS_BEFORE_LOG && !work.log.is_empty() && !work.is_reported {
         work.is_reported = true;
         ctx.note(format!("the node on host {host} has not joined yet"));
         for line in &work.log {

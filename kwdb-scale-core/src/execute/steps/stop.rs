@@ -6,11 +6,14 @@
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
-use super::down::{self, expired};
-use super::emptiness::{pinned, recommissioned};
+use super::down::{self, count_expired_views};
+use super::emptiness::{planned_stores, stop_for_recommission};
 use super::names::name;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, marked_so_far, not_there, seen, successor, unfit};
+use super::view::{
+    MarkState, address_problem, gateway_views, health_problems, health_queries, mark_state, marked_so_far,
+    poll_gateways, successor,
+};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::work::Gate;
@@ -25,7 +28,7 @@ use crate::topology::{HostName, NodeId, StoreId};
 const CONFIRMATION_LASTS: SignedDuration = SignedDuration::from_secs(60);
 
 /// Returns the node of the current step, and the nodes of the stop steps that directly follow it.
-fn together(state: &State) -> Vec<NodeId> {
+fn nodes_stopped_together(state: &State) -> Vec<NodeId> {
     let steps = state.ledger.plan.steps.iter().skip(state.ledger.cursor);
     let stops = steps.map_while(|step| match step {
         Step::Stop { node } => Some(*node),
@@ -34,33 +37,33 @@ fn together(state: &State) -> Vec<NodeId> {
     stops.collect()
 }
 
-pub(super) fn look(state: &State, gate: &Gate, at: Timestamp) -> Look {
-    let nodes = together(state);
-    let mut look = look_at_gate(state, gate, at, &nodes);
+pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
+    let nodes = nodes_stopped_together(state);
+    let mut look = build_precondition_poll(state, gate, at, &nodes);
     look.processes.extend(nodes.into_iter().filter_map(|node| state.stop_target(node, at)));
     look
 }
 
 /// Returns the queries that the conditions of a drain or a stop need.
-pub(super) fn look_at_gate(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let stores: Vec<StoreId> = pinned(&state.ledger.plan, nodes).into_iter().collect();
+pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     let count = Query::ReplicaCounts(stores);
     let mut first = vec![Query::Liveness, Query::Nodes, count.clone()];
     if gate.reads_health {
         first = health_queries().to_vec();
         first.extend([count.clone(), Query::Streams, Query::Jobs]);
     }
-    ask(state, at, &first, &[Query::Liveness, count])
+    poll_gateways(state, at, &first, &[Query::Liveness, count])
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
-    let nodes = together(ctx.state);
+pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+    let nodes = nodes_stopped_together(ctx.state);
     for node in &nodes {
         down::observe(ctx, *node);
     }
 
-    let verdict = judge_one(ctx, gate, node);
-    if !matches!(verdict, Verdict::Wait(_)) || !down::is_told(ctx, node) {
+    let verdict = decide_for_node(ctx, gate, node);
+    if !matches!(verdict, Verdict::Wait(_)) || !down::was_told_to_stop(ctx, node) {
         return verdict;
     }
 
@@ -69,7 +72,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict
     let next = nodes.into_iter().find(|n| *n != node && !ctx.state.ledger.stopped.contains(n));
     if let Some(next) = next
         && may_stop_early(ctx, next)
-        && let ahead @ (Verdict::Act(_) | Verdict::Again) = judge_one(ctx, gate, next)
+        && let ahead @ (Verdict::Act(_) | Verdict::Again) = decide_for_node(ctx, gate, next)
     {
         return ahead;
     }
@@ -90,19 +93,20 @@ fn may_stop_early(ctx: &Ctx<'_>, node: NodeId) -> bool {
 }
 
 /// Returns a wait or a stop unless two members confirm that an emptied node is still marked and empty.
-pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
+pub(super) fn block_unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);
-    match bit(ctx.looked, node, needed) {
-        Bit::Set => {}
-        Bit::Clear => return Some(recommissioned(ctx, node)),
-        Bit::Unclear => {
+    match mark_state(ctx.looked, node, needed) {
+        MarkState::Set => {}
+        MarkState::Clear => return Some(stop_for_recommission(ctx, node)),
+        MarkState::Unclear => {
             return Some(Verdict::Wait(format!("{needed} members to confirm that {name} is still marked")));
         }
     }
 
-    let stores = pinned(&ctx.plan(), &[node]);
-    let counts: Vec<u64> = seen(ctx.looked).iter().filter_map(|v| v.count(&stores)).map(|(n, _)| n).collect();
+    let stores = planned_stores(&ctx.plan(), &[node]);
+    let counts: Vec<u64> =
+        gateway_views(ctx.looked).iter().filter_map(|v| v.replica_count(&stores)).map(|(n, _)| n).collect();
     if counts.len() < needed {
         return Some(Verdict::Wait(format!("{needed} members to count the replicas on {name}")));
     }
@@ -115,40 +119,44 @@ pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
 }
 
 /// A drain cannot be undone, so it has the same conditions as a stop.
-pub(super) fn judge_drain(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+pub(super) fn decide_drain(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);
-    if let Some(verdict) = unless_empty(ctx, node) {
+    if let Some(verdict) = block_unless_empty(ctx, node) {
         return verdict;
     }
 
-    if expired(ctx, node) >= needed {
+    if count_expired_views(ctx, node) >= needed {
         return Verdict::Done(format!("{name} is down already"));
     }
-    if seen(ctx.looked).iter().filter_map(|view| view.row(node)).all(|(row, _)| row.draining == Some(true)) {
+    if gateway_views(ctx.looked)
+        .iter()
+        .filter_map(|view| view.liveness_of(node))
+        .all(|(row, _)| row.draining == Some(true))
+    {
         return Verdict::Done(format!("{name} is drained"));
     }
     if matches!(ctx.state.ledger.last, Some((Act::Drain { .. }, ActResult::Done(_)))) {
         return Verdict::Wait(format!("{needed} members to see that {name} is drained"));
     }
 
-    closed_gate(ctx, gate, node)
+    check_preconditions(ctx, gate, node)
         .unwrap_or_else(|| verdict::attempt(ctx, Act::Drain { node }, &format!("draining {name}")))
 }
 
-fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);
-    if let Some(verdict) = unless_empty(ctx, node) {
+    if let Some(verdict) = block_unless_empty(ctx, node) {
         return verdict;
     }
 
-    let expired = expired(ctx, node);
+    let expired = count_expired_views(ctx, node);
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let successor = successor(ctx, node);
     let ended_there = ctx.state.ledger.ended_there.contains(&node);
     if successor.is_none() && down::is_back(ctx, node, expired) {
-        return brought_back(ctx, node);
+        return stop_for_restarted_node(ctx, node);
     }
 
     if expired >= needed && process == ProcessState::Running && successor.is_none() {
@@ -159,10 +167,10 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
             "{name} to stop or to recover: its liveness has expired, but its process is running or \
              {address} is in use"
         );
-        return verdict::patience(ctx, waiting);
+        return verdict::wait_or_time_out(ctx, waiting);
     }
     if expired >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
-        return unproven(ctx, node);
+        return await_proof_of_exit(ctx, node);
     }
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
@@ -184,16 +192,16 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
         ));
     }
 
-    if down::is_told(ctx, node) || (1..needed).contains(&expired) {
+    if down::was_told_to_stop(ctx, node) || (1..needed).contains(&expired) {
         ctx.wake(later(ctx.at, down::expires_in(ctx, node)));
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
-    act(ctx, gate, node, &name)
+    count_then_stop(ctx, gate, node, &name)
 }
 
 /// Returns a wait until the node has been down long enough to show that nothing restarts it.
 fn await_staying_down(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Option<Verdict> {
-    let until = down::stays_until(ctx, node);
+    let until = down::must_stay_down_until(ctx, node);
     if ctx.at >= until {
         return None;
     }
@@ -205,7 +213,7 @@ fn await_staying_down(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Option<Ver
 }
 
 /// Returns the next action for a node that is up: first a replica count by the server, then the stop.
-fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
+fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
     let last = ctx.state.ledger.last.clone().filter(|(act, _)| match act {
         Act::Stop { node: of } => *of == node,
         Act::Confirm { nodes } => nodes.contains(&node),
@@ -220,7 +228,7 @@ fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict 
         }
         Some((Act::Confirm { .. }, ActResult::Counted(counted))) if confirmation_is_recent(ctx) => {
             match counted.get(&node) {
-                Some(0) => fit_to_stop(ctx, gate, node),
+                Some(0) => stop_node_if_safe(ctx, gate, node),
                 Some(left) => Verdict::stop(
                     StopReason::GateClosed,
                     format!("the server counts {left} replicas on {name}; it was not stopped"),
@@ -236,7 +244,7 @@ fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict 
                     other => return other,
                 }
             }
-            confirm(ctx, gate, node, name)
+            request_final_count(ctx, gate, node, name)
         }
     }
 }
@@ -249,7 +257,7 @@ pub(super) fn owner_host<'a>(ctx: &'a Ctx<'_>, node: NodeId) -> Option<&'a HostN
 
 /// Handles a node whose liveness has expired but whose process cannot be checked. It may only be cut off, and
 /// come back.
-fn unproven(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
+fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     let (address, host) = ctx.plan().leaving(node).map_or_else(Default::default, |leaving| {
         let host = leaving.host.as_ref().map_or_else(|| "its host".to_owned(), |host| format!("host {host}"));
@@ -259,7 +267,7 @@ fn unproven(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
         "proof that the process of {name} has ended: {host} does not answer, and a timeout at {address} is \
          no proof"
     );
-    let verdict = verdict::patience(ctx, waiting);
+    let verdict = verdict::wait_or_time_out(ctx, waiting);
     let Verdict::Stop(mut stopped) = verdict else { return verdict };
 
     let doubt = format!(
@@ -278,7 +286,7 @@ fn unproven(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     Verdict::Stop(stopped)
 }
 
-fn brought_back(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
+fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     Verdict::stop_with(
         StopReason::GateClosed,
@@ -301,17 +309,17 @@ fn confirmation_is_recent(ctx: &Ctx<'_>) -> bool {
 }
 
 /// Checks the preconditions again, on facts newer than the final replica count, and then stops the node.
-fn fit_to_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
-    if let Some(verdict) = closed_gate(ctx, gate, node) {
+fn stop_node_if_safe(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+    if let Some(verdict) = check_preconditions(ctx, gate, node) {
         return verdict;
     }
-    down::begins(ctx, node);
+    down::reset_before_stop(ctx, node);
     Verdict::Act(Act::Stop { node })
 }
 
 /// Checks the preconditions, and then asks the server for the final replica count.
-fn confirm(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
-    if let Some(verdict) = closed_gate(ctx, gate, node) {
+fn request_final_count(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
+    if let Some(verdict) = check_preconditions(ctx, gate, node) {
         return verdict;
     }
     ctx.state.pacing.gate_since = None;
@@ -321,7 +329,7 @@ fn confirm(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verd
 
 /// Checks the preconditions of a drain or a stop. Returns `None` if they hold, and otherwise a fuller poll, a
 /// wait or a stop.
-fn closed_gate(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
+fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
     if !gate.reads_health {
         gate.reads_health = true;
         return Some(Verdict::Again);
@@ -330,10 +338,14 @@ fn closed_gate(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdi
         return Some(verdict);
     }
 
-    let mut why = unfit(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
-    why.extend(not_there(ctx, node));
+    let mut why = health_problems(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
+    why.extend(address_problem(ctx, node));
     if let Some(reason) = ctx.obs.jobs.why_unknown() {
         why.push(format!("whether an import or an export is running is unknown: {reason}"));
     }
-    if why.is_empty() { super::streams::closed_gate(ctx) } else { Some(verdict::gate(ctx, why)) }
+    if why.is_empty() {
+        super::streams::block_if_enabled(ctx)
+    } else {
+        Some(verdict::await_preconditions(ctx, why))
+    }
 }

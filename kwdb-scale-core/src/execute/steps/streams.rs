@@ -13,16 +13,19 @@ use crate::rows::StreamRow;
 const MARGIN: SignedDuration = SignedDuration::from_mins(1);
 
 /// Returns what to do instead of starting or stopping a node, or `None` to go ahead.
-pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+pub(super) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let is_ignored = ignores_streams(&ctx.state.ledger.goal);
     let enabled = match ctx.details().streams? {
         Fact::Known(streams) => enabled_streams(&streams),
         Fact::Unknown(_) if is_ignored => None,
         Fact::Unknown(why) => {
-            return Some(verdict::gate(ctx, vec![format!("whether a stream is enabled is unknown: {why}")]));
+            return Some(verdict::await_preconditions(
+                ctx,
+                vec![format!("whether a stream is enabled is unknown: {why}")],
+            ));
         }
     };
-    remember(ctx);
+    record_gaps(ctx);
 
     let message = enabled?;
     if is_ignored {
@@ -37,7 +40,7 @@ pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 }
 
 /// Records the streams that this poll has read, if they changed. A stream keeps the gap that it had when it was first seen.
-pub(super) fn remember(ctx: &mut Ctx<'_>) {
+pub(super) fn record_gaps(ctx: &mut Ctx<'_>) {
     let Some(Fact::Known(streams)) = ctx.details().streams else { return };
     let known = &ctx.state.ledger.stream_gaps;
 

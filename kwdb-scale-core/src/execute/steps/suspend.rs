@@ -9,9 +9,9 @@ use jiff::Timestamp;
 
 use super::names::{names, verb};
 use super::recheck::POLLS;
-use super::setting::{current, judge_restore, judge_set, queries, unless_done};
+use super::setting::{current_value, ensure_restored, ensure_set, queries, unless_done};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, Seen, ask, bit, seen};
+use super::view::{GatewayView, MarkState, gateway_views, mark_state, poll_gateways};
 use super::{guard, preflight};
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
@@ -69,17 +69,17 @@ fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     state.ending.pause_time().is_some_and(|due| at < later(due, proof.saturating_mul(2)))
 }
 
-pub(super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     let names = BALANCING_OFF.iter().map(|(name, _)| *name).chain(RATE_SETTINGS).map(str::to_owned);
     let first = Vec::from_iter([Query::Liveness].into_iter().chain(queries(names.collect())));
-    ask(state, at, &first, &[Query::Liveness])
+    poll_gateways(state, at, &first, &[Query::Liveness])
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>) -> Verdict {
     for (name, value) in BALANCING_OFF {
         // Skip a setting that this release of KWDB does not have.
-        if current(ctx, name) != Some(None)
-            && let Some(verdict) = unless_done(judge_set(ctx, name, value))
+        if current_value(ctx, name) != Some(None)
+            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
         {
             return verdict;
         }
@@ -88,7 +88,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     if let Some(verdict) = recommission(ctx) {
         return verdict;
     }
-    if let Some(verdict) = RATE_SETTINGS.iter().rev().find_map(|name| unless_done(judge_restore(ctx, name))) {
+    if let Some(verdict) = RATE_SETTINGS.iter().rev().find_map(|name| unless_done(ensure_restored(ctx, name)))
+    {
         return verdict;
     }
 
@@ -102,7 +103,7 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = ctx.state.step_at_hand() else {
         return None;
     };
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
     let ledger = &ctx.state.ledger;
 
@@ -110,7 +111,9 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let ours = ledger.withdrawable();
     let mut marked = nodes.clone();
     marked.retain(|node| {
-        ours.contains(node) && !is_seen_down(&views, *node) && bit(ctx.looked, *node, needed) != Bit::Clear
+        ours.contains(node)
+            && !is_seen_down(&views, *node)
+            && mark_state(ctx.looked, *node, needed) != MarkState::Clear
     });
     if marked.is_empty() {
         return None;
@@ -129,8 +132,8 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     Some(verdict::attempt(ctx, Act::Recommission { nodes: marked }, &format!("recommissioning {list}")))
 }
 
-fn is_seen_down(views: &[Seen<'_>], node: NodeId) -> bool {
-    let mut rows = views.iter().filter_map(|view| view.row(node));
+fn is_seen_down(views: &[GatewayView<'_>], node: NodeId) -> bool {
+    let mut rows = views.iter().filter_map(|view| view.liveness_of(node));
     rows.any(|(row, now)| row.expiration.is_some_and(|expiration| expiration <= now))
 }
 
@@ -139,16 +142,16 @@ fn checks(state: &State) -> Option<Checks> {
     Some(Checks { when: When::Start, request: state.ledger.next_removal()?, stopped: BTreeSet::new() })
 }
 
-pub(super) fn look_to_continue(state: &State, is_checked: bool, at: Timestamp) -> Look {
+pub(super) fn build_continuation_poll(state: &State, is_checked: bool, at: Timestamp) -> Look {
     if !is_checked && let Some(checks) = checks(state) {
-        return preflight::look(state, checks, at);
+        return preflight::build_poll(state, checks, at);
     }
-    look(state, at)
+    build_poll(state, at)
 }
 
 /// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is needed.
 fn is_still_marked(ctx: &Ctx<'_>) -> bool {
-    let is_marked = |node: &NodeId| bit(ctx.looked, *node, ctx.state.views_needed()) == Bit::Set;
+    let is_marked = |node: &NodeId| mark_state(ctx.looked, *node, ctx.state.views_needed()) == MarkState::Set;
     ctx.state
         .ledger
         .begun
@@ -157,7 +160,7 @@ fn is_still_marked(ctx: &Ctx<'_>) -> bool {
 }
 
 /// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
-pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: &mut bool) -> Verdict {
+pub(super) fn decide_continuation(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: &mut bool) -> Verdict {
     if !*is_checked && let Some(checks) = checks(ctx.state) {
         if let Some(verdict) = await_passing_checks(ctx, &checks, polls) {
             return verdict;
@@ -170,14 +173,14 @@ pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: 
     for step in plan.steps.iter().take(ctx.state.ledger.cursor) {
         if let Step::SetSetting { name, value } = step
             && RATE_SETTINGS.contains(&name.as_str())
-            && let Some(verdict) = unless_done(judge_set(ctx, name, value))
+            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
         {
             return verdict;
         }
     }
 
     for name in ctx.state.ledger.switched_off.clone() {
-        if let Some(verdict) = unless_done(judge_restore(ctx, &name)) {
+        if let Some(verdict) = unless_done(ensure_restored(ctx, &name)) {
             return verdict;
         }
     }

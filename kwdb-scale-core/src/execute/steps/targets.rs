@@ -8,7 +8,7 @@ use crate::topology::{NodeClass, NodeId};
 
 /// The difference in ranges that the allocator always tolerates (`minRangeRebalanceThreshold`,
 /// allocator_scorer.go).
-pub(super) const RANGES_LEFT: f64 = 2.0;
+pub(super) const RANGE_TOLERANCE: f64 = 2.0;
 
 /// The value of `kv.allocator.range_rebalance_threshold`.
 #[derive(Clone, Copy, Debug)]
@@ -34,8 +34,8 @@ impl Threshold {
     }
 
     /// Returns the fewest ranges with which the allocator leaves a store alone (`shouldRebalance`, allocator_scorer.go).
-    pub(super) fn least(self, target: f64) -> u64 {
-        (target - (target * self.0).max(RANGES_LEFT)).floor().max(0.0) as u64
+    pub(super) fn fewest_tolerated(self, target: f64) -> u64 {
+        (target - (target * self.0).max(RANGE_TOLERANCE)).floor().max(0.0) as u64
     }
 }
 
@@ -43,13 +43,13 @@ fn layout(obs: &Observation) -> Layout {
     Layout::new(obs, obs.of_class(NodeClass::Member), &[])
 }
 
-/// Returns `true` if [`targets`] depends on the replication factors.
+/// Returns `true` if [`target_range_counts`] depends on the replication factors.
 pub(super) fn need_factors(obs: &Observation) -> bool {
     layout(obs).has_zones()
 }
 
 /// Counts the ranges by their number of replicas.
-pub(super) fn factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Factors {
+pub(super) fn count_by_factor<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Factors {
     let mut factors = Factors::new();
     for range in ranges {
         *factors.entry(range.replicas.len() as u32).or_default() += 1;
@@ -59,7 +59,7 @@ pub(super) fn factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Fac
 
 /// Returns the number of ranges that each store should have, given each store's node and current count.
 /// Without `factors`, that is the mean.
-pub(super) fn targets(
+pub(super) fn target_range_counts(
     obs: &Observation,
     factors: &Factors,
     stores: impl Iterator<Item = (NodeId, u64)> + Clone,

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::emptiness::pinned;
-use super::join::candidate;
+use super::emptiness::planned_stores;
+use super::join::find_new_node;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, Seen, ask, bit, seen, successor};
+use super::view::{GatewayView, MarkState, gateway_views, mark_state, poll_gateways, successor};
 use super::{certify, hook, install, setting, stop};
 use crate::execute::event::Look;
 use crate::execute::state::State;
@@ -19,7 +19,7 @@ use crate::plan::Step;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
 
-pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
+pub(super) fn build_poll(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.wanted_back().into_keys().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
     if !state.ledger.goal.extra_options().hooks.is_empty() {
@@ -31,34 +31,37 @@ pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
 
     let mut further = vec![Query::Liveness];
     if work.counts_replicas {
-        let stores = pinned(&state.ledger.plan, &Vec::from_iter(state.ledger.withdrawable()));
+        let stores = planned_stores(&state.ledger.plan, &Vec::from_iter(state.ledger.withdrawable()));
         let count = Query::ReplicaCounts(stores.into_iter().collect());
         first.push(count.clone());
         further.push(count);
     }
-    Look { certificates: certify::look_undo(state, at), ..ask(state, at, &first, &further) }
+    Look {
+        certificates: certify::inspections_for_undo(state, at),
+        ..poll_gateways(state, at, &first, &further)
+    }
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     if ctx.state.ending.gives_way()
         && let Some(verdict) = restore_settings(ctx, work)
     {
         return verdict;
     }
 
-    let Some(removed) = removed(ctx, work) else { return Verdict::Again };
+    let Some(removed) = find_removed_nodes(ctx, work) else { return Verdict::Again };
     let returning = match nodes_to_recommission(ctx, &removed) {
         Ok(nodes) => nodes,
         Err(waiting) => return waiting,
     };
 
     let unfinished = recommission(ctx, &returning)
-        .or_else(|| joined_and_died(ctx))
-        .or_else(|| certify::judge_undo(ctx))
-        .or_else(|| install::judge_undo(ctx))
+        .or_else(|| record_unnoticed_join(ctx))
+        .or_else(|| certify::restore_certificates(ctx))
+        .or_else(|| install::remove_unused(ctx))
         .or_else(|| restore_settings(ctx, work))
         .or_else(|| stop_if_drained(ctx, &returning))
-        .or_else(|| hook::judge_undo(ctx, &removed));
+        .or_else(|| hook::start_undo_hook(ctx, &removed));
     if let Some(verdict) = unfinished {
         return verdict;
     }
@@ -67,7 +70,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     if gone.is_empty() {
         return Verdict::Done(describe_marks(ctx, &returning, &removed));
     }
-    if let Some(verdict) = tell_owners(ctx, work, &gone) {
+    if let Some(verdict) = repeat_stop_for_owners(ctx, work, &gone) {
         return verdict;
     }
 
@@ -79,7 +82,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     };
     Verdict::Done(format!(
         "{back}{list} was already told to stop, so it stays marked and leaves{}",
-        failed_stops(ctx, work)
+        describe_failed_stops(ctx, work)
     ))
 }
 
@@ -93,14 +96,14 @@ fn nodes_to_recommission(ctx: &mut Ctx<'_>, removed: &BTreeSet<NodeId>) -> Resul
         return Ok(ctx.state.ledger.needed_for_repair(ctx.obs));
     }
 
-    let still_up = stayed(ctx)?;
+    let still_up = nodes_that_survived_stop(ctx)?;
     Ok(ctx.state.ledger.recommissionable().difference(removed).copied().chain(still_up).collect())
 }
 
 /// Returns those of `nodes` that the members do not confirm as unmarked.
 fn possibly_marked(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let needed = ctx.state.views_needed();
-    nodes.iter().copied().filter(|node| bit(ctx.looked, *node, needed) != Bit::Clear).collect()
+    nodes.iter().copied().filter(|node| mark_state(ctx.looked, *node, needed) != MarkState::Clear).collect()
 }
 
 /// Clears the marks of `nodes`. Returns `None` once the members see them cleared.
@@ -126,7 +129,7 @@ fn recommission(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> {
 fn stop_if_drained(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>) -> Option<Verdict> {
     // The liveness record that shows the recommission is newer than any drain of ours, so it also shows that
     // drain.
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     let drained: Vec<NodeId> =
         recommissioned.iter().copied().filter(|node| is_draining(&views, *node)).collect();
     if drained.is_empty() {
@@ -143,8 +146,8 @@ fn stop_if_drained(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>) -> Option<V
     Some(Verdict::stop_with(StopReason::Cancelled, message, Vec::new(), vec![advice]))
 }
 
-fn is_draining(views: &[Seen<'_>], node: NodeId) -> bool {
-    views.iter().filter_map(|view| view.row(node)).any(|(row, _)| row.draining == Some(true))
+fn is_draining(views: &[GatewayView<'_>], node: NodeId) -> bool {
+    views.iter().filter_map(|view| view.liveness_of(node)).any(|(row, _)| row.draining == Some(true))
 }
 
 /// Describes what has become of the operation's marks.
@@ -183,7 +186,7 @@ fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
             work.settings.insert(0, format!("{name} stays as a newer operation has set it"));
             continue;
         }
-        match setting::judge_restore(ctx, name) {
+        match setting::ensure_restored(ctx, name) {
             Verdict::Done(outcome) => work.settings.insert(0, outcome),
             verdict => return Some(verdict),
         }
@@ -196,17 +199,17 @@ fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
 ///
 /// Returns `None` to request a poll that counts replicas. That is tried only once, so a failed count does not
 /// block the undo.
-fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
+fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
     if let Some(removed) = &work.removed {
         return Some(removed.clone());
     }
 
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
     let mut nodes = ctx.state.ledger.withdrawable();
     nodes.retain(|node| {
-        let mut rows = views.iter().filter_map(|view| view.row(*node));
-        bit(ctx.looked, *node, needed) == Bit::Set
+        let mut rows = views.iter().filter_map(|view| view.liveness_of(*node));
+        mark_state(ctx.looked, *node, needed) == MarkState::Set
             && rows.all(|(row, now)| row.expiration.is_some_and(|e| e <= now))
     });
     if !nodes.is_empty() && !work.counts_replicas {
@@ -215,8 +218,8 @@ fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
     }
 
     nodes.retain(|node| {
-        let stores = pinned(&ctx.state.ledger.plan, &[*node]);
-        views.iter().filter(|view| matches!(view.count(&stores), Some((0, _)))).count() >= needed
+        let stores = planned_stores(&ctx.state.ledger.plan, &[*node]);
+        views.iter().filter(|view| matches!(view.replica_count(&stores), Some((0, _)))).count() >= needed
     });
     work.counts_replicas = false;
     Some(work.removed.insert(nodes).clone())
@@ -224,20 +227,20 @@ fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
 
 /// Records a new node that joined but is no longer running. It is still a member, and needs its store and its
 /// certificates.
-fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let Some(Step::Join { host, address, .. }) = ctx.state.step_at_hand() else { return None };
     if !ctx.state.ledger.started.contains(host) || ctx.state.ledger.joined.contains_key(host) {
         return None;
     }
 
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     let Some(rows) = views.iter().find_map(|view| view.nodes()) else {
         return Some(Verdict::Wait("a member to list the nodes".into()));
     };
-    let row = candidate(ctx.state, rows, host, address)?;
+    let row = find_new_node(ctx.state, rows, host, address)?;
     let node = row.node_id;
     // Another operation has removed it since.
-    if bit(ctx.looked, node, ctx.state.views_needed()) == Bit::Set {
+    if mark_state(ctx.looked, node, ctx.state.views_needed()) == MarkState::Set {
         return None;
     }
 
@@ -251,13 +254,13 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 /// Repeats the stop command for each removed node that a unit or a container owns, unless the command is
 /// known to have completed. Otherwise the owner would restart the node. The command itself checks with a
 /// remaining member again.
-fn tell_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
+fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
     for node in gone.iter().copied() {
         let is_told = ctx.state.ledger.ended_there.contains(&node) || work.stop_failed.contains_key(&node);
         if is_told || stop::owner_host(ctx, node).is_none() {
             continue;
         }
-        if !seen(ctx.looked).iter().any(|view| view.nodes().is_some()) {
+        if !gateway_views(ctx.looked).iter().any(|view| view.nodes().is_some()) {
             return Some(Verdict::Wait("a member to list the nodes".into()));
         }
         if successor(ctx, node).is_some() {
@@ -276,7 +279,7 @@ fn tell_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option
 }
 
 /// Returns a warning for each node whose unit or container could not be stopped and may restart it.
-fn failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
+fn describe_failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
     let line = |(node, why): (&NodeId, &String)| {
         let host = stop::owner_host(ctx, *node).map_or_else(String::new, ToString::to_string);
         format!("; something may start {node} again on host {host}: disable what owns it there ({why})")
@@ -286,23 +289,24 @@ fn failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
 
 /// Returns the nodes that are still up although their stop was attempted, because the command was lost or
 /// never sent. First waits a while, since a node that is up may be about to exit.
-fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
+fn nodes_that_survived_stop(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
     let needed = ctx.state.views_needed();
-    let views = seen(ctx.looked);
-    let is_reported = |id: &NodeId| views.iter().filter(|view| view.row(*id).is_some()).count() >= needed;
+    let views = gateway_views(ctx.looked);
+    let is_reported =
+        |id: &NodeId| views.iter().filter(|view| view.liveness_of(*id).is_some()).count() >= needed;
     let unclear: Vec<NodeId> =
         ctx.state.ledger.stopped.iter().copied().filter(|id| !is_reported(id)).collect();
     if !unclear.is_empty() {
         let list = names(&ctx.state.ledger, &unclear);
         let waiting = format!("{needed} members to report whether {list} {} up", verb(&unclear, "is", "are"));
-        return Err(verdict::patience(ctx, waiting));
+        return Err(verdict::wait_or_time_out(ctx, waiting));
     }
 
     let stopped = ctx.state.ledger.stopped.iter().copied();
     let up: Vec<NodeId> = stopped
         .filter(|id| !ctx.state.ledger.was_marked_before(id) && is_serving(&views, *id, needed))
         .collect();
-    let marked = up.iter().any(|id| bit(ctx.looked, *id, needed) != Bit::Clear);
+    let marked = up.iter().any(|id| mark_state(ctx.looked, *id, needed) != MarkState::Clear);
     if marked && ctx.at.duration_since(ctx.entered()) < ctx.state.policy().act_deadline {
         let list = names(&ctx.state.ledger, &up);
         return Err(Verdict::Wait(format!("{list} to stop, or to stay up because the command was lost")));
@@ -311,8 +315,8 @@ fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
 }
 
 /// Returns `true` if at least `needed` members report on the node, and all see it live and not draining.
-fn is_serving(views: &[Seen<'_>], node: NodeId, needed: usize) -> bool {
-    let rows: Vec<_> = views.iter().filter_map(|view| view.row(node)).collect();
+fn is_serving(views: &[GatewayView<'_>], node: NodeId, needed: usize) -> bool {
+    let rows: Vec<_> = views.iter().filter_map(|view| view.liveness_of(node)).collect();
     rows.len() >= needed
         && rows
             .iter()
@@ -320,7 +324,7 @@ fn is_serving(views: &[Seen<'_>], node: NodeId, needed: usize) -> bool {
 }
 
 /// Describes the live nodes whose mark the undo does not clear, unless they were stopped or taken over.
-fn marks_kept(state: &State) -> impl Iterator<Item = String> {
+fn describe_kept_marks(state: &State) -> impl Iterator<Item = String> {
     let ledger = &state.ledger;
     let repaired = ledger.removed_gone();
     let live = ledger.marked.difference(&ledger.stopped).filter(|node| state.roster.is_leaving(**node));
@@ -359,7 +363,7 @@ fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
             lines.push(format!("{} is down and holds no data: it stays removed", name(ledger, *node)));
         }
     }
-    lines.extend(marks_kept(state));
+    lines.extend(describe_kept_marks(state));
 
     if state.ending.gives_way() {
         for node in ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node)) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::names::{name, names, short, verb};
+use super::names::{name, names, short_name, verb};
 use crate::assess::{Assessment, run_checks};
 use crate::details::Details;
 use crate::execute::event::{Checks, Looked, Progress, WaitReason};
@@ -211,7 +211,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
 }
 
 /// Waits for a missing fact, and stops the operation after the policy's stall time.
-pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
+pub(super) fn wait_or_time_out(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_closed_for() < limit {
         return Verdict::Wait(waiting_for);
@@ -225,7 +225,7 @@ pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
 /// Waits for unmet preconditions of an action, and stops the operation after the policy's stall time. If
 /// nothing has been changed yet, returns to the preflight instead, so that a late change in the cluster leads
 /// to a refusal.
-pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
+pub(super) fn await_preconditions(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     if ctx.state.has_changed_nothing() {
         return Verdict::Unfit(why);
     }
@@ -240,7 +240,7 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
 
     // Report the problem only if it lasts for more than one poll.
     if !closed_for.is_zero() {
-        let held_up = format!("held up: {first}{}", afterwards(ctx));
+        let held_up = format!("held up: {first}{}", describe_pending_action(ctx));
         ctx.note(held_up);
     }
     Verdict::Wait(first)
@@ -250,7 +250,9 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
 pub(super) fn require_host_facts<'a>(ctx: &mut Ctx<'a>, host: &HostName) -> Result<&'a HostFacts, Verdict> {
     match ctx.looked.hosts.get(host) {
         Some(Fact::Known(facts)) => Ok(facts),
-        Some(Fact::Unknown(why)) => Err(gate(ctx, vec![format!("host {host} is unknown: {why}")])),
+        Some(Fact::Unknown(why)) => {
+            Err(await_preconditions(ctx, vec![format!("host {host} is unknown: {why}")]))
+        }
         None => Err(Verdict::Again),
     }
 }
@@ -259,7 +261,9 @@ pub(super) fn require_host_facts<'a>(ctx: &mut Ctx<'a>, host: &HostName) -> Resu
 pub(super) fn require_listeners<'a>(ctx: &mut Ctx<'a>, host: &HostName) -> Result<&'a [Address], Verdict> {
     match &require_host_facts(ctx, host)?.listening {
         Fact::Known(addresses) => Ok(addresses),
-        Fact::Unknown(why) => Err(gate(ctx, vec![format!("ports of host {host} are unknown: {why}")])),
+        Fact::Unknown(why) => {
+            Err(await_preconditions(ctx, vec![format!("ports of host {host} are unknown: {why}")]))
+        }
     }
 }
 
@@ -272,10 +276,10 @@ pub(super) fn fallen_members(ctx: &Ctx<'_>) -> Vec<NodeId> {
 }
 
 /// Returns a sentence that describes what will happen once the preconditions hold.
-fn afterwards(ctx: &Ctx<'_>) -> String {
+fn describe_pending_action(ctx: &Ctx<'_>) -> String {
     let ledger = &ctx.state.ledger;
     let down = fallen_members(ctx);
-    let back: Vec<String> = down.iter().map(|node| short(ledger, *node)).collect();
+    let back: Vec<String> = down.iter().map(|node| short_name(ledger, *node)).collect();
     let when = match back.as_slice() {
         [] => "as soon as that clears".to_owned(),
         _ => format!("when {} {} back", back.join(", "), verb(&down, "is", "are")),

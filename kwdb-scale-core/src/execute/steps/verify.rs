@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::names::{name, names, short, verb};
+use super::names::{name, names, short_name, verb};
 use super::shares;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, Seen, ask, bit, counted, health_queries, replicated, seen, successor, unfit};
+use super::view::{
+    GatewayView, MarkState, count_usable_members, describe_replication, gateway_views, health_problems,
+    health_queries, mark_state, poll_gateways, successor,
+};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::work::Verifying;
@@ -17,19 +20,19 @@ use crate::request::Finish;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeClass, NodeId};
 
-pub(super) fn look(state: &State, work: &Verifying, at: Timestamp, left: &[NodeId]) -> Look {
+pub(super) fn build_poll(state: &State, work: &Verifying, at: Timestamp, left: &[NodeId]) -> Look {
     let mut first = vec![Query::Cluster];
     first.extend(health_queries());
     first.push(Query::Streams);
     first.extend(work.shares.clone());
 
-    let mut look = ask(state, at, &first, &[Query::Cluster, Query::Liveness]);
+    let mut look = poll_gateways(state, at, &first, &[Query::Cluster, Query::Liveness]);
     look.processes.extend(left.iter().filter_map(|n| state.stop_target(*n, at)));
-    look.certificates = super::certify::look_end(state, at);
+    look.certificates = super::certify::inspections_at_end(state, at);
     look
 }
 
-pub(super) fn judge(
+pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Verifying,
     members: &[NodeId],
@@ -55,13 +58,13 @@ pub(super) fn judge(
     let needed = ctx.state.views_needed();
     // Another operation may have removed members since. One that is still being emptied fails the health
     // check below.
-    expected.retain(|id| bit(ctx.looked, *id, needed) != Bit::Set);
+    expected.retain(|id| mark_state(ctx.looked, *id, needed) != MarkState::Set);
 
-    let views = seen(ctx.looked);
+    let views = gateway_views(ctx.looked);
     if views.iter().filter(|v| v.liveness().is_some()).count() < needed {
         return Verdict::Wait(format!("{needed} remaining members to answer"));
     }
-    if let Some(verdict) = super::gone::runs_again(ctx) {
+    if let Some(verdict) = super::gone::block_if_running_again(ctx) {
         return verdict;
     }
 
@@ -69,15 +72,15 @@ pub(super) fn judge(
         why.extend(membership_problems(ctx, view, &expected));
     }
     for id in left {
-        why.extend(not_left(ctx, *id, finish, needed));
+        why.extend(why_not_left(ctx, *id, finish, needed));
     }
     let leaving: BTreeSet<NodeId> = left.iter().copied().collect();
-    why.extend(unfit(ctx, &leaving, counted(ctx)));
+    why.extend(health_problems(ctx, &leaving, count_usable_members(ctx)));
     if !why.is_empty() {
-        return verdict::gate(ctx, why);
+        return verdict::await_preconditions(ctx, why);
     }
 
-    if let Some(verdict) = super::certify::judge_end(ctx) {
+    if let Some(verdict) = super::certify::clean_up_after_joins(ctx) {
         return verdict;
     }
     if ctx.state.run.shares.is_empty()
@@ -87,12 +90,12 @@ pub(super) fn judge(
         return Verdict::Again;
     }
 
-    super::streams::remember(ctx);
+    super::streams::record_gaps(ctx);
     Verdict::Done(describe_end_state(ctx, &views, left, finish))
 }
 
 /// Describes how one gateway's view differs from the planned cluster with the `expected` live members.
-fn membership_problems(ctx: &Ctx<'_>, view: &Seen<'_>, expected: &BTreeSet<NodeId>) -> Vec<String> {
+fn membership_problems(ctx: &Ctx<'_>, view: &GatewayView<'_>, expected: &BTreeSet<NodeId>) -> Vec<String> {
     let ledger = &ctx.state.ledger;
     let mut problems = Vec::new();
     if let Some(cluster) = view.cluster()
@@ -102,7 +105,7 @@ fn membership_problems(ctx: &Ctx<'_>, view: &Seen<'_>, expected: &BTreeSet<NodeI
     }
 
     for id in expected {
-        let is_live_member = view.row(*id).is_some_and(|(row, now)| {
+        let is_live_member = view.liveness_of(*id).is_some_and(|(row, now)| {
             row.expiration.is_some_and(|expiration| expiration > now) && row.decommissioning == Some(false)
         });
         if !is_live_member {
@@ -116,7 +119,7 @@ fn membership_problems(ctx: &Ctx<'_>, view: &Seen<'_>, expected: &BTreeSet<NodeI
     problems
 }
 
-fn describe_end_state(ctx: &Ctx<'_>, views: &[Seen<'_>], left: &[NodeId], finish: Finish) -> String {
+fn describe_end_state(ctx: &Ctx<'_>, views: &[GatewayView<'_>], left: &[NodeId], finish: Finish) -> String {
     let witnesses =
         ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
 
@@ -135,15 +138,18 @@ fn describe_end_state(ctx: &Ctx<'_>, views: &[Seen<'_>], left: &[NodeId], finish
     format!(
         "{left}{} members are live (confirmed by {}); {}",
         ctx.obs.members().len(),
-        witnesses.map(|gateway| short(&ctx.state.ledger, gateway.node)).collect::<Vec<_>>().join(" and "),
-        replicated(ctx),
+        witnesses
+            .map(|gateway| short_name(&ctx.state.ledger, gateway.node))
+            .collect::<Vec<_>>()
+            .join(" and "),
+        describe_replication(ctx),
     )
 }
 
 /// Returns the reason why a node does not count as having left yet, if any.
-fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<String> {
+fn why_not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<String> {
     let name = name(&ctx.state.ledger, id);
-    if bit(ctx.looked, id, needed) != Bit::Set {
+    if mark_state(ctx.looked, id, needed) != MarkState::Set {
         return Some(format!("{needed} members do not confirm that {name} is marked"));
     }
 

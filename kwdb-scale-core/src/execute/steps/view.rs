@@ -17,24 +17,24 @@ use crate::rows::{ClusterRow, LivenessRow, NodeRow, Query, RangeRow, Rows};
 use crate::topology::{Address, NodeClass, NodeId, RangeId, StartMode, StoreId};
 
 /// The answers of one gateway in a poll.
-pub(super) struct Seen<'a> {
+pub(super) struct GatewayView<'a> {
     pub gateway: &'a Address,
     replies: Vec<&'a Reply>,
 }
 
 /// Groups the replies of a poll by gateway, in the order of the queries.
-pub(super) fn seen(looked: &Looked) -> Vec<Seen<'_>> {
-    let mut list: Vec<Seen<'_>> = Vec::new();
+pub(super) fn gateway_views(looked: &Looked) -> Vec<GatewayView<'_>> {
+    let mut list: Vec<GatewayView<'_>> = Vec::new();
     for reply in &looked.replies {
         match list.iter_mut().find(|s| *s.gateway == reply.gateway) {
             Some(s) => s.replies.push(reply),
-            None => list.push(Seen { gateway: &reply.gateway, replies: vec![reply] }),
+            None => list.push(GatewayView { gateway: &reply.gateway, replies: vec![reply] }),
         }
     }
     list
 }
 
-impl<'a> Seen<'a> {
+impl<'a> GatewayView<'a> {
     fn rows(&self) -> impl Iterator<Item = (&'a Rows, Timestamp)> + '_ {
         self.replies.iter().filter_map(|r| r.result.as_ref().ok()).map(|a| (&a.rows, a.server_time))
     }
@@ -77,7 +77,7 @@ impl<'a> Seen<'a> {
     }
 
     /// Returns the answer to [`Query::RangesOn`], if the poll has one.
-    pub(super) fn leftovers(&self) -> Option<&'a [RangeRow]> {
+    pub(super) fn ranges_left(&self) -> Option<&'a [RangeRow]> {
         self.replies
             .iter()
             .filter(|r| matches!(r.query, Query::RangesOn { .. }))
@@ -90,7 +90,7 @@ impl<'a> Seen<'a> {
 
     /// Returns the total number of replicas on `stores`, and the server's time. Returns `None` unless the
     /// poll has a count for every store.
-    pub(super) fn count(&self, stores: &BTreeSet<StoreId>) -> Option<(u64, Timestamp)> {
+    pub(super) fn replica_count(&self, stores: &BTreeSet<StoreId>) -> Option<(u64, Timestamp)> {
         // An empty set of stores would sum to zero, which must not count as proof.
         if stores.is_empty() {
             return None;
@@ -106,7 +106,7 @@ impl<'a> Seen<'a> {
     }
 
     /// Returns a node's liveness row, and the gateway's time.
-    pub(super) fn row(&self, node: NodeId) -> Option<(&'a LivenessRow, Timestamp)> {
+    pub(super) fn liveness_of(&self, node: NodeId) -> Option<(&'a LivenessRow, Timestamp)> {
         let (rows, at) = self.liveness()?;
         rows.iter().find(|r| r.node_id == node).map(|r| (r, at))
     }
@@ -114,7 +114,7 @@ impl<'a> Seen<'a> {
 
 /// The decommissioning bit of a node, combined over all gateways that answered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Bit {
+pub(super) enum MarkState {
     /// Enough gateways answered, and all report it as set.
     Set,
     /// Enough gateways answered, and all report it as clear.
@@ -123,22 +123,24 @@ pub(super) enum Bit {
     Unclear,
 }
 
-pub(super) fn bit(looked: &Looked, node: NodeId, views_needed: usize) -> Bit {
-    let bits: Vec<bool> =
-        seen(looked).iter().filter_map(|s| s.row(node).and_then(|(r, _)| r.decommissioning)).collect();
-    if bits.len() < views_needed || bits.is_empty() {
-        Bit::Unclear
-    } else if bits.iter().all(|b| *b) {
-        Bit::Set
-    } else if bits.iter().all(|b| !*b) {
-        Bit::Clear
+pub(super) fn mark_state(looked: &Looked, node: NodeId, views_needed: usize) -> MarkState {
+    let marks: Vec<bool> = gateway_views(looked)
+        .iter()
+        .filter_map(|s| s.liveness_of(node).and_then(|(r, _)| r.decommissioning))
+        .collect();
+    if marks.len() < views_needed || marks.is_empty() {
+        MarkState::Unclear
+    } else if marks.iter().all(|b| *b) {
+        MarkState::Set
+    } else if marks.iter().all(|b| !*b) {
+        MarkState::Clear
     } else {
-        Bit::Unclear
+        MarkState::Unclear
     }
 }
 
 /// Builds a poll that runs `first` on the first gateway and `further` on the other.
-pub(super) fn ask(state: &State, at: Timestamp, first: &[Query], further: &[Query]) -> Look {
+pub(super) fn poll_gateways(state: &State, at: Timestamp, first: &[Query], further: &[Query]) -> Look {
     let mut look = Look::default();
     for (i, gateway) in state.gateways(at).into_iter().enumerate() {
         let queries = if i == 0 { first } else { further };
@@ -154,16 +156,16 @@ pub(super) fn health_queries() -> [Query; 5] {
 
 /// Returns the reasons why the cluster is too unhealthy for an action, if any. All remaining members must be
 /// live and healthy, and no range may be unavailable, or under-replicated for a cluster of `members` nodes.
-pub(super) fn unfit(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>, members: usize) -> Vec<String> {
-    let mut why = unfit_members(ctx, leaving);
+pub(super) fn health_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>, members: usize) -> Vec<String> {
+    let mut why = member_problems(ctx, leaving);
     if ctx.obs.membership.why_unknown().is_none() {
-        why.extend(range_trouble(ctx, members));
+        why.extend(range_problems(ctx, members));
     }
     why
 }
 
-/// Like [`unfit`], but ignores ranges.
-pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<String> {
+/// Like [`health_problems`], but ignores ranges.
+pub(super) fn member_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<String> {
     let obs: &Observation = ctx.obs;
     let mut why = Vec::new();
     if let Some(reason) = obs.membership.why_unknown() {
@@ -175,7 +177,7 @@ pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<St
         match node.class {
             NodeClass::Removed => {}
             // It was already dead when the plan was made. The checks accept that only for a scale-out.
-            NodeClass::Dead if known_as(ctx, node.id, NodeClass::Dead) => {}
+            NodeClass::Dead if had_class_in_plan(ctx, node.id, NodeClass::Dead) => {}
             NodeClass::Dead => why.push(format!("{name} is down")),
             // It was emptied earlier and left running, so no data is moving off it.
             NodeClass::Leaving if node.is_drained() => {}
@@ -196,15 +198,15 @@ pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<St
 
 /// Describes the ranges that are unavailable, or under-replicated for a cluster of `members` nodes. In
 /// single-replica mode only availability is checked.
-pub(super) fn range_trouble(ctx: &Ctx<'_>, members: usize) -> Vec<String> {
-    trouble_and_short(ctx, members).0
+pub(super) fn range_problems(ctx: &Ctx<'_>, members: usize) -> Vec<String> {
+    range_problems_with_ids(ctx, members).0
 }
 
-/// Like [`range_trouble`], but also returns the ids of the under-replicated ranges. There are no ids if the
+/// Like [`range_problems`], but also returns the ids of the under-replicated ranges. There are no ids if the
 /// health of the ranges is unknown.
-pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, Vec<RangeId>) {
+pub(super) fn range_problems_with_ids(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, Vec<RangeId>) {
     let limit = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
-    let missing = missing(ctx);
+    let missing = describe_missing_nodes(ctx);
     if !missing.is_empty() {
         return (missing, Vec::new());
     }
@@ -216,7 +218,7 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
     let mut lines = Vec::new();
     if !health.unavailable.is_empty() {
         let list: Vec<String> = health.unavailable.iter().take(limit).map(ToString::to_string).collect();
-        lines.push(format!("{} unavailable", ranges(health.unavailable.len())));
+        lines.push(format!("{} unavailable", format_range_count(health.unavailable.len())));
         lines.push(format!("unavailable: {}", list.join(", ")));
     }
     if ctx.state.ledger.plan.start_mode != StartMode::MultiReplica {
@@ -224,21 +226,24 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
     }
 
     if !health.unmapped.is_empty() {
-        lines.push(format!("{} with a replica on an unknown store", ranges(health.unmapped.len())));
+        lines.push(format!(
+            "{} with a replica on an unknown store",
+            format_range_count(health.unmapped.len())
+        ));
     }
 
-    let short = short(ctx, &health);
+    let short = repairable_ranges(ctx, &health);
     if !short.is_empty() {
         let list: Vec<String> =
             short.iter().take(limit).map(|u| format!("{} ({} of {})", u.range, u.have, u.need)).collect();
-        lines.push(format!("{} under-replicated", ranges(short.len())));
+        lines.push(format!("{} under-replicated", format_range_count(short.len())));
         lines.push(format!("under-replicated: {}", list.join(", ")));
     }
     (lines, short.iter().map(|u| u.range).collect())
 }
 
 /// Returns the under-replicated ranges that KWDB can repair now.
-fn short<'a>(ctx: &Ctx<'_>, health: &'a RangeHealth) -> Vec<&'a UnderReplicated> {
+fn repairable_ranges<'a>(ctx: &Ctx<'_>, health: &'a RangeHealth) -> Vec<&'a UnderReplicated> {
     let waiting = waiting_for_the_dead(ctx, health);
     health.under_replicated.iter().filter(|u| !waiting.contains(&u.range)).collect()
 }
@@ -272,7 +277,7 @@ fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId
 
 /// Describes the replication of the ranges for a step's evidence: either all have their replicas, or some
 /// lack one on a member that was already down.
-pub(super) fn replicated(ctx: &Ctx<'_>) -> String {
+pub(super) fn describe_replication(ctx: &Ctx<'_>) -> String {
     let all = ctx.obs.ranges.known().map_or(0, Vec::len);
     let down: Vec<NodeId> = known_dead(ctx).map(|n| n.id).collect();
     // Include the members that are down, as the allocator, the status and the checks do.
@@ -282,16 +287,16 @@ pub(super) fn replicated(ctx: &Ctx<'_>) -> String {
     };
 
     if ctx.state.ledger.plan.start_mode != StartMode::MultiReplica {
-        return format!("all {} are available", ranges(all));
+        return format!("all {} are available", format_range_count(all));
     }
     if down.is_empty() || short == 0 {
-        return format!("all {} have their replicas", ranges(all));
+        return format!("all {} have their replicas", format_range_count(all));
     }
 
     format!(
         "{short} of {} {} a replica because {} {} down: restart it, or KWDB replaces its replicas once it \
          counts as dead ({TIME_UNTIL_DEAD})",
-        ranges(all),
+        format_range_count(all),
         if short == 1 { "lacks" } else { "lack" },
         names(&ctx.state.ledger, &down),
         verb(&down, "is", "are"),
@@ -310,12 +315,12 @@ pub(super) fn marked_so_far(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
 
 /// Returns the members that were down when the plan was made, and still are.
 fn known_dead<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
-    ctx.obs.of_class(NodeClass::Dead).filter(|n| known_as(ctx, n.id, NodeClass::Dead))
+    ctx.obs.of_class(NodeClass::Dead).filter(|n| had_class_in_plan(ctx, n.id, NodeClass::Dead))
 }
 
 /// Describes the nodes of the plan that the gateway does not know, because its gossip is incomplete. Without
 /// them the number of members, and so the number of replicas that ranges need, would be too low.
-pub(super) fn missing(ctx: &Ctx<'_>) -> Vec<String> {
+pub(super) fn describe_missing_nodes(ctx: &Ctx<'_>) -> Vec<String> {
     let ledger = &ctx.state.ledger;
     let known = ledger.plan.fingerprint.nodes.keys().chain(ledger.joined.values());
     known
@@ -326,11 +331,11 @@ pub(super) fn missing(ctx: &Ctx<'_>) -> Vec<String> {
 
 /// Returns the number of members that can hold replicas: the allocator's count, minus those that have been
 /// down since before the plan was made. A wait for replicas on those would never end.
-pub(super) fn counted(ctx: &Ctx<'_>) -> usize {
+pub(super) fn count_usable_members(ctx: &Ctx<'_>) -> usize {
     ctx.obs.counted_members().saturating_sub(known_dead(ctx).count())
 }
 
-fn known_as(ctx: &Ctx<'_>, node: NodeId, class: NodeClass) -> bool {
+fn had_class_in_plan(ctx: &Ctx<'_>, node: NodeId, class: NodeClass) -> bool {
     ctx.state.ledger.plan.fingerprint.nodes.get(&node).is_some_and(|n| n.class == class)
 }
 
@@ -352,7 +357,7 @@ fn has_expired(obs: &Observation, node: &Node) -> bool {
 
 /// Returns the reason to doubt that a leaving node is still at its planned address, or `None` if it is there.
 /// An address does not identify a node: a machine can be reused as soon as the old node is down.
-pub(super) fn not_there(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
+pub(super) fn address_problem(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
     let Some(pinned) = ctx.state.ledger.plan.leaving(node) else {
         return Some(format!("the plan does not say where {node} is"));
     };
@@ -371,13 +376,13 @@ pub(super) fn not_there(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
     }
 }
 
-fn ranges(n: usize) -> String {
+fn format_range_count(n: usize) -> String {
     if n == 1 { "1 range".to_owned() } else { format!("{n} ranges") }
 }
 
 /// Returns the nodes that are not marked, except those that were already dead when the plan was made.
-pub(super) fn remaining<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
+pub(super) fn remaining_members<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
     ctx.obs.nodes.values().filter(move |node| {
-        node.decommissioning == Fact::Known(false) && !known_as(ctx, node.id, NodeClass::Dead)
+        node.decommissioning == Fact::Known(false) && !had_class_in_plan(ctx, node.id, NodeClass::Dead)
     })
 }
