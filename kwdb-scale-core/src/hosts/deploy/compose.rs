@@ -1,5 +1,4 @@
-//! Checks the `docker-compose.yml` of a container installation. It is read line by line, because `deploy.sh`
-//! edits it that way.
+//! Checks the `docker-compose.yml` of a container installation.
 //!
 //! Source: `create_compose` of `kaiwudb_install.sh`, V2.2.2 to V3.2.1.
 
@@ -10,7 +9,7 @@ use crate::hosts::command::{KwbaseHost, PROGRAM_IN_CONTAINER};
 use crate::hosts::owner;
 use crate::hosts::probe::installed::Mode;
 pub(super) use crate::start_command::compose::CERTS;
-use crate::start_command::compose::STORE;
+use crate::start_command::compose::{Compose, STORE};
 use crate::start_command::{Arguments, Environment, SharedFlags, split};
 use crate::topology::Address;
 
@@ -22,6 +21,7 @@ const REINSTALL_CURE: &str = "correct it, or install again";
 /// Returns the reason and the cure if the file would not start the configured node after the script has added
 /// its `--join`.
 pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
+    // The script edits the file line by line.
     let starts: Vec<&str> = text.lines().filter(|line| line.contains(PROGRAM_IN_CONTAINER)).collect();
     let [start] = starts[..] else {
         let what = format!(
@@ -30,13 +30,22 @@ pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option
         );
         return Some((what, "write the command line on one line, and the program nowhere else"));
     };
+    if text.contains('\r') {
+        return Some((
+            "has CRLF line ends, after which the script would put its --join".to_owned(),
+            "save it with LF",
+        ));
+    }
     if start.trim_end().ends_with(['\\', '"', '\'', ']']) {
         let what = "has more text after the kwbase line, to which the script appends its --join".to_owned();
         return Some((what, "write the command line on one line, without quotes around it"));
     }
 
-    let words = expand_start_line(start, None);
-    let line = StartLine::of(&words)?;
+    let file = Compose::parse(text);
+    let words = expand_start_line(&file, None);
+    let Some(line) = StartLine::of(&words) else {
+        return Some(("has no command that can be read".to_owned(), REINSTALL_CURE));
+    };
     if line.start_mode.as_ref() != Some(&mode.start_mode) {
         return Some((format!("does not run kwbase {}, as MODE says", mode.start_mode), REINSTALL_CURE));
     }
@@ -52,14 +61,13 @@ pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option
         return Some(fault);
     }
 
-    let mappings: Vec<Mapping<'_>> = text.lines().filter_map(parse_mapping).collect();
-    mount_fault(&mappings, mode, kwbase).or_else(|| port_fault(&mappings, mode, &words))
+    mount_fault(&file, mode, kwbase).or_else(|| port_fault(&file, mode, &words))
 }
 
 /// Returns the reason and the cure if the store or the certificates are not mounted from the installation.
-fn mount_fault(mappings: &[Mapping<'_>], mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
+fn mount_fault(file: &Compose, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
     let root = &mode.data_root;
-    let store = host_side(mappings, STORE);
+    let store = host_side(file, STORE);
     if !store.is_some_and(|from| same_path(from, root)) {
         let from = store.unwrap_or("nothing");
         return Some((
@@ -68,7 +76,7 @@ fn mount_fault(mappings: &[Mapping<'_>], mode: &Mode, kwbase: &KwbaseHost) -> Op
         ));
     }
 
-    if kwbase.secure() && !host_side(mappings, CERTS).is_some_and(|from| from.ends_with(CERTS_DIR)) {
+    if kwbase.secure() && !host_side(file, CERTS).is_some_and(|from| from.ends_with(CERTS_DIR)) {
         let what = format!("does not mount {CERTS_DIR}, where the certificates are made, at {CERTS}");
         return Some((what, REINSTALL_CURE));
     }
@@ -76,12 +84,12 @@ fn mount_fault(mappings: &[Mapping<'_>], mode: &Mode, kwbase: &KwbaseHost) -> Op
 }
 
 /// Returns the reason and the cure if a port of the node is not published where other nodes expect it.
-fn port_fault(mappings: &[Mapping<'_>], mode: &Mode, words: &[String]) -> Option<(String, &'static str)> {
+fn port_fault(file: &Compose, mode: &Mode, words: &[String]) -> Option<(String, &'static str)> {
     let arguments = Arguments::parse(words);
     let port_of = |flag| arguments.get(flag).and_then(|address| Address::new(address).port());
 
     let inside = Address::new(ADDRESS).port();
-    let outside = inside.and_then(|port| published_port(mappings, port));
+    let outside = inside.and_then(|port| published_port(file, port));
     if port_of("listen-addr") != inside || outside != Some(mode.port) {
         let what = format!(
             "does not publish port {} of a node that listens at {} in the container",
@@ -93,7 +101,7 @@ fn port_fault(mappings: &[Mapping<'_>], mode: &Mode, words: &[String]) -> Option
 
     // The node advertises the brpc port that it has in the container.
     if let Some(brpc) = port_of("brpc-addr")
-        && published_port(mappings, brpc) != Some(brpc)
+        && published_port(file, brpc) != Some(brpc)
     {
         let what = format!("does not publish port {brpc} for brpc, where the other nodes expect it");
         return Some((what, "publish the port of --brpc-addr under its own number"));
@@ -103,44 +111,34 @@ fn port_fault(mappings: &[Mapping<'_>], mode: &Mode, words: &[String]) -> Option
 
 /// Returns the shared flags of the node. `environment` is the text of the container's environment file.
 pub(super) fn shared_flags(text: &str, environment: Option<&str>) -> Fact<SharedFlags> {
-    let start = text.lines().find(|line| line.contains(PROGRAM_IN_CONTAINER)).unwrap_or_default();
-    SharedFlags::parse(&expand_start_line(start, environment))
+    let file = Compose::parse(text);
+    match file.check_start_is_known() {
+        Ok(()) => SharedFlags::parse(&expand_start_line(&file, environment)),
+        Err(why) => Fact::Unknown(why),
+    }
 }
 
 /// Returns the words that the container's shell makes of the line that starts kwbase.
 ///
 /// docker-compose replaces `$KAIWUDB_START_ARG` from its own environment, in which the installer does not set it. Only
 /// `$$KAIWUDB_START_ARG` reaches the shell, which has the variable from the environment file. Other variables stay unexpanded.
-fn expand_start_line(line: &str, environment: Option<&str>) -> Vec<String> {
-    let value = environment.map(|file| Environment::of_file(file).get("KAIWUDB_START_ARG").to_owned());
+fn expand_start_line(file: &Compose, environment: Option<&str>) -> Vec<String> {
+    let value = environment.map(|text| Environment::of_file(text).get("KAIWUDB_START_ARG").to_owned());
     let expand = |word: String| match (word.as_str(), &value) {
         ("$KAIWUDB_START_ARG" | "${KAIWUDB_START_ARG}", _) => Vec::new(),
         ("$$KAIWUDB_START_ARG" | "$${KAIWUDB_START_ARG}", Some(value)) => split(value),
         _ => vec![word],
     };
-    split(line).into_iter().flat_map(expand).collect()
+    file.written_command().into_iter().flat_map(expand).collect()
 }
 
-/// A mount or a published port.
-struct Mapping<'a> {
-    outside: &'a str,
-    inside: &'a str,
+/// Returns the path of the machine that appears as `inside` in the container.
+fn host_side<'a>(file: &'a Compose, inside: &str) -> Option<&'a str> {
+    file.mounts().find(|mount| mount.inside == inside).map(|mount| mount.outside)
 }
 
-/// Parses a list item in the short form `- OUTSIDE:INSIDE`.
-fn parse_mapping(line: &str) -> Option<Mapping<'_>> {
-    let item = line.trim().strip_prefix("- ")?.trim().trim_matches(['"', '\'']);
-    let mut parts = item.split(':');
-    Some(Mapping { outside: parts.next()?, inside: parts.next()? })
-}
-
-/// Returns the path or port of the machine that appears as `inside` in the container.
-fn host_side<'a>(mappings: &[Mapping<'a>], inside: &str) -> Option<&'a str> {
-    mappings.iter().find(|mapping| mapping.inside == inside).map(|mapping| mapping.outside)
-}
-
-fn published_port(mappings: &[Mapping<'_>], inside: u16) -> Option<u16> {
-    host_side(mappings, &inside.to_string())?.parse().ok()
+fn published_port(file: &Compose, inside: u16) -> Option<u16> {
+    file.ports().find(|port| port.inside == inside).map(|port| port.outside)
 }
 
 #[cfg(test)]

@@ -547,8 +547,8 @@ mod tests {
 
     #[test]
     fn a_container_installation_is_checked_by_its_compose_file() {
-        const FILE: &str = "\0G\0RKaiwuDB Version: V3.2.1\0F    ports:\n      - 26257:26257\n    volumes:\n      \
-                            - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container\n        /kaiwudb/bin/kwbase  start \
+        const FILE: &str = "\0G\0RKaiwuDB Version: V3.2.1\0Fservices:\n  db:\n    ports:\n      - 26257:26257\n    volumes:\n      \
+                            - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container\n    command: /kaiwudb/bin/kwbase  start \
                             $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 --advertise-addr=10.0.0.4:26257 \
                             --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26257\n";
         let host = DeployHost::new("n4", "/opt/k");
