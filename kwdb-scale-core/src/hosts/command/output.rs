@@ -361,7 +361,8 @@ fn strip_control_characters(text: &str) -> String {
 }
 
 fn redact_word(word: &str) -> String {
-    redact_password_value(word).or_else(|| redact_url_password(word)).unwrap_or_else(|| word.to_owned())
+    let word = redact_url_password(word).unwrap_or_else(|| word.to_owned());
+    redact_password_value(&word).unwrap_or(word)
 }
 
 /// Redacts the rest of a word after `password=`. Returns `None` if it has no such key.
@@ -386,6 +387,11 @@ fn redact_url_password(word: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_passwords_of_a_url_are_redacted() {
+        assert_eq!(clean("pg://u:one@h?sslpassword=two"), "pg://u:[redacted]@h?sslpassword=[redacted]");
+    }
 
     #[test]
     fn clean_removes_colours_and_redacts_passwords() {
