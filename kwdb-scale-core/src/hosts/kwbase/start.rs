@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::adapter::{Kwbase, READ_TIMEOUT};
 use crate::hosts::command::{KwbaseHost, output};
-use crate::hosts::owner::{self, StartLine};
+use crate::hosts::owner::{self};
 use crate::ports::{
     Command, CommandEnd, Detached, HostTransport, PortError, PortErrorKind, Spawned, StartNode, StartOutcome,
 };
@@ -86,7 +86,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let owner = &host.owner;
         let process = self.owner_process(host).await?;
         let command = self.probe(host, None).await?.command;
-        owner::check_start_line(host, &node.mode, StartLine::of(&command.words).as_ref())?;
+        owner::check_start_line(host, &node.mode, command.start_line().as_ref())?;
         if process.pid.is_some_and(|pid| pid != 0) {
             let message =
                 format!("{owner} on {} runs already, and may be a member; use another host", host.name);

@@ -7,10 +7,10 @@ use serde_json::Value;
 use super::items::Facts;
 use crate::canonical::sha256_hex;
 use crate::fact::Fact;
-use crate::host_facts::{Limit, Setup, text};
+use crate::host_facts::{DEFAULT_STORE, Limit, Setup, StartLine, Surroundings, text};
 use crate::logout::Logout;
 use crate::start_command::compose::{Compose, ComposeCommand};
-use crate::start_command::{Arguments, Environment, LISTENERS, SharedFlags, is_in_shell, split};
+use crate::start_command::{Arguments, Environment, LISTENERS, SharedFlags, file_name, is_in_shell, split};
 
 /// Defines the shell functions `environment`, `compose` and `drop_ins`.
 pub(super) const SCRIPT: &str = include_str!("launch.sh");
@@ -24,11 +24,30 @@ pub(crate) struct Launch {
     pub(crate) words: Vec<String>,
     /// Reason why these words may not be what runs.
     doubt: Option<String>,
+    /// The working directory, if a unit runs kwbase directly.
+    directory: Option<String>,
 }
 
 impl Launch {
     pub(crate) fn new(words: Vec<String>) -> Self {
-        Self { words, doubt: None }
+        Self { words, ..Self::default() }
+    }
+
+    /// Returns the parts of the command that are compared with the configuration, with the paths that kwbase will use.
+    pub(crate) fn start_line(&self) -> Option<StartLine> {
+        let mut line = StartLine::of(&self.words)?;
+        if self.directory.is_none() || line.has_variables {
+            return Some(line);
+        }
+
+        if Arguments::parse(&self.words).get("store").is_none() {
+            line.stores.push(DEFAULT_STORE.to_owned());
+        }
+        let surroundings = Surroundings { directory: self.directory.clone(), ..Surroundings::default() };
+        for path in line.stores.iter_mut().chain(&mut line.certs_dir) {
+            *path = surroundings.absolute(path);
+        }
+        Some(line)
     }
 
     /// Returns the shared flags of the node. `program` is the configured path of kwbase.
@@ -52,7 +71,7 @@ impl Launch {
         let words = split(exec_start.split_once("argv[]=").map_or(exec_start, |(_, argv)| argv));
         match environment {
             Ok(environment) => Self::new(environment.expand(words)),
-            Err(why) => Self { words, doubt: Some(why) },
+            Err(why) => Self { words, doubt: Some(why), directory: None },
         }
     }
 
@@ -82,19 +101,35 @@ impl Launch {
             facts.one("compose-other").map(|path| format!("docker-compose also reads {}", text(path)));
         let doubt = file.check_start_is_known().err().or(other).or_else(|| unit.as_ref().err().cloned());
         let words = file.command(&unit.unwrap_or_default(), facts.one("compose-environment"));
-        Self { words: if is_inside { words } else { file.mapping().command(&words) }, doubt }
+        Self { words: if is_inside { words } else { file.mapping().command(&words) }, doubt, directory: None }
     }
 
     /// Reads the command of the unit from the probe's answer. `is_inside` is `true` if a prefix leads into the node's container.
     pub(super) fn read_unit(facts: &Facts<'_>, is_inside: bool) -> Self {
         let mut launch = match compose_file(facts) {
             Some(file) => Self::of_compose(&file, facts, is_inside),
-            None => Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts)),
+            None => {
+                let launch = Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts));
+                Self { directory: working_directory(facts, &launch.words), ..launch }
+            }
         };
         if facts.unit("NeedDaemonReload") == Some("yes") {
             launch.doubt = Some("its unit was changed on disk; run systemctl daemon-reload".to_owned());
         }
         launch
+    }
+}
+
+/// Returns the directory in which a unit starts kwbase. It is unknown behind another program, which may change it.
+fn working_directory(facts: &Facts<'_>, command: &[String]) -> Option<String> {
+    if !file_name(command.first()?).starts_with("kwbase") {
+        return None;
+    }
+
+    // `systemctl show` marks a directory that may be missing with `!`.
+    match facts.unit("WorkingDirectory")?.trim_start_matches('!') {
+        "" => Some("/".to_owned()),
+        path => path.starts_with('/').then(|| text(path)),
     }
 }
 

@@ -14,8 +14,8 @@ use super::{Question, users};
 use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
-    Listener, Machine, Owner, Rights, Setup, Space, StartLine, StoreContent, StoreFacts, System, Unit,
-    Writable, exports_in, text,
+    Listener, Machine, Owner, Rights, Setup, Space, StoreContent, StoreFacts, System, Unit, Writable,
+    exports_in, text,
 };
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
@@ -386,7 +386,7 @@ fn unit(facts: &Facts<'_>, command: &Launch, silent: &str) -> Fact<Option<Unit>>
                         .unwrap_or_else(|| "none".to_owned()),
                     main_pid: Some(pid).filter(|pid| *pid != 0),
                     user: value("User").map(|user| if user.is_empty() { "root".to_owned() } else { user }),
-                    starts: StartLine::of(&command.words),
+                    starts: command.start_line(),
                 })),
                 _ => Fact::unknown("systemctl show left out a part of its state"),
             }
@@ -409,7 +409,7 @@ fn container(
                 state: text(state),
                 image: text(words.next().unwrap_or_default()),
                 returns: facts.one("container-returns").map(text),
-                starts: StartLine::of(&command.words),
+                starts: command.start_line(),
             })),
             _ => Fact::unknown("the engine answered in an unexpected format"),
         };

@@ -179,3 +179,23 @@ fn mutated_replies_cause_no_panic() {
         read(&question, &text.replace('|', "\0"), text, Some(trip));
     });
 }
+
+#[test]
+fn paths_of_a_unit_are_resolved_against_its_working_directory() {
+    for (command, stores, certs) in [
+        ("/k/kwbase start --certs-dir=certs", "/srv/db/kwbase-data", "/srv/db/certs"),
+        ("/k/kwbase start -s ../data --certs-dir=/certs", "/srv/data", "/certs"),
+        ("/bin/sh -c cd /other && /k/kwbase start --certs-dir=certs", "", "certs"),
+    ] {
+        let unit = format!(
+            "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=inactive|Kunit WorkingDirectory=/srv/db|\
+             Kunit MainPID=0|Kunit ExecStart={{ argv[]={command} ; pid=0 }}"
+        );
+        let reply = INSTALLED.replace("Kunit-state denied", &unit).replace('|', "\0");
+
+        let unit = read(&question(), &reply, "", None).machine.unit;
+        let Fact::Known(Some(unit)) = unit else { panic!("{unit:?}") };
+        let line = unit.starts.unwrap();
+        assert_eq!((&*line.stores.concat(), line.certs_dir.as_deref()), (stores, Some(certs)));
+    }
+}
