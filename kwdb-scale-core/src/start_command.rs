@@ -8,11 +8,13 @@ mod arguments;
 pub(crate) mod compose;
 mod environment;
 mod mapping;
+mod memory;
 mod shared;
 
 pub(crate) use arguments::{Arguments, file_name, store_field};
 pub(crate) use environment::{Environment, is_in_shell, split};
 pub(crate) use mapping::{LISTENERS, Mapping};
+pub(crate) use memory::MemoryFlags;
 pub use shared::SharedFlags;
 
 use crate::port_error::{PortError, PortErrorKind};

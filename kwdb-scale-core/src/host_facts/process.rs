@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::{HostFacts, NodeProcess};
 use crate::quote::quote;
+use crate::start_command::MemoryFlags;
 use crate::topology::{Address, PORT, is_any, with_port};
 
 /// The store of a node without `--store`, relative to its working directory (`defaultStorePath`, server/config.go).
@@ -19,6 +20,7 @@ pub struct Surroundings {
     pub(crate) directory: Option<String>,
     /// The address that it advertises, if a flag names the host.
     pub(crate) advertised: Option<Address>,
+    pub(crate) memory_flags: MemoryFlags,
     /// The service in which it runs, unless that can be configured as its owner.
     pub service: Option<OtherService>,
 }

@@ -8,7 +8,7 @@ use super::{Limit, Surroundings};
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
-use crate::start_command::Mapping;
+use crate::start_command::{Mapping, MemoryFlags};
 use crate::topology::Address;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -16,6 +16,10 @@ pub(crate) struct Setup {
     /// The machine's own host name.
     pub(crate) name: Option<String>,
     pub(crate) logout: Logout,
+    /// The bytes of the machine's memory.
+    pub(crate) memory: Option<u64>,
+    /// The flags of memory with which a new node would start. `None` if they were not read.
+    pub(crate) memory_flags: Option<MemoryFlags>,
     /// `true` if the unit's files have changed since systemd read them.
     pub(crate) needs_reload: bool,
     /// The unit's limits. `None` if systemd did not report them.

@@ -17,6 +17,7 @@ mod localities;
 mod machine;
 mod means;
 mod members;
+mod memory;
 mod mounts;
 mod names;
 mod network;
@@ -404,6 +405,8 @@ static CATALOGUE: &[Check] = table! {
         "the caller's own ports report the start flags", "unknown is never a pass";
     "host-raft-store", [WARN NO WARN NO], [Cluster Hosts Queries], [Plan Start Installed], flags::raft_store,
         "a new node starts with `--use-raft-store` if and only if the members do", "UseRaftStore (server/server.go)";
+    "host-memory", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], memory::check_sizes,
+        "a new node has a member's `--cache` and `--max-sql-memory`, and they fit its machine", "a configuration can be older than the members' flags";
     "host-ports-free", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::ports,
         "nothing listens at a new host's addresses", PAGE;
     "host-secure", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::secure,

@@ -8,7 +8,7 @@ use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
 use crate::hosts::probe::read::Report;
 use crate::hosts::probe::{ExtraScript, Question};
-use crate::start_command::{Arguments, SharedFlags};
+use crate::start_command::{Arguments, MemoryFlags, SharedFlags};
 use crate::topology::Address;
 use crate::version::Version;
 
@@ -84,12 +84,16 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     } else {
         SharedFlags::parse(&configured)
     };
-    let placement = if host.owner.is_service() {
-        // A unit that is yet to be installed gets the configured values.
-        Placement::of(&found.command.words).or_else(|| Placement::of(&configured))
-    } else {
-        Placement::of(&configured)
-    };
+
+    // A unit that is yet to be installed gets the configured values.
+    let has_own_command = host.owner.is_service() && !found.command.words.is_empty();
+    let command = if has_own_command { &found.command.words } else { &configured };
+    let placement = Placement::of(command);
+
+    // `deploy.sh` starts a node by its unit, whatever the configured owner is.
+    let is_scripted = found.also.known().is_some_and(|items| !items.is_empty());
+    let command = if is_scripted { &found.command.words } else { command };
+    found.setup.memory_flags = Some(MemoryFlags::read(&Arguments::parse(command)));
 
     let mut facts = HostFacts {
         placement,

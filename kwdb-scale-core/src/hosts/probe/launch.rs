@@ -186,6 +186,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
     Setup {
         name: facts.one("name").map(text).filter(|name| !name.is_empty()),
+        memory: facts.one("memory").and_then(|kibibytes| kibibytes.parse::<u64>().ok()?.checked_mul(1024)),
         logout: Logout::parse(facts.one("logout").unwrap_or_default()),
         needs_reload: facts.unit("NeedDaemonReload") == Some("yes"),
         open_files: limit("LimitNOFILE"),

@@ -19,6 +19,7 @@ emit "Kkernel ${machine% *}"
 emit "Karch ${machine##* }"
 emit "Kuser $(id -un)"
 emit "Kname $(uname -n)"
+{ read -r _ text _ </proc/meminfo && emit "Kmemory $text"; } 2>/dev/null
 emit "Klogout $(at_logout </dev/null)"
 emit "Ksudo $may_root"
 if [ -n "$output" ]; then

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::items::{SILENT, limit};
 use crate::fact::Fact;
 use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, OtherService, Surroundings, text};
-use crate::start_command::Arguments;
+use crate::start_command::{Arguments, MemoryFlags};
 use crate::topology::Address;
 
 /// The subcommands that start a node.
@@ -67,6 +67,7 @@ pub(super) fn processes(items: &[&str]) -> (Vec<NodeProcess>, BTreeMap<u32, Surr
             // A container's directories are not the machine's.
             directory: if container.is_none() { items.value("Kdirectory ") } else { None },
             advertised: arguments.address(),
+            memory_flags: MemoryFlags::read(&arguments),
             service: items.other_service(),
         };
         let default_store = arguments.get("store").is_none().then_some(DEFAULT_STORE);

@@ -1,0 +1,96 @@
+//! Compares the memory that a new node's flags claim with that of the members, and with that of its machine.
+
+use super::Problem;
+use super::subjects::joining;
+use crate::assess::Context;
+use crate::host_facts::HostFacts;
+use crate::observation::Node;
+use crate::start_command::MemoryFlags;
+use crate::topology::{HostName, NodeClass};
+use crate::words::size;
+
+/// The flags with which the members run, by host.
+type Members<'a> = [(&'a HostName, MemoryFlags)];
+
+pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
+    let members =
+        Vec::from_iter(cx.obs.of_class(NodeClass::Member).filter_map(|node| running_flags(cx, node)));
+
+    let mut problems = Vec::new();
+    for (host, facts) in joining(cx) {
+        let cure = format!(
+            "correct cache and max_sql_memory of host {host}, or the command of its unit if it has one"
+        );
+        for what in find_misfits(facts, &members) {
+            problems.push(Problem::new(format!("the node on host {host} would {what}")).cure(&cure));
+        }
+    }
+    problems
+}
+
+fn running_flags<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, MemoryFlags)> {
+    let facts = cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known()?;
+    let process = facts.process_at(node.address.known()?)?;
+    Some((&facts.host, facts.surroundings(process).memory_flags))
+}
+
+fn find_misfits(facts: &HostFacts, members: &Members<'_>) -> Vec<String> {
+    let Some(mut flags) = facts.setup.memory_flags.clone() else { return Vec::new() };
+    if let Some(Ok(installation)) = &facts.setup.installation
+        && let Some((_, model)) = members.iter().find(|(host, _)| **host == installation.model)
+    {
+        flags.inherit(model.clone());
+    }
+
+    let mut misfits = Vec::new();
+    for name in MemoryFlags::NAMES {
+        if let Some((member, theirs)) = members.first()
+            && members.iter().all(|(_, theirs)| theirs.size(name) != flags.size(name))
+        {
+            misfits.push(format!(
+                "start with {}, but {member} runs with {}",
+                flags.describe(name),
+                theirs.describe(name)
+            ));
+        }
+    }
+
+    if let Some(memory) = facts.setup.memory
+        && flags.total(memory) > memory
+    {
+        misfits.push(format!(
+            "claim {} for its cache and SQL, but the machine has {}",
+            size(flags.total(memory)),
+            size(memory)
+        ));
+    }
+    misfits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::start_command::{Arguments, split};
+
+    fn misfits(new: &str, member: &str) -> String {
+        let [new, member] = [new, member]
+            .map(|flags| MemoryFlags::read(&Arguments::parse(&split(&format!("kwbase start {flags}")))));
+        let mut facts = HostFacts::new("n4", false);
+        facts.setup.memory = Some(4 << 30);
+        facts.setup.memory_flags = Some(new);
+        find_misfits(&facts, &[(&"n1".into(), member)]).join("; ")
+    }
+
+    #[test]
+    fn sizes_are_compared_by_value_with_the_members_and_the_machine() {
+        assert_eq!(misfits("--cache=1GiB --max-sql-memory=25%", "--cache 1024MiB --max-sql-memory=.25"), "");
+        assert_eq!(
+            misfits("--cache=256MiB", "--cache=768MiB"),
+            "start with --cache=256MiB, but n1 runs with --cache=768MiB"
+        );
+        assert_eq!(misfits("", "--cache=2G"), "start with no --cache, but n1 runs with --cache=2G");
+
+        let large = "--cache=3GiB --max-sql-memory=50%";
+        assert_eq!(misfits(large, large), "claim 5.0 GiB for its cache and SQL, but the machine has 4.0 GiB");
+    }
+}
