@@ -7,6 +7,7 @@ use crate::details::{Configuration, Details};
 use crate::fact::Fact;
 use crate::gone::is_down;
 use crate::health::{RangeHealth, range_health};
+use crate::host_facts::HostFacts;
 use crate::observation::{HostMap, Node, Observation};
 use crate::policy::Policy;
 use crate::request::Request;
@@ -61,6 +62,7 @@ impl<'a> Context<'a> {
     ) -> Self {
         let leaves = |n: &Node| change.remove.contains(&n.id);
         let first = leaving_first(request, &change.remove.iter().copied().collect());
+
         Self {
             obs,
             hosts: HostMap::new(obs, &request.inventory),
@@ -85,6 +87,16 @@ impl<'a> Context<'a> {
         self.details
             .map(|details| &details.configuration)
             .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
+    }
+
+    /// Returns the facts of a host, if it could be inspected.
+    pub(super) fn host_facts(&self, host: &HostName) -> Option<&'a HostFacts> {
+        self.obs.hosts.get(host)?.known()
+    }
+
+    /// Returns all nodes except removed ones.
+    pub(super) fn present_nodes(&self) -> impl Iterator<Item = &'a Node> {
+        self.obs.nodes.values().filter(|node| node.class != NodeClass::Removed)
     }
 
     /// Returns `true` if the cluster is known to run in single-replica mode.
@@ -126,7 +138,7 @@ impl<'a> Context<'a> {
 
     /// Returns `true` if the cluster has time-series ranges that KWDB can move.
     pub(crate) fn moves_series(&self) -> bool {
-        !self.single_replica() && self.obs.has_series()
+        !self.single_replica() && self.has_series
     }
 
     /// Returns the number of live members after the change.
@@ -156,15 +168,16 @@ impl<'a> Context<'a> {
     /// which case other checks refuse the change.
     pub(super) fn flow(&self) -> &Flow {
         self.flow.get_or_init(|| {
-            let (Fact::Known(ranges), Fact::Known(zones)) = (&self.obs.ranges, &self.zones) else {
-                return Flow::default();
+            let Fact::Known(ranges) = &self.obs.ranges else { return Flow::default() };
+            let Fact::Known(zones) = &self.zones else { return Flow::default() };
+
+            let members = Members {
+                leaving: &self.leaving,
+                staying: &self.staying,
+                layout: self.layout_after(),
+                counted: self.counted_after(),
             };
-            let (layout, counted) = (self.layout_after(), self.counted_after());
-            Flow::new(
-                ranges,
-                zones,
-                Members { leaving: &self.leaving, staying: &self.staying, layout, counted },
-            )
+            Flow::new(ranges, zones, members)
         })
     }
 
@@ -192,9 +205,10 @@ impl<'a> Context<'a> {
                 self.layout_after().settled(&factors, self.counted_after()),
             ]
         });
-        let theirs: f64 = peers.iter().filter_map(|peer| before.get(&Member::Node(peer.id))).sum();
-        let own = after.get(&Member::Host(host.clone()))?;
-        (theirs > 0.0).then(|| (bytes as f64 * own / theirs).round() as u64)
+
+        let peer_replicas: f64 = peers.iter().filter_map(|peer| before.get(&Member::Node(peer.id))).sum();
+        let own_replicas = after.get(&Member::Host(host.clone()))?;
+        (peer_replicas > 0.0).then(|| (bytes as f64 * own_replicas / peer_replicas).round() as u64)
     }
 
     pub(crate) fn disks(&self) -> Disks<'_> {

@@ -46,10 +46,14 @@ impl Disk {
 
     /// Returns the sum of two disks.
     pub(crate) fn and(self, other: Self) -> Self {
-        let (used, room) = (self.used.saturating_add(other.used), self.room.saturating_add(other.room));
-        Self { used, room, size: self.size.saturating_add(other.size) }
+        Self {
+            used: self.used.saturating_add(other.used),
+            room: self.room.saturating_add(other.room),
+            size: self.size.saturating_add(other.size),
+        }
     }
 
+    /// Returns the disk with `more` bytes used.
     pub(crate) fn with(self, more: u64) -> Self {
         Self { used: self.used.saturating_add(more), ..self }
     }
@@ -94,12 +98,23 @@ impl<'a> Disks<'a> {
 
     /// Returns each store of a node with its disk, which is `None` if a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
-        let is_apart = matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
-        let inspected = self.host(node).ok().filter(|_| is_apart);
+        // KWDB's figures need a correction only if they may include a separate time-series disk.
+        let inspected = if self.has_own_series_disk(node) { self.host(node).ok() } else { None };
+        let mut file_systems =
+            inspected.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
+
         // A node assigns store ids in the order of its `--store` flags.
-        let mut spaces = inspected.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
-        let disk = |row| Disk::of(row, spaces.next().and_then(|f| f.space.known()));
-        node.stores.keys().copied().zip(node.stores.values().map(|store| &store.status).map(disk)).collect()
+        let mut disks = Vec::new();
+        for (id, store) in &node.stores {
+            let space = file_systems.next().and_then(|system| system.space.known());
+            disks.push((*id, Disk::of(&store.status, space)));
+        }
+        disks
+    }
+
+    /// Returns `true` if a node is known to keep time-series data on a disk that has none of its stores.
+    pub(super) fn has_own_series_disk(self, node: &Node) -> bool {
+        matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own)
     }
 
     /// Returns the time-series disk of a node, or `None` if that data is inside the first store and so
@@ -110,6 +125,7 @@ impl<'a> Disks<'a> {
     pub(crate) fn of_series(self, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
         let (host, facts, all) = self.host(node)?;
         let first = facts.stores.first();
+
         // If the configured store is not this node's, the host's figures are for the wrong disk.
         if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
             return Err(format!("host {host}: its configured store {} does not exist", store.path));
@@ -119,6 +135,7 @@ impl<'a> Disks<'a> {
         {
             return Err(format!("host {host}: its configured store is that of {}", other.id));
         }
+
         // KWDB writes time-series data only to the first directory (server/config.go).
         let Some(series) = used_for(all, DirectoryUse::TimeSeries).next() else {
             return match first.and_then(StoreFacts::series_mount) {
@@ -132,12 +149,14 @@ impl<'a> Disks<'a> {
             Fact::Known(space) => space,
             Fact::Unknown(why) => return Err(format!("{} of host {host}: {why}", series.directory)),
         };
-        let shares = |store: &&FileSystem| store.space.known().is_some_and(|s| s.mount == space.mount);
-        let beside: Vec<&FileSystem> = used_for(all, DirectoryUse::Store).filter(shares).collect();
-        let is_counted =
-            beside.iter().any(|store| Path::new(&series.directory).starts_with(&store.directory));
-        let disk = SeriesDisk { host, directory: &series.directory, space, is_own: beside.is_empty() };
-        Ok((!is_counted).then_some(disk))
+
+        let stores_there: Vec<&FileSystem> = used_for(all, DirectoryUse::Store)
+            .filter(|store| store.space.known().is_some_and(|other| other.mount == space.mount))
+            .collect();
+        if stores_there.iter().any(|store| Path::new(&series.directory).starts_with(&store.directory)) {
+            return Ok(None);
+        }
+        Ok(Some(SeriesDisk { host, directory: &series.directory, space, is_own: stores_there.is_empty() }))
     }
 
     /// Returns the disk to which a new node on `host` would write time-series data, even if that is the disk
@@ -154,6 +173,7 @@ impl<'a> Disks<'a> {
             Fact::Known(space) => space,
             Fact::Unknown(why) => return Err(format!("{directory} of host {host}: {why}")),
         };
+
         let mut stores = used_for(all, DirectoryUse::Store).filter_map(|store| store.space.known());
         Ok(SeriesDisk { host, directory, space, is_own: stores.all(|store| store.mount != space.mount) })
     }
@@ -167,15 +187,16 @@ impl<'a> Disks<'a> {
 
     /// Counts the `disks` that are the same file system on the same machine as `own`. Returns at least 1.
     pub(crate) fn count_same(self, own: &SeriesDisk<'_>, disks: impl Iterator<Item = SeriesDisk<'a>>) -> u64 {
-        let machine = |disk: &SeriesDisk<'_>| {
-            self.hosts.inventory.hosts.get(disk.host).map(|host| with_port(&host.address).0)
-        };
-        let Space { source, mount, .. } = own.space;
-        // All tmpfs mounts have the same source, so compare mount points too. A real device is the same
-        // wherever it is mounted.
-        let is_same =
-            |other: &Space| other.source == *source && (other.mount == *mount || source.starts_with("/dev/"));
-        (disks.filter(|other| is_same(other.space) && machine(other) == machine(own)).count() as u64).max(1)
+        let same = disks.filter(|other| {
+            is_same_file_system(own.space, other.space)
+                && self.machine_address(other.host) == self.machine_address(own.host)
+        });
+        (same.count() as u64).max(1)
+    }
+
+    /// Returns the configured address of a host without its port.
+    fn machine_address(self, host: &HostName) -> Option<String> {
+        self.hosts.inventory.hosts.get(host).map(|host| with_port(&host.address).0)
     }
 
     /// Returns the used bytes of a node's time-series disk, divided evenly among the nodes that share the
@@ -188,8 +209,7 @@ impl<'a> Disks<'a> {
     /// Returns one line for each of `nodes` whose time-series disk is unknown, with the reason. Empty unless
     /// the cluster has time-series data or one of the nodes has a separate disk for it.
     pub(crate) fn unknown_series(self, nodes: &[&Node]) -> Vec<String> {
-        let has_own = |node: &&Node| matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
-        if !self.obs.has_series() && !nodes.iter().any(has_own) {
+        if !self.obs.has_series() && !nodes.iter().any(|node| self.has_own_series_disk(node)) {
             return Vec::new();
         }
         nodes
@@ -227,6 +247,13 @@ impl<'a> Disks<'a> {
 /// Ignores removed nodes.
 pub(super) fn node_of<'a>(obs: &'a Observation, store: &StoreFacts) -> Option<&'a Node> {
     obs.at_address(store.advertised.known()?.as_ref()?).pop()
+}
+
+/// Compares two file systems of one machine.
+fn is_same_file_system(a: &Space, b: &Space) -> bool {
+    // All tmpfs mounts have the same source, so compare mount points too. A real device is the same
+    // wherever it is mounted.
+    a.source == b.source && (a.mount == b.mount || a.source.starts_with("/dev/"))
 }
 
 fn used_for(all: &[FileSystem], purpose: DirectoryUse) -> impl Iterator<Item = &FileSystem> {

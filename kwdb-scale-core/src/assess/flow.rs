@@ -75,24 +75,26 @@ struct Replica {
 
 impl Flow {
     pub(crate) fn new(ranges: &[RangeRow], zones: &ZoneSet, members: Members<'_>) -> Self {
-        let owners = |nodes: &[&Node]| -> BTreeMap<StoreId, NodeId> {
-            nodes.iter().flat_map(|node| node.stores.keys().map(|store| (*store, node.id))).collect()
-        };
-        let (leaving, staying, layout) = (owners(members.leaving), owners(members.staying), members.layout);
+        let leaving = store_owners(members.leaving);
+        let staying = store_owners(members.staying);
+        let layout = members.layout;
+
         let mut replicas: BTreeMap<NodeId, Vec<Replica>> = BTreeMap::new();
         let mut cache: BTreeMap<(Vec<Class>, usize), Arc<[f64]>> = BTreeMap::new();
         for range in ranges.iter().filter(|range| range.replicas.iter().any(|s| leaving.contains_key(s))) {
-            let on = |nodes: &BTreeMap<StoreId, NodeId>| -> Vec<NodeId> {
-                range.replicas.iter().filter_map(|store| nodes.get(store).copied()).collect()
-            };
-            let with_class = |node| Some((node, layout.class_of(&Member::Node(node))?));
-            let sources = on(&leaving);
-            let holders: Vec<(NodeId, Class)> = on(&staying).into_iter().filter_map(with_class).collect();
+            let sources: Vec<NodeId> = nodes_holding(range, &leaving).collect();
+            let holders: Vec<(NodeId, Class)> = nodes_holding(range, &staying)
+                .filter_map(|node| Some((node, layout.class_of(&Member::Node(node))?)))
+                .collect();
+
+            // A leaving replica is recreated only if the range still needs it, and a node can take it.
             let need = zones.candidates(range).known().map(|zone| needed(zone.max, members.counted) as usize);
             let kept = range.replicas.len() - sources.len();
+            let missing = need.map_or(sources.len(), |need| need.saturating_sub(kept));
             let takers = layout.len().saturating_sub(holders.len());
-            let placed =
-                need.map_or(sources.len(), |need| need.saturating_sub(kept)).min(sources.len()).min(takers);
+            let placed = missing.min(sources.len()).min(takers);
+
+            // Ranges whose holders are of the same classes have the same chances.
             let mut classes: Vec<Class> = holders.iter().map(|(_, class)| *class).collect();
             classes.sort_unstable();
             let chances = cache.entry((classes, placed)).or_insert_with_key(|(classes, _)| {
@@ -102,6 +104,7 @@ impl Flow {
                     .map(|chance| chance / placed.max(1) as f64)
                     .collect()
             });
+
             for source in &sources {
                 replicas.entry(*source).or_default().push(Replica {
                     data: Data::of(range),
@@ -119,23 +122,23 @@ impl Flow {
         &self.layout
     }
 
+    fn replicas_on(&self, node: NodeId, kinds: &[Data]) -> Vec<&Replica> {
+        let replicas = self.replicas.get(&node).into_iter().flatten();
+        replicas.filter(|replica| kinds.contains(&replica.data)).collect()
+    }
+
     /// Distributes `loads` among the nodes that can take them.
     pub(crate) fn inflow(&self, loads: impl IntoIterator<Item = Load>) -> Inflow<'_> {
         let most = vec![Sum::default(); self.layout.classes().count()];
         let mut inflow = Inflow { layout: &self.layout, total: 0.0, most, excluded: BTreeMap::new() };
+
         for load in loads {
-            let of = |data: &[Data]| -> Vec<&Replica> {
-                self.replicas
-                    .get(&load.node)
-                    .into_iter()
-                    .flatten()
-                    .filter(|r| data.contains(&r.data))
-                    .collect()
-            };
-            let mut replicas = of(load.data);
+            let mut replicas = self.replicas_on(load.node, load.data);
+            // Without relational ranges, the bytes of a store are those of KWDB's own ranges.
             if replicas.is_empty() && load.data.contains(&Data::Relational) {
-                replicas = of(&[Data::System]);
+                replicas = self.replicas_on(load.node, &[Data::System]);
             }
+
             for replica in replicas.iter().filter(|replica| replica.placed > 0.0) {
                 let bytes = load.bytes as f64 * replica.placed / replicas.len() as f64;
                 inflow.add(replica, bytes);
@@ -143,6 +146,14 @@ impl Flow {
         }
         inflow
     }
+}
+
+fn store_owners(nodes: &[&Node]) -> BTreeMap<StoreId, NodeId> {
+    nodes.iter().flat_map(|node| node.stores.keys().map(|store| (*store, node.id))).collect()
+}
+
+fn nodes_holding(range: &RangeRow, owners: &BTreeMap<StoreId, NodeId>) -> impl Iterator<Item = NodeId> {
+    range.replicas.iter().filter_map(|store| owners.get(store).copied())
 }
 
 /// Counts the ranges of tables by their replication factor, or all ranges if there is no table.
@@ -189,6 +200,15 @@ struct Sum {
     forced: f64,
 }
 
+impl Sum {
+    fn add(&mut self, replica: &Replica, bytes: f64, chance: f64) {
+        self.replicas += 1;
+        self.preferred += usize::from(chance > 0.0);
+        self.expected += bytes * chance;
+        self.forced += replica.forced_takers.map_or(0.0, |takers| bytes / takers as f64);
+    }
+}
+
 /// The bytes that arrive on one node.
 #[derive(Clone, Copy)]
 pub(crate) struct Share {
@@ -201,19 +221,14 @@ pub(crate) struct Share {
 
 impl Inflow<'_> {
     fn add(&mut self, replica: &Replica, bytes: f64) {
-        let add = |sum: &mut Sum, chance: f64| {
-            sum.replicas += 1;
-            sum.preferred += usize::from(chance > 0.0);
-            sum.expected += bytes * chance;
-            sum.forced += replica.forced_takers.map_or(0.0, |takers| bytes / takers as f64);
-        };
         self.total += bytes;
-        self.most.iter_mut().zip(replica.chances.iter()).for_each(|(sum, chance)| add(sum, *chance));
+        for (sum, chance) in self.most.iter_mut().zip(replica.chances.iter()) {
+            sum.add(replica, bytes, *chance);
+        }
+
         for (holder, class) in &replica.holders {
-            add(
-                self.excluded.entry(*holder).or_default(),
-                replica.chances.get(class.index()).copied().unwrap_or(0.0),
-            );
+            let chance = replica.chances.get(class.index()).copied().unwrap_or(0.0);
+            self.excluded.entry(*holder).or_default().add(replica, bytes, chance);
         }
     }
 
@@ -229,9 +244,13 @@ impl Inflow<'_> {
             Member::Node(node) => self.excluded.get(node).copied().unwrap_or_default(),
             Member::Host(_) => Sum::default(),
         };
-        (most.replicas > excluded.replicas).then(|| Share {
-            expected: (most.preferred > excluded.preferred)
-                .then(|| (most.expected - excluded.expected).round() as u64),
+        if most.replicas <= excluded.replicas {
+            return None;
+        }
+
+        let is_preferred = most.preferred > excluded.preferred;
+        Some(Share {
+            expected: is_preferred.then(|| (most.expected - excluded.expected).round() as u64),
             forced: (most.forced - excluded.forced).round() as u64,
         })
     }

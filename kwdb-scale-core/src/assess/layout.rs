@@ -116,13 +116,20 @@ pub(crate) fn common_tiers(a: &[Tier], b: &[Tier]) -> usize {
 
 /// Returns the largest number of leading tiers that a majority of these localities have in common.
 pub(crate) fn majority_tiers(localities: &[&[Tier]]) -> usize {
-    let of = |own: &&[Tier]| {
+    let shared_with_majority = |own: &&[Tier]| {
         let mut common: Vec<usize> = localities.iter().map(|other| common_tiers(own, other)).collect();
         common.sort_unstable();
         common.into_iter().nth_back(localities.len() / 2)
     };
-    localities.iter().filter_map(of).max().unwrap_or(0)
+    localities.iter().filter_map(shared_with_majority).max().unwrap_or(0)
 }
+
+fn tier_values(tiers: &[Tier]) -> Vec<&str> {
+    tiers.iter().map(|(_, value)| value.as_str()).collect()
+}
+
+/// The position of each group in a layout, by the values of its shared tiers and its depth.
+type GroupIndexes<'a> = BTreeMap<(Vec<&'a str>, usize), usize>;
 
 impl Layout {
     /// Groups the nodes and the new hosts. An unknown locality is treated as unique, unless all other members
@@ -132,43 +139,61 @@ impl Layout {
         nodes: impl IntoIterator<Item = &'a Node>,
         hosts: &[HostName],
     ) -> Self {
-        let (mut known, mut unknown) = (Vec::new(), Vec::new());
+        let mut known = Vec::new();
+        let mut unknown = Vec::new();
         for (member, locality) in Member::list(obs, nodes, hosts) {
             match locality {
                 Some(locality) => known.push((member, locality.tiers())),
                 None => unknown.push(member),
             }
         }
-        let values = |tiers: &'a [Tier]| tiers.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>();
+
         // After sorting, the locality that shares the most leading tiers with a given one is next to it.
-        known.sort_by_cached_key(|(_, tiers)| values(tiers));
-        let (mut layout, mut indexes) = (Self::default(), BTreeMap::new());
-        let mut index_of = |groups: &mut Vec<Group>, shared: &'a [Tier], depth: usize| {
-            let depth = if shared.is_empty() { 1 } else { depth };
-            *indexes.entry((values(shared), depth)).or_insert_with(|| {
-                groups.push(Group { shared: shared.to_vec(), depth, size: 0, new: 0 });
-                groups.len() - 1
-            })
-        };
+        known.sort_by_cached_key(|(_, tiers)| tier_values(tiers));
+
+        let mut layout = Self::default();
+        let mut indexes = GroupIndexes::new();
         for (at, (member, tiers)) in known.iter().enumerate() {
             let neighbours = [at.checked_sub(1), Some(at + 1)].into_iter().filter_map(|at| known.get(at?));
-            let shared = neighbours.map(|(_, other)| common_tiers(tiers, other)).max().unwrap_or(0);
-            let group = index_of(&mut layout.groups, tiers.get(..shared).unwrap_or_default(), tiers.len());
+            let common = neighbours.map(|(_, other)| common_tiers(tiers, other)).max().unwrap_or(0);
+            let shared = tiers.get(..common).unwrap_or_default();
+            let group = layout.find_or_add_group(&mut indexes, shared, tiers.len());
             layout.members.insert(member.clone(), group);
         }
         for member in unknown {
-            let group = if layout.groups.len() == 1 { 0 } else { index_of(&mut layout.groups, &[], 1) };
+            let group =
+                if layout.groups.len() == 1 { 0 } else { layout.find_or_add_group(&mut indexes, &[], 1) };
             layout.members.insert(member, group);
         }
-        for (member, index) in &layout.members {
-            if let Some(group) = layout.groups.get_mut(*index) {
+
+        layout.count_group_members();
+        for own in &layout.groups {
+            layout.diversity.push(layout.groups.iter().map(|other| own.diversity(other)).collect());
+        }
+        layout
+    }
+
+    fn find_or_add_group<'a>(
+        &mut self,
+        indexes: &mut GroupIndexes<'a>,
+        shared: &'a [Tier],
+        depth: usize,
+    ) -> usize {
+        // Members that share no tier with another form one group, however many tiers they have.
+        let depth = if shared.is_empty() { 1 } else { depth };
+        *indexes.entry((tier_values(shared), depth)).or_insert_with(|| {
+            self.groups.push(Group { shared: shared.to_vec(), depth, size: 0, new: 0 });
+            self.groups.len() - 1
+        })
+    }
+
+    fn count_group_members(&mut self) {
+        for (member, index) in &self.members {
+            if let Some(group) = self.groups.get_mut(*index) {
                 group.size += 1;
                 group.new += usize::from(member.is_new());
             }
         }
-        let row = |own: &Group| layout.groups.iter().map(|other| own.diversity(other)).collect();
-        layout.diversity = layout.groups.iter().map(row).collect();
-        layout
     }
 
     /// Returns `true` if KWDB prefers some members to others because of their localities.
@@ -233,9 +258,11 @@ impl Layout {
     fn next_receivers(&self, holders: &[Class]) -> Vec<(Class, f64)> {
         let groups: Vec<usize> = holders.iter().map(|holder| holder.group).collect();
         let best = self.best(&groups);
-        let [old, new] = [false, true].map(|is_new| best.iter().map(move |&group| Class { group, is_new }));
-        let [old_count, new_count] =
-            [&old, &new].map(|classes| classes.clone().map(|class| self.candidates(class, holders)).sum());
+
+        let old = best.iter().map(|&group| Class { group, is_new: false });
+        let new = best.iter().map(|&group| Class { group, is_new: true });
+        let old_count = old.clone().map(|class| self.candidates(class, holders)).sum();
+        let new_count = new.clone().map(|class| self.candidates(class, holders)).sum();
         let to_new = chance_of_new(old_count, new_count);
 
         let mut receivers = Vec::new();
@@ -301,8 +328,16 @@ impl Layout {
     /// Returns the highest diversity that a range with this many replicas can have, or `None` if there are fewer members.
     pub(super) fn best_diversity(&self, replicas: u32) -> Option<u64> {
         let holders = self.place(replicas, &[]);
-        let score = |(at, group): (usize, &usize)| self.score(*group, holders.get(..at).unwrap_or_default());
-        (holders.len() == replicas as usize).then(|| holders.iter().enumerate().map(score).sum())
+        if holders.len() != replicas as usize {
+            return None;
+        }
+
+        // Score each replica against the earlier ones, so that each pair counts once.
+        let mut total = 0;
+        for (at, group) in holders.iter().enumerate() {
+            total += self.score(*group, holders.get(..at).unwrap_or_default());
+        }
+        Some(total)
     }
 
     /// Returns the largest number of leading tiers that a majority of a range's replicas share, if `replicas`
@@ -320,11 +355,15 @@ impl Layout {
         for _ in 0..samples {
             for (factor, ranges) in factors {
                 for group in self.place(needed(*factor, counted), &loads) {
-                    loads.get_mut(group).into_iter().for_each(|load| *load += *ranges as f64);
+                    if let Some(load) = loads.get_mut(group) {
+                        *load += *ranges as f64;
+                    }
                 }
             }
         }
-        let each = |group: usize| loads.get(group).unwrap_or(&0.0) / (samples * self.size(group)) as f64;
-        self.members.iter().map(|(member, group)| (member.clone(), each(*group))).collect()
+
+        let per_member =
+            |group: usize| loads.get(group).unwrap_or(&0.0) / (samples * self.size(group)) as f64;
+        self.members.iter().map(|(member, group)| (member.clone(), per_member(*group))).collect()
     }
 }

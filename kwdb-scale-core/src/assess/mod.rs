@@ -129,8 +129,10 @@ impl Assessment {
     ///
     /// Remedies are not serialized.
     pub fn remedies(&self, finding: &Finding) -> &[Remedy] {
-        let is_it = |found: &Finding| found.check == finding.check && found.message == finding.message;
-        self.remedies.iter().find(|(found, _)| is_it(found)).map_or(&[], |(_, remedies)| remedies)
+        self.remedies
+            .iter()
+            .find(|(found, _)| found.check == finding.check && found.message == finding.message)
+            .map_or(&[], |(_, remedies)| remedies)
     }
 
     /// Returns `true` if any check refuses the change.
@@ -186,25 +188,33 @@ pub(crate) fn run_checks(
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
         _ => resolve::with_remedies(obs, request),
     };
-    let due = || catalogue().iter().filter(|check| check.runs(when));
-    all.retain(|(finding, _)| due().any(|check| check.name == finding.check));
+    let due = catalogue().iter().filter(|check| check.runs(when));
+    all.retain(|(finding, _)| due.clone().any(|check| check.name == finding.check));
+
     let context = Context::new(obs, details, request, policy, &change);
-    for check in due() {
-        let mut found = check.run(&context);
-        if !found.is_empty() && passes_with_all_members(check, &context) {
-            for (finding, remedies) in &mut found {
-                remedies.clear();
-                finding.cure = Some("start the members that are down".to_owned());
-                finding.retry = Some(Retry::WhenFactChanges(finding::MEMBERS_DOWN.to_owned()));
-            }
-        }
-        all.extend(found);
+    for check in due {
+        all.extend(run_check(check, &context));
     }
+
     let mut findings: Vec<Finding> = all.iter().map(|(finding, _)| finding.clone()).collect();
-    all.retain(|(_, remedies)| !remedies.is_empty());
     findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
+    all.retain(|(_, remedies)| !remedies.is_empty());
+
     let time_budget = checks::time_budget(&context);
     Assessment { change, findings, remedies: all, time_budget }
+}
+
+/// Runs one check. If it fails only because members are down, the cure is to start them.
+fn run_check(check: &Check, cx: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
+    let mut found = check.run(cx);
+    if !found.is_empty() && passes_with_all_members(check, cx) {
+        for (finding, remedies) in &mut found {
+            remedies.clear();
+            finding.cure = Some("start the members that are down".to_owned());
+            finding.retry = Some(Retry::WhenFactChanges(finding::MEMBERS_DOWN.to_owned()));
+        }
+    }
+    found
 }
 
 /// Returns `true` if a check on the number of remaining members would pass once the members that are down
@@ -216,7 +226,8 @@ fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
     if cx.is_gone() || !check.is_about(Subject::Members) || down.peek().is_none() {
         return false;
     }
-    let mut whole = Context::new(cx.obs, cx.details, cx.request, cx.policy, cx.change);
-    whole.staying.extend(down);
-    check.run(&whole).is_empty()
+
+    let mut all_up = Context::new(cx.obs, cx.details, cx.request, cx.policy, cx.change);
+    all_up.staying.extend(down);
+    check.run(&all_up).is_empty()
 }

@@ -34,7 +34,9 @@ impl Remedy {
     /// Returns the remedies for nodes that are decommissioned and empty, but still run.
     pub(super) fn for_empty(obs: &Observation, nodes: Vec<NodeId>) -> Vec<Self> {
         // No live node may leave while a member is down.
-        let stop = obs.of_class(NodeClass::Dead).next().is_none().then(|| Self::StopEmpty(nodes.clone()));
-        stop.into_iter().chain([Self::Recommission(nodes)]).collect()
+        if obs.of_class(NodeClass::Dead).next().is_some() {
+            return vec![Self::Recommission(nodes)];
+        }
+        vec![Self::StopEmpty(nodes.clone()), Self::Recommission(nodes)]
     }
 }

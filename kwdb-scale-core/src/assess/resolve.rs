@@ -34,21 +34,24 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
 /// is dead. It then becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are left for the next plan.
 pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
     let options = request.operation.extra_options();
-    let Some(members) = request.operation.members().filter(|_| options.unlisted_gone) else {
+    let Some(members) = request.operation.members() else { return Cow::Borrowed(request) };
+    if !options.unlisted_gone {
         return Cow::Borrowed(request);
-    };
+    }
+
     let map = HostMap::new(obs, &request.inventory);
     let is_unlisted = |node: &Node| {
         node.address.known().is_some() && map.host_of(node).is_none_or(|host| !members.contains(host))
     };
     let dead = obs.nodes.values().filter(|node| node.is_silent() && is_unlisted(node));
     let nodes = Vec::from_iter(dead.map(|node| NodeRef::Id(node.id)));
+    if nodes.is_empty() {
+        return Cow::Borrowed(request);
+    }
+
     let hosts = Vec::from_iter(members.iter().filter(|host| map.nodes_on(host).is_empty()).cloned());
-    let goal = match (nodes.is_empty(), hosts.is_empty()) {
-        (true, _) => return Cow::Borrowed(request),
-        (false, true) => Goal::ScaleInGone { nodes },
-        (false, false) => Goal::ReplaceGone { nodes, hosts },
-    };
+    let goal =
+        if hosts.is_empty() { Goal::ScaleInGone { nodes } } else { Goal::ReplaceGone { nodes, hosts } };
     Cow::Owned(Request { operation: goal.with(options), ..request.clone() })
 }
 
@@ -64,10 +67,12 @@ pub(super) fn with_remedies(obs: &Observation, request: &Request) -> (Change, Ve
         gone: Vec::new(),
         findings: Vec::new(),
     };
+
     if let Fact::Unknown(why) = &obs.membership {
         r.refuse(TARGETS, format!("the members of the cluster are unknown: {why}"), None, Retry::NeedsPerson);
         return (Change::new(Vec::new(), Vec::new()), r.findings);
     }
+
     let change = change_of(&mut r, &request.operation);
     (change, r.findings)
 }
@@ -136,35 +141,43 @@ impl<'a> Resolver<'a> {
         self.findings.push((Finding::new(ALREADY, Severity::Info, message), Vec::new()));
     }
 
+    /// Returns the configured address of a host. Records a refusal if it has none, or shares it.
     fn address(&mut self, host: &HostName) -> Option<&'a Address> {
         let inventory = self.inventory;
         let Some(entry) = inventory.hosts.get(host) else {
-            let known: Vec<_> = inventory.hosts.keys().map(HostName::as_str).collect();
-            if let Some(there) = self.name_at_address(&Address::new(host.as_str())) {
-                let cure = Some(format!("name {there}"));
-                self.refuse(HOSTS, format!("{host} is the address of {there}"), cure, Retry::NeedsPerson);
-                return None;
-            }
-            let meant = near(host.as_str(), &known).map(|near| format!("; did you mean {near}?"));
-            let cure = format!("{}, or name one of: {}", Choice::DescribeHost, list(&known));
-            let message = format!("{host} is not in the configuration{}", meant.unwrap_or_default());
-            self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
-            self.suggest(vec![Remedy::Choose(Choice::DescribeHost)]);
+            self.refuse_unknown_host(host);
             return None;
         };
-        let same: Vec<_> = inventory
+
+        let sharing: Vec<_> = inventory
             .hosts
             .iter()
-            .filter(|(_, h)| h.address == entry.address)
+            .filter(|(_, other)| other.address == entry.address)
             .map(|(name, _)| name.as_str())
             .collect();
-        if same.len() > 1 {
-            let message = format!("hosts {} have one address, {}", list(&same), entry.address);
+        if sharing.len() > 1 {
+            let message = format!("hosts {} have one address, {}", list(&sharing), entry.address);
             let cure = "give each host its own address in the configuration".to_owned();
             self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
             return None;
         }
         Some(&entry.address)
+    }
+
+    /// Refuses a host that is not configured, and guesses which one the user meant.
+    fn refuse_unknown_host(&mut self, host: &HostName) {
+        if let Some(there) = self.name_at_address(&Address::new(host.as_str())) {
+            let cure = Some(format!("name {there}"));
+            self.refuse(HOSTS, format!("{host} is the address of {there}"), cure, Retry::NeedsPerson);
+            return;
+        }
+
+        let known: Vec<_> = self.inventory.hosts.keys().map(HostName::as_str).collect();
+        let hint = near(host.as_str(), &known).map(|near| format!("; did you mean {near}?"));
+        let message = format!("{host} is not in the configuration{}", hint.unwrap_or_default());
+        let cure = format!("{}, or name one of: {}", Choice::DescribeHost, list(&known));
+        self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
+        self.suggest(vec![Remedy::Choose(Choice::DescribeHost)]);
     }
 
     /// Returns the name of the host or node at `address`, for users who pass an address instead of a name.
@@ -184,6 +197,7 @@ impl<'a> Resolver<'a> {
                 self.refuse(HOSTS, message, Some("name each host once".to_owned()), Retry::NeedsPerson);
                 continue;
             }
+
             let Some(address) = self.address(host) else { continue };
             match self.occupant(host, address, dead_too) {
                 Occupant::Free => add.push(host.clone()),
@@ -207,6 +221,7 @@ impl<'a> Resolver<'a> {
             self.ambiguous(HOSTS, host, address, &there);
             return Occupant::Refused;
         }
+
         let id = first.id;
         let (what, cure) = match first.class {
             NodeClass::Member => return Occupant::Member(first),
@@ -228,6 +243,7 @@ impl<'a> Resolver<'a> {
                 ("of unknown class", "observe again when the cluster can be read".to_owned())
             }
         };
+
         let message = format!("host {host}: {address} belongs to {id}, which is {what}");
         self.refuse(HOSTS, message, Some(cure), Retry::WhenFactChanges(format!("class of {id}")));
         if first.is_drained() {
@@ -243,7 +259,35 @@ impl<'a> Resolver<'a> {
         self.refuse(check, message, Some(cure), Retry::NeedsPerson);
     }
 
+    /// Returns the named nodes that still have to be removed, and reports the others.
     fn leaving(&mut self, refs: &[NodeRef]) -> Vec<NodeId> {
+        let mut remove = Vec::new();
+        for id in self.distinct_nodes(refs) {
+            match self.obs.nodes.get(&id) {
+                Some(node) if node.class == NodeClass::Removed => {
+                    let hooks = if self.has_hooks { ", so no hook runs for it" } else { "" };
+                    self.inform(format!("{id} is already removed{hooks}"));
+                }
+                // The check `gone-down` refuses the node if it is still running.
+                Some(_) if self.is_gone => remove.push(id),
+                Some(node) if node.is_drained() && self.finish == Finish::LeaveDrained => {
+                    self.inform(format!("{id} is already empty, and was left running"));
+                }
+                Some(node) if node.is_drained() => {
+                    self.inform(format!(
+                        "{id} is already decommissioned and empty; that is checked again before it is \
+                         stopped"
+                    ));
+                    remove.push(id);
+                }
+                _ => remove.push(id),
+            }
+        }
+        remove
+    }
+
+    /// Looks up the named nodes. Records a refusal for each that is unknown or named twice.
+    fn distinct_nodes(&mut self, refs: &[NodeRef]) -> Vec<NodeId> {
         let mut named: Vec<(NodeId, &NodeRef)> = Vec::new();
         for reference in refs {
             let Some(node) = self.node(reference) else { continue };
@@ -254,30 +298,7 @@ impl<'a> Resolver<'a> {
             }
             named.push((node.id, reference));
         }
-        let mut remove = Vec::new();
-        for (id, _) in named {
-            match self.obs.nodes.get(&id) {
-                Some(n) if n.class == NodeClass::Removed => {
-                    self.inform(format!(
-                        "{id} is already removed{}",
-                        if self.has_hooks { ", so no hook runs for it" } else { "" }
-                    ));
-                }
-                // The check `gone-down` refuses the node if it is still running.
-                Some(_) if self.is_gone => remove.push(id),
-                Some(n) if n.is_drained() && self.finish == Finish::LeaveDrained => {
-                    self.inform(format!("{id} is already empty, and was left running"));
-                }
-                Some(n) if n.is_drained() => {
-                    self.inform(format!(
-                        "{id} is already decommissioned and empty; that is checked again before it is stopped"
-                    ));
-                    remove.push(id);
-                }
-                _ => remove.push(id),
-            }
-        }
-        remove
+        named.into_iter().map(|(id, _)| id).collect()
     }
 
     fn node(&mut self, reference: &NodeRef) -> Option<&'a Node> {
@@ -299,6 +320,7 @@ impl<'a> Resolver<'a> {
                     // A new machine may have taken over the address, so consider only the dead nodes.
                     there.retain(|n| is_down(obs, n));
                 }
+
                 match there.as_slice() {
                     [one] => Some(*one),
                     [] => self.former_node(host, address),
@@ -321,10 +343,13 @@ impl<'a> Resolver<'a> {
             .filter(|n| n.class != NodeClass::Removed && n.address.known().is_none())
             .map(|n| n.id.to_string())
             .collect();
+
+        // A node whose address is unknown might be on this host.
         let removed = self.hosts.removed_from(host).pop();
         if unnamed.is_empty() && removed.is_some() {
             return removed;
         }
+
         let mut message = format!("no node advertises {address}, the address of host {host}");
         if !unnamed.is_empty() {
             message.push_str(&format!("; the address of {} is unknown", list(&unnamed)));
@@ -365,13 +390,15 @@ impl<'a> Resolver<'a> {
             for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
                 if remove.contains(&id) {
                     let message = format!("{id} cannot be replaced by its own host {host}");
-                    let cure = match self.is_one_by_one {
+                    let cure = if self.is_one_by_one {
                         // The node writes until it stops, so the user cannot yet consent to clearing the
                         // files that it will leave.
-                        true => format!(
-                            "name another host now: once {id} has left, {host} can be named in the next plan, with its old data cleared"
-                        ),
-                        false => "name another host, or give the new node another address".to_owned(),
+                        format!(
+                            "name another host now: once {id} has left, {host} can be named in the next \
+                             plan, with its old data cleared"
+                        )
+                    } else {
+                        "name another host, or give the new node another address".to_owned()
                     };
                     self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
                 }
@@ -383,6 +410,7 @@ impl<'a> Resolver<'a> {
         let add = self.joining(members, true);
         // A member list is expected to name existing members, so do not report them.
         self.findings.retain(|(f, _)| f.check != ALREADY);
+
         let wanted: BTreeSet<&Address> =
             members.iter().filter_map(|h| self.inventory.hosts.get(h)).map(|h| &h.address).collect();
         let mut remove = Vec::new();
@@ -412,22 +440,24 @@ impl<'a> Resolver<'a> {
 
 /// Returns the one known name that differs from `name` in the case of its letters or in one character. `None` if several do.
 fn near<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
-    let same = known.iter().find(|other| other.to_lowercase() == name.to_lowercase());
-    let mut others = known.iter().filter(|other| differs_by_one(name, other));
-    match (same, others.next(), others.next()) {
-        (Some(same), ..) => Some(*same),
-        (None, Some(one), None) => Some(*one),
-        _ => None,
+    if let Some(same) = known.iter().find(|other| other.to_lowercase() == name.to_lowercase()) {
+        return Some(same);
     }
+
+    let mut similar = known.iter().filter(|other| differs_by_one(name, other));
+    let first = similar.next()?;
+    similar.next().is_none().then_some(first)
 }
 
 /// Returns `true` if the names differ by at most one inserted, deleted or replaced character.
 fn differs_by_one(one: &str, other: &str) -> bool {
-    let (a, b): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    let start = a.iter().zip(&b).take_while(|(x, y)| x == y).count();
-    let rest = |text: &[char], from: usize| text.get(from..).map(<[char]>::to_vec).unwrap_or_default();
-    let (more_a, more_b) = (rest(&a, start + 1), rest(&b, start + 1));
-    more_a == more_b || more_a == rest(&b, start) || rest(&a, start) == more_b
+    let common = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
+    let tail = |name: &str, skipped: usize| name.chars().skip(common + skipped).collect::<String>();
+
+    let is_replaced = tail(one, 1) == tail(other, 1);
+    let is_deleted = tail(one, 1) == tail(other, 0);
+    let is_inserted = tail(one, 0) == tail(other, 1);
+    is_replaced || is_deleted || is_inserted
 }
 
 fn list<S: AsRef<str>>(items: &[S]) -> String {

@@ -22,11 +22,9 @@ pub(crate) struct Round {
 /// two lists is exhausted.
 pub(crate) fn rounds(request: &Request, change: &Change) -> Vec<Round> {
     let at_a_time = request.at_a_time(change.remove.len());
-    let joins = match request.operation.is_one_by_one() {
-        true => at_a_time,
-        false => change.add.len().max(1),
-    };
-    let mut join = change.add.chunks(joins);
+    let hosts_per_round = if request.operation.is_one_by_one() { at_a_time } else { change.add.len().max(1) };
+
+    let mut join = change.add.chunks(hosts_per_round);
     let mut leave = change.remove.chunks(at_a_time);
     std::iter::from_fn(|| match (join.next(), leave.next()) {
         (None, None) => None,
@@ -41,9 +39,10 @@ pub(crate) fn rounds(request: &Request, change: &Change) -> Vec<Round> {
 /// is all of them. In a one-by-one replacement it is only those of the first round, and the others are
 /// ordinary members until their turn.
 pub(crate) fn leaving_first(request: &Request, removed: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    match request.operation.is_one_by_one() {
-        true => removed.iter().take(request.at_a_time(removed.len())).copied().collect(),
-        false => removed.clone(),
+    if request.operation.is_one_by_one() {
+        removed.iter().take(request.at_a_time(removed.len())).copied().collect()
+    } else {
+        removed.clone()
     }
 }
 
@@ -55,9 +54,10 @@ mod tests {
     use crate::request::{Goal, Inventory, Options};
 
     fn of(one_by_one: bool, batch: Option<u32>, hosts: &[&str], nodes: &[u32]) -> Vec<(usize, usize)> {
-        let operation = match one_by_one {
-            true => Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() },
-            false => Goal::Replace { nodes: Vec::new(), hosts: Vec::new() },
+        let operation = if one_by_one {
+            Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() }
+        } else {
+            Goal::Replace { nodes: Vec::new(), hosts: Vec::new() }
         };
         let options = Options { batch: batch.and_then(NonZeroU32::new), ..Options::default() };
         let request = Request { operation, inventory: Inventory::default(), options };

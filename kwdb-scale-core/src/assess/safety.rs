@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::streams::{enabled_streams, refused_stream_cure};
@@ -22,7 +23,7 @@ use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
 use crate::observation::{Node, Observation};
 use crate::policy::SYNC_PERIOD;
 use crate::rows::RangeRow;
-use crate::topology::{HostName, NodeClass, NodeId, StoreId, ids};
+use crate::topology::{Address, HostName, NodeClass, NodeId, StoreId, ids};
 
 /// Maximum number of ranges listed in one message.
 const MAX_LISTED_RANGES: usize = 10;
@@ -70,7 +71,8 @@ impl Answer {
             ProcessState::Stopped => self.evidence.push(format!("{node} is not running on host {host}")),
             ProcessState::Unknown => self.object(
                 format!("cannot determine if {node} is still running: host {host} does not report it"),
-                "make the host reachable; if it is gone for good, remove it from the configuration and try again",
+                "make the host reachable; if it is gone for good, remove it from the configuration and \
+                 try again",
                 Retry::WhenFactChanges(fact),
             ),
         }
@@ -128,18 +130,16 @@ impl Answer {
         if self.nodes.is_empty() {
             self.object("no node was named", "name at least one node id", Retry::Never);
         }
+
         let mut found = Vec::new();
         for id in self.nodes.clone() {
             match obs.nodes.get(&id) {
                 Some(node) => found.push(node),
-                None => self.object(
-                    format!("{id} was never in this cluster"),
-                    &format!(
-                        "name one of {}",
-                        obs.nodes.keys().map(|id| id.0.to_string()).collect::<Vec<_>>().join(", ")
-                    ),
-                    Retry::Never,
-                ),
+                None => {
+                    let valid: Vec<String> = obs.nodes.keys().map(|id| id.0.to_string()).collect();
+                    let cure = format!("name one of {}", valid.join(", "));
+                    self.object(format!("{id} was never in this cluster"), &cure, Retry::Never);
+                }
             }
         }
         found
@@ -197,58 +197,62 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
             answer.evidence.push(format!("{} is {}: it sends no heartbeats", node.id, class(node)));
         }
     }
-    let (ranges, now) = match (&obs.ranges, &obs.server_time) {
-        (Fact::Known(ranges), Fact::Known(now)) if !ranges.is_empty() => (ranges, *now),
-        (Fact::Known(_), Fact::Known(_)) => {
-            answer.unknown("the table of ranges", "the server returned no ranges");
-            return answer;
-        }
-        (Fact::Unknown(why), _) => {
-            answer.unknown("the table of ranges", why);
-            return answer;
-        }
-        (_, Fact::Unknown(why)) => {
-            answer.unknown("the server's time", why);
-            return answer;
-        }
-    };
-    let stays = |node: &&Node| {
-        !answer.nodes.contains(&node.id)
-            && node.expiration.known().is_some_and(|e| *e > now)
-            && node.draining == Fact::Known(false)
-    };
-    let up: BTreeSet<StoreId> =
-        obs.nodes.values().filter(stays).flat_map(|n| n.stores.keys().copied()).collect();
-    let theirs: BTreeSet<StoreId> = obs
-        .nodes
-        .values()
-        .filter(|n| answer.nodes.contains(&n.id))
-        .flat_map(|n| n.stores.keys().copied())
-        .collect();
-    let others =
-        obs.nodes.values().filter(|node| node.class != NodeClass::Removed && !nodes.contains(&node.id));
-    let absent: Vec<NodeId> = others.filter(|node| !stays(node)).map(|node| node.id).collect();
 
-    let (mut lost, mut thinner) = (Vec::new(), 0usize);
+    match (&obs.ranges, &obs.server_time) {
+        (Fact::Unknown(why), _) => answer.unknown("the table of ranges", why),
+        (_, Fact::Unknown(why)) => answer.unknown("the server's time", why),
+        (Fact::Known(ranges), _) if ranges.is_empty() => {
+            answer.unknown("the table of ranges", "the server returned no ranges");
+        }
+        (Fact::Known(ranges), Fact::Known(now)) => check_quorums(&mut answer, obs, ranges, *now),
+    }
+    answer
+}
+
+/// Returns `true` if a node is known to be live and not draining.
+fn is_serving(node: &Node, now: Timestamp) -> bool {
+    node.expiration.known().is_some_and(|expiration| *expiration > now) && node.draining == Fact::Known(false)
+}
+
+/// Objects if a range would have no quorum once the nodes of the question stop.
+fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], now: Timestamp) {
+    let mut stopping: BTreeSet<StoreId> = BTreeSet::new();
+    let mut up: BTreeSet<StoreId> = BTreeSet::new();
+    let mut absent = Vec::new();
+    for node in obs.nodes.values() {
+        if answer.nodes.contains(&node.id) {
+            stopping.extend(node.stores.keys());
+        } else if is_serving(node, now) {
+            up.extend(node.stores.keys());
+        } else if node.class != NodeClass::Removed {
+            absent.push(node.id);
+        }
+    }
+
+    let mut lost = Vec::new();
+    let mut thinner = 0usize;
     for range in ranges {
         let left = range.replicas.iter().filter(|s| up.contains(s)).count();
         if left < range.replicas.len() / 2 + 1 {
             lost.push(range.range_id);
-        } else if range.replicas.iter().any(|s| theirs.contains(s)) {
+        } else if range.replicas.iter().any(|s| stopping.contains(s)) {
             thinner += 1;
         }
     }
+
     if !lost.is_empty() {
         let list: Vec<String> = lost.iter().take(MAX_LISTED_RANGES).map(ToString::to_string).collect();
         let more = if lost.len() > MAX_LISTED_RANGES { ", …" } else { "" };
         answer.object(
             format!(
-                "{} of {} ranges would have no quorum among the nodes that are up and not draining: {}{more}",
+                "{} of {} ranges would have no quorum among the nodes that are up and not draining: \
+                 {}{more}",
                 lost.len(),
                 ranges.len(),
                 list.join(", ")
             ),
-            "restart the nodes that are down, or stop fewer nodes at once; to remove a node permanently, scale it in first",
+            "restart the nodes that are down, or stop fewer nodes at once; to remove a node permanently, \
+             scale it in first",
             Retry::WhenFactChanges("replicas of the ranges named".to_owned()),
         );
         answer.evidence.extend(absent.iter().map(|node| format!("{node} is down or draining")));
@@ -257,11 +261,11 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let kept = ranges.len() - lost.len();
     if kept > 0 {
         answer.evidence.push(format!(
-            "{kept} of {} ranges keep their quorum; {thinner} of them have a replica there that would be down",
-            ranges.len(),
+            "{kept} of {} ranges keep their quorum; {thinner} of them have a replica there that would be \
+             down",
+            ranges.len()
         ));
     }
-    answer
 }
 
 /// Like [`ok_to_stop`], but also answers no while a stream is enabled, because the stop of any node ends its capture.
@@ -269,8 +273,11 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
     let mut answer = ok_to_stop(obs, nodes);
     let is_down =
         |id| obs.nodes.get(id).is_none_or(|node| matches!(node.class, NodeClass::Removed | NodeClass::Dead));
+    if nodes.iter().all(is_down) {
+        return answer;
+    }
+
     match &details.streams {
-        _ if nodes.iter().all(is_down) => {}
         None => {
             answer.evidence.push("streams were not checked: the FactSource does not report them".to_owned())
         }
@@ -316,23 +323,29 @@ pub(crate) const KEEP_LAST_COPY: &str =
 /// (cmd_lease_transfer.go). The `draining` bit alone does not prove that, because KWDB sets it before it
 /// transfers the leases (server/drain.go).
 pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
+    if !obs.has_series() {
+        return Vec::new();
+    }
     let why = match obs.sync_period() {
-        _ if !obs.has_series() => return Vec::new(),
         Fact::Known(None) => return Vec::new(),
         Fact::Known(Some(period)) => format!("{SYNC_PERIOD} is {period}"),
         Fact::Unknown(why) => format!("{SYNC_PERIOD} is unknown: {why}"),
     };
-    let was_stopped = |node: &Node| {
-        node.draining == Fact::Known(true) && details.is_some_and(|d| d.stopped.contains(&node.id))
-    };
-    let died = |node: &&Node| nodes.contains(&node.id) && !was_stopped(node);
-    let message = |node: &Node| {
-        format!(
-            "no journal records a graceful stop of {}, so it may hold the only copy of its last time-series rows: {why}",
-            node.id
-        )
-    };
-    obs.of_class(NodeClass::Removed).filter(died).map(message).collect()
+
+    obs.of_class(NodeClass::Removed)
+        .filter(|node| nodes.contains(&node.id) && !stopped_gracefully(node, details))
+        .map(|node| {
+            format!(
+                "no journal records a graceful stop of {}, so it may hold the only copy of its last \
+                 time-series rows: {why}",
+                node.id
+            )
+        })
+        .collect()
+}
+
+fn stopped_gracefully(node: &Node, details: Option<&Details>) -> bool {
+    node.draining == Fact::Known(true) && details.is_some_and(|details| details.stopped.contains(&node.id))
 }
 
 /// The part of [`safe_to_wipe_with`] that must hold even if the data is only moved aside.
@@ -341,11 +354,13 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     for node in answer.known(obs) {
         removed(&mut answer, obs, node);
     }
+
     let members = obs.of_class(NodeClass::Member).count();
     let views = obs.other_views.iter().filter(|v| v.liveness.known().is_some()).count();
     if members > 1 && views == 0 {
         answer.unknown("what a second member sees", "only one gateway answered");
     }
+
     // If any range has lost its quorum, recovery may need any of the old disks.
     match range_health(obs, obs.counted_members(), &BTreeSet::new()) {
         Fact::Unknown(why) => answer.unknown("range health", &why),
@@ -353,7 +368,8 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
             if !health.unavailable.is_empty() || !health.unmapped.is_empty() {
                 answer.object(
                     format!(
-                        "{} ranges have no live quorum and {} have replicas on unknown stores: an old disk may be the last copy",
+                        "{} ranges have no live quorum and {} have replicas on unknown stores: an old \
+                         disk may be the last copy",
                         health.unavailable.len(),
                         health.unmapped.len()
                     ),
@@ -371,6 +387,7 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
+/// Objects unless a node is removed, has no replica, and the other gateways agree.
 fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.class != NodeClass::Removed {
@@ -390,6 +407,7 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
         );
         return;
     }
+
     let expired = match (&node.expiration, &obs.server_time) {
         (Fact::Known(end), Fact::Known(now)) => end <= now,
         _ => false,
@@ -400,9 +418,17 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
         answer
             .unknown(&format!("whether {id} is removed"), "its class and its liveness contradict each other");
     }
+
     no_replica(answer, obs, node);
+    require_gateways_agree(answer, obs, id);
+}
+
+/// Objects for each other gateway that answered, but does not see the node as marked and expired.
+fn require_gateways_agree(answer: &mut Answer, obs: &Observation, id: NodeId) {
     for view in &obs.other_views {
-        let (Fact::Known(rows), Fact::Known(now)) = (&view.liveness, &view.server_time) else { continue };
+        let Fact::Known(rows) = &view.liveness else { continue };
+        let Fact::Known(now) = &view.server_time else { continue };
+
         let row = rows.iter().find(|r| r.node_id == id);
         let agrees =
             row.is_some_and(|r| r.decommissioning == Some(true) && r.expiration.is_some_and(|e| e <= *now));
@@ -446,13 +472,14 @@ pub(crate) fn directory_objections(
     if held.is_empty() {
         return Vec::new();
     }
+
     let paths = held.iter().map(|s| s.path.as_str()).collect::<Vec<_>>().join(", ");
     let mut found = Vec::new();
     match &host.users {
         Fact::Unknown(why) => found.push((
             format!("whether a process uses {paths} of host {name} is unknown: {why}"),
-            "set sudo = true for the host if its login is not root; otherwise check on the machine that no process has files open there, \
-             and clear it by hand",
+            "set sudo = true for the host if its login is not root; otherwise check on the machine that \
+             no process has files open there, and clear it by hand",
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
             let cure = if user.lives_on_it() {
@@ -463,43 +490,60 @@ pub(crate) fn directory_objections(
             (format!("{paths} of host {name} is in use by {user}"), cure)
         })),
     }
+
     for store in held {
         let path = &store.path;
-        let address = match &store.advertised {
-            Fact::Known(Some(address)) => address,
-            Fact::Known(None) => continue,
-            Fact::Unknown(why) => {
-                let what = format!("it is unknown which node last used {path} of host {name}: {why}");
-                found.push((what, "let commands run as root there (sudo)"));
-                continue;
+        match &store.advertised {
+            Fact::Known(Some(address)) => {
+                found.extend(other_owner_objection(obs, nodes, name, path, address))
             }
-        };
-        let at = |node: &&Node| node.address.known() == Some(address);
-        // `nodes` are excluded here, because `safe_to_move` asks the members whether those are removed.
-        let other = |n: &&Node| !nodes.contains(&n.id) && n.class != NodeClass::Removed;
-        let owner = obs.nodes.values().filter(at).find(other);
-        if let Some(node) = owner {
-            let message = format!("{path} of host {name} belongs to {}, which is {}", node.id, class(node));
-            found.push((message, IN_USE_CURE));
-        } else if !obs.nodes.values().filter(at).any(|n| nodes.contains(&n.id)) {
-            let others =
-                obs.nodes.values().filter(at).map(|n| n.id.to_string()).collect::<Vec<_>>().join(", ");
-            found.push(match others.is_empty() {
-                true => (
-                    format!(
-                        "{path} of host {name} was last used by a node that advertised {address}, not by {}",
-                        ids(nodes)
-                    ),
-                    "leave it alone until you know whose it is: it may be a node of another cluster",
-                ),
-                false => (
-                    format!("{path} of host {name} was last used by {others} at {address}, which is also removed"),
-                    "configure the host with that address and try again, so that the data counts as that node's",
-                ),
-            });
+            Fact::Known(None) => {}
+            Fact::Unknown(why) => {
+                let message = format!("it is unknown which node last used {path} of host {name}: {why}");
+                found.push((message, "let commands run as root there (sudo)"));
+            }
         }
     }
     found
+}
+
+/// Returns an objection and its cure if a store may belong to a node other than `nodes`. `address` is what
+/// the store's last user advertised.
+fn other_owner_objection(
+    obs: &Observation,
+    nodes: &[NodeId],
+    name: &HostName,
+    path: &str,
+    address: &Address,
+) -> Option<(String, &'static str)> {
+    let at_address: Vec<&Node> =
+        obs.nodes.values().filter(|node| node.address.known() == Some(address)).collect();
+    if at_address.is_empty() {
+        let message = format!(
+            "{path} of host {name} was last used by a node that advertised {address}, not by {}",
+            ids(nodes)
+        );
+        return Some((
+            message,
+            "leave it alone until you know whose it is: it may be a node of another cluster",
+        ));
+    }
+
+    // `nodes` are excluded here, because `safe_to_move` asks the members whether those are removed.
+    let owner = at_address.iter().find(|node| !nodes.contains(&node.id) && node.class != NodeClass::Removed);
+    if let Some(node) = owner {
+        let message = format!("{path} of host {name} belongs to {}, which is {}", node.id, class(node));
+        return Some((message, IN_USE_CURE));
+    }
+    if at_address.iter().any(|node| nodes.contains(&node.id)) {
+        return None;
+    }
+
+    let others = at_address.iter().map(|node| node.id.to_string()).collect::<Vec<_>>().join(", ");
+    let message =
+        format!("{path} of host {name} was last used by {others} at {address}, which is also removed");
+    let cure = "configure the host with that address and try again, so that the data counts as that node's";
+    Some((message, cure))
 }
 
 /// Objects unless both the node's replica count and the list of ranges show no replica on its stores.
@@ -509,9 +553,10 @@ fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
         answer.unknown(&format!("which stores {id} had"), "no status row of it is left");
         return;
     }
-    let names =
+
+    let is_on_node =
         |range: &&RangeRow| range.replicas.iter().chain(&range.learners).any(|s| node.stores.contains_key(s));
-    let named = obs.ranges.as_ref().map(|all| all.iter().filter(names).count() as u64);
+    let named = obs.ranges.as_ref().map(|all| all.iter().filter(is_on_node).count() as u64);
     match (&node.replicas, named) {
         (Fact::Known(0), Fact::Known(0)) => {
             let stores: Vec<String> = node.stores.keys().map(|s| s.0.to_string()).collect();
