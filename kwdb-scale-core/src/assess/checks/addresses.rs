@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use super::Problem;
 use crate::assess::Context;
-use crate::details::{Configuration, ConfiguredHost};
+use crate::details::Configuration;
 use crate::observation::Node;
 use crate::request::InventoryHost;
 use crate::topology::{Address, HostName, NodeClass};
@@ -31,48 +31,69 @@ fn ip(address: &Address) -> Option<IpAddr> {
 
 /// Returns the IP addresses of an address. Empty if its name was not resolved.
 fn resolved(config: &Configuration, address: &Address) -> BTreeSet<IpAddr> {
-    ip(address)
-        .map_or_else(|| config.resolved.get(address.host()).cloned().unwrap_or_default(), |ip| [ip].into())
-}
-
-fn present<'a>(cx: &Context<'a>) -> impl Iterator<Item = &'a Node> {
-    cx.obs.nodes.values().filter(|node| node.class != NodeClass::Removed)
+    match ip(address) {
+        Some(ip) => BTreeSet::from([ip]),
+        None => config.resolved.get(address.host()).cloned().unwrap_or_default(),
+    }
 }
 
 /// Finds aliases by comparing each host that has no node with the nodes that use the same port.
 pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, Alias<'a>)> {
     let Some(config) = cx.configuration() else { return Vec::new() };
-    // Debian resolves a machine's own name to 127.0.1.1, which hides the address by which other machines know it.
-    let is_hidden = |at: &Address| ip(at).is_none() && resolved(config, at).iter().any(IpAddr::is_loopback);
+
     let mut found = Vec::new();
     for host in cx.hosts.free_hosts() {
         let Some(InventoryHost { address, .. }) = cx.request.inventory.hosts.get(host) else { continue };
-        let is_local = config.hosts.get(host).is_some_and(|host| host.is_local);
-        // If both are IP addresses, `HostMap` has already compared them.
-        let may_match =
-            |at: &Address| at.port() == address.port() && (ip(at).is_none() || ip(address).is_none());
-        let candidates =
-            || present(cx).filter_map(|n| Some((n, n.address.known().filter(|at| may_match(at))?)));
-        let own = resolved(config, address);
-        let before = found.len();
-        for (node, advertised) in candidates() {
-            let theirs = resolved(config, advertised);
-            if !own.is_disjoint(&theirs) {
-                found.push((
-                    host,
-                    address,
-                    Alias::Of { node, advertised, doubt: doubt(&(&own | &theirs), is_local) },
-                ));
-            }
-        }
-        let hidden = candidates()
-            .filter(|(n, at)| cx.hosts.host_of(n).is_none() && (is_hidden(address) || is_hidden(at)));
-        let hidden: Vec<&Node> = hidden.map(|(node, _)| node).collect();
-        if found.len() == before && !hidden.is_empty() {
-            found.push((host, address, Alias::Hidden(hidden)));
+        for alias in aliases_of_host(cx, config, host, address) {
+            found.push((host, address, alias));
         }
     }
     found
+}
+
+fn aliases_of_host<'a>(
+    cx: &Context<'a>,
+    config: &Configuration,
+    host: &HostName,
+    address: &Address,
+) -> Vec<Alias<'a>> {
+    let candidates: Vec<(&Node, &Address)> = cx
+        .present_nodes()
+        .filter_map(|node| Some((node, node.address.known()?)))
+        .filter(|(_, advertised)| may_be_alias(advertised, address))
+        .collect();
+
+    let is_local = config.hosts.get(host).is_some_and(|host| host.is_local);
+    let own = resolved(config, address);
+    let mut found = Vec::new();
+    for &(node, advertised) in &candidates {
+        let theirs = resolved(config, advertised);
+        if !own.is_disjoint(&theirs) {
+            found.push(Alias::Of { node, advertised, doubt: doubt(&(&own | &theirs), is_local) });
+        }
+    }
+    if !found.is_empty() {
+        return found;
+    }
+
+    let hidden: Vec<&Node> = candidates
+        .into_iter()
+        .filter(|(node, _)| cx.hosts.host_of(node).is_none())
+        .filter(|(_, advertised)| is_loopback_name(config, address) || is_loopback_name(config, advertised))
+        .map(|(node, _)| node)
+        .collect();
+    if hidden.is_empty() { Vec::new() } else { vec![Alias::Hidden(hidden)] }
+}
+
+fn may_be_alias(a: &Address, b: &Address) -> bool {
+    // If both are IP addresses, `HostMap` has already compared them.
+    a.port() == b.port() && (ip(a).is_none() || ip(b).is_none())
+}
+
+/// Returns `true` for a name that resolves to a loopback address. Debian resolves a machine's own name to
+/// 127.0.1.1, which hides the address by which other machines know it.
+fn is_loopback_name(config: &Configuration, address: &Address) -> bool {
+    ip(address).is_none() && resolved(config, address).iter().any(IpAddr::is_loopback)
 }
 
 /// Returns a reason why a host and a node that share an IP address may still be different machines. `all`
@@ -88,79 +109,98 @@ fn doubt(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
 /// Reports hosts that may be an alias of a node. Refuses if that node leaves, or if the request names a host
 /// that shares an IP address with a node. Warns otherwise.
 pub(super) fn alias(cx: &Context<'_>) -> Vec<Problem> {
-    let leaves = |node: &Node| cx.change.remove.contains(&node.id);
-    let problem = |(host, address, alias): (&HostName, &Address, Alias<'_>)| {
-        let is_named =
-            cx.change.add.contains(host) || cx.request.operation.leaving().contains(&host.clone().into());
-        let (refuses, what, cure) = match alias {
-            Alias::Hidden(nodes) => (
-                nodes.into_iter().any(leaves),
-                format!("which may be that of a member: {LOOPBACK}"),
-                "configure each member's host with the address that its node advertises".to_owned(),
-            ),
-            Alias::Of { node, advertised, doubt } => {
-                let cure = match cx.hosts.host_of(node) {
-                    Some(same) => {
-                        format!("remove host {host} from the configuration: host {same} is the same machine")
-                    }
-                    None => format!("set advertise_addr = \"{advertised}\" for host {host}"),
-                };
-                let member = format!("another name of {} ({advertised})", node.id);
-                let (what, cure) = match doubt {
-                    None => (format!("which is {member}"), cure),
-                    Some(why) => (
-                        format!("which may be {member}: {why}"),
-                        format!("if it is, {cure}; if not, give the host an address of its own"),
-                    ),
-                };
-                (is_named || leaves(node), what, cure)
-            }
-        };
-        let message = format!("host {host} has the address {address}, {what}");
-        Problem::new(message).cure(cure).warn_if(!refuses)
-    };
-    aliases(cx).into_iter().map(problem).collect()
+    aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
+}
+
+fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Alias<'_>) -> Problem {
+    let subject = format!("host {host} has the address {address}");
+    match alias {
+        Alias::Hidden(nodes) => {
+            let one_leaves = nodes.iter().any(|node| cx.change.remove.contains(&node.id));
+            Problem::new(format!("{subject}, which may be that of a member: {LOOPBACK}"))
+                .cure("configure each member's host with the address that its node advertises")
+                .warn_if(!one_leaves)
+        }
+        Alias::Of { node, advertised, doubt } => {
+            let cure = match cx.hosts.host_of(node) {
+                Some(same) => {
+                    format!("remove host {host} from the configuration: host {same} is the same machine")
+                }
+                None => format!("set advertise_addr = \"{advertised}\" for host {host}"),
+            };
+            let member = format!("another name of {} ({advertised})", node.id);
+            let problem = match doubt {
+                None => Problem::new(format!("{subject}, which is {member}")).cure(cure),
+                Some(why) => Problem::new(format!("{subject}, which may be {member}: {why}"))
+                    .cure(format!("if it is, {cure}; if not, give the host an address of its own")),
+            };
+
+            let is_named =
+                cx.change.add.contains(host) || cx.request.operation.leaving().contains(&host.clone().into());
+            problem.warn_if(!is_named && !cx.change.remove.contains(&node.id))
+        }
+    }
 }
 
 /// Finds seeds that are not a member's address or cannot be resolved. A DNS name may belong to a load
 /// balancer, so it is reported as stale only if it resolves to a former member or to a configured host.
 pub(super) fn seeds(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
-    if cx.obs.membership.known().is_none() || present(cx).any(|node| node.sql_address.known().is_none()) {
+    if cx.obs.membership.known().is_none()
+        || cx.present_nodes().any(|node| node.sql_address.known().is_none())
+    {
         return Vec::new();
     }
-    let leads_to = |seed: &Address, at: &Address| {
-        seed == at || seed.port() == at.port() && !resolved(config, seed).is_disjoint(&resolved(config, at))
-    };
-    let is_member = |seed: &Address| {
-        // A node's listen address may differ from its advertised address.
-        let listens = |(name, host): (&HostName, &ConfiguredHost)| {
-            host.sql_listen_address.as_ref() == Some(seed) && !cx.hosts.nodes_on(name).is_empty()
-        };
-        let advertises = |n: &Node| {
-            n.address.known() == Some(seed) || n.sql_address.known().is_some_and(|at| leads_to(seed, at))
-        };
-        cx.obs.gateway == *seed || present(cx).any(advertises) || config.hosts.iter().any(listens)
-    };
-    let (mut stale, mut unresolved) = (Vec::new(), Vec::new());
-    for seed in config.seeds.iter().filter(|seed| !is_member(seed)) {
-        let mut hosts = cx.request.inventory.hosts.iter();
-        let mut former = cx.obs.of_class(NodeClass::Removed).filter_map(|node| node.address.known());
-        match hosts.find(|(_, host)| leads_to(seed, host.sql_address.as_ref().unwrap_or(&host.address))) {
-            _ if resolved(config, seed).is_empty() => unresolved.push(seed.to_string()),
-            Some((name, _)) => stale.push(format!("{seed} (host {name})")),
-            None if ip(seed).is_some_and(|ip| !ip.is_unspecified())
-                || former.any(|at| leads_to(seed, at)) =>
-            {
-                stale.push(seed.to_string());
-            }
-            None => {}
+
+    let mut stale = Vec::new();
+    let mut unresolved = Vec::new();
+    for seed in config.seeds.iter().filter(|seed| !leads_to_member(cx, config, seed)) {
+        if resolved(config, seed).is_empty() {
+            unresolved.push(seed.to_string());
+        } else {
+            stale.extend(describe_stale_seed(cx, config, seed));
         }
     }
-    let found = [("no member runs at seed", stale), ("cannot resolve seed", unresolved)];
-    let problem = |(what, seeds): (&str, Vec<String>)| {
-        Problem::new(format!("{what} {}", seeds.join(", ")))
-            .cure("list only members in seeds, or remove that key")
+
+    let mut found = Vec::new();
+    for (what, seeds) in [("no member runs at seed", stale), ("cannot resolve seed", unresolved)] {
+        if !seeds.is_empty() {
+            let message = format!("{what} {}", seeds.join(", "));
+            found.push(Problem::new(message).cure("list only members in seeds, or remove that key"));
+        }
+    }
+    found
+}
+
+fn leads_to(config: &Configuration, seed: &Address, at: &Address) -> bool {
+    seed == at || (seed.port() == at.port() && !resolved(config, seed).is_disjoint(&resolved(config, at)))
+}
+
+fn leads_to_member(cx: &Context<'_>, config: &Configuration, seed: &Address) -> bool {
+    let advertises = |node: &Node| {
+        node.address.known() == Some(seed)
+            || node.sql_address.known().is_some_and(|at| leads_to(config, seed, at))
     };
-    found.into_iter().filter(|(_, seeds)| !seeds.is_empty()).map(problem).collect()
+    if cx.obs.gateway == *seed || cx.present_nodes().any(advertises) {
+        return true;
+    }
+
+    // A node's listen address may differ from its advertised address.
+    config.hosts.iter().any(|(name, host)| {
+        host.sql_listen_address.as_ref() == Some(seed) && !cx.hosts.nodes_on(name).is_empty()
+    })
+}
+
+/// Describes a seed that leads to no member, or returns `None` if it may still be in use.
+fn describe_stale_seed(cx: &Context<'_>, config: &Configuration, seed: &Address) -> Option<String> {
+    for (name, host) in &cx.request.inventory.hosts {
+        if leads_to(config, seed, host.sql_address.as_ref().unwrap_or(&host.address)) {
+            return Some(format!("{seed} (host {name})"));
+        }
+    }
+
+    let mut former = cx.obs.of_class(NodeClass::Removed).filter_map(|node| node.address.known());
+    let is_stale =
+        ip(seed).is_some_and(|ip| !ip.is_unspecified()) || former.any(|at| leads_to(config, seed, at));
+    is_stale.then(|| seed.to_string())
 }

@@ -1,9 +1,8 @@
 //! Checks on the certificate authority (CA) that issues certificates for joining hosts, if the request asks
 //! for them.
 
-use std::collections::BTreeSet;
-
 use super::Problem;
+use super::subjects::comma_separated;
 use crate::assess::{Choice, Context, Retry};
 use crate::certificate::{Certificate, EXPIRES_SOON, brief};
 use crate::fact::Fact;
@@ -34,36 +33,11 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
     if !wanted(cx) {
         return Vec::new();
     }
+    if let Some(problem) = insecure_hosts_problem(cx).or_else(|| archive_only_problem(cx)) {
+        return vec![problem];
+    }
+
     let method = cx.request.options.certificates;
-    let insecure: Vec<String> = cx
-        .change
-        .add
-        .iter()
-        .filter(|host| cx.obs.hosts.get(*host).and_then(Fact::known).is_some_and(|f| !f.secure))
-        .map(ToString::to_string)
-        .collect();
-    if !insecure.is_empty() {
-        let message = format!(
-            "certificates were requested ({method}), but {} is configured for an insecure cluster",
-            insecure.join(", ")
-        );
-        return vec![Problem::new(message).cure("request no certificates, or configure the hosts as secure")];
-    }
-    let own = match &cx.obs.authority {
-        Some(Fact::Known(facts)) if method == Certificates::Issue => &facts.archive_only,
-        _ => &BTreeSet::new(),
-    };
-    let own: Vec<String> =
-        cx.change.add.iter().filter(|h| own.contains(*h)).map(ToString::to_string).collect();
-    if !own.is_empty() {
-        let message = format!(
-            "certificates cannot be issued for {}: deploy.sh join makes them itself from the CA's private key",
-            own.join(", ")
-        );
-        let cure =
-            format!("request {}, or use method = \"kwbase\" for the host", Choice::ArchiveCertificates);
-        return vec![Problem::new(message).cure(cure).choices([Choice::ArchiveCertificates])];
-    }
     let cure = format!(
         "{}, or put the certificates on the host yourself and request none; {KEY_LOST}",
         Choice::AuthorityKey
@@ -75,19 +49,58 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
         }
         Some(Fact::Unknown(why)) => {
             let message = format!("certificates were requested ({method}), but cannot be made: {why}");
-            let has_key =
-                |facts: &HostFacts| facts.certificates().is_some_and(|dir| dir.file("ca.key").is_some());
-            let others = cx.obs.hosts.iter().filter(|(host, facts)| {
-                cx.request.inventory.authority.as_ref() != Some(*host) && facts.known().is_some_and(has_key)
-            });
-            let cure = match others.map(|(host, _)| host.as_str()).collect::<Vec<_>>().as_slice() {
+            let cure = match other_key_holders(cx).as_slice() {
                 [] => cure,
-                hosts => format!("set ca_host to a host that has a ca.key too: {}", hosts.join(", ")),
+                hosts => format!("set ca_host to a host that has a ca.key too: {}", comma_separated(hosts)),
             };
             vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry())]
         }
         Some(Fact::Known(facts)) => of_authority(cx, facts),
     }
+}
+
+fn insecure_hosts_problem(cx: &Context<'_>) -> Option<Problem> {
+    let insecure: Vec<&HostName> =
+        cx.change.add.iter().filter(|host| cx.host_facts(host).is_some_and(|facts| !facts.secure)).collect();
+    if insecure.is_empty() {
+        return None;
+    }
+
+    let method = cx.request.options.certificates;
+    let message = format!(
+        "certificates were requested ({method}), but {} is configured for an insecure cluster",
+        comma_separated(insecure)
+    );
+    Some(Problem::new(message).cure("request no certificates, or configure the hosts as secure"))
+}
+
+/// Returns a problem if certificates are to be issued for hosts that can only make them from the archive.
+fn archive_only_problem(cx: &Context<'_>) -> Option<Problem> {
+    if cx.request.options.certificates != Certificates::Issue {
+        return None;
+    }
+
+    let facts = cx.obs.authority.as_ref()?.known()?;
+    let hosts: Vec<&HostName> =
+        cx.change.add.iter().filter(|host| facts.archive_only.contains(*host)).collect();
+    if hosts.is_empty() {
+        return None;
+    }
+
+    let message = format!(
+        "certificates cannot be issued for {}: deploy.sh join makes them itself from the CA's private key",
+        comma_separated(hosts)
+    );
+    let cure = format!("request {}, or use method = \"kwbase\" for the host", Choice::ArchiveCertificates);
+    Some(Problem::new(message).cure(cure).choices([Choice::ArchiveCertificates]))
+}
+
+/// Returns the hosts that have a `ca.key`, except the configured host of the CA.
+fn other_key_holders<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
+    let has_key = |facts: &HostFacts| facts.certificates().is_some_and(|dir| dir.file("ca.key").is_some());
+    let others =
+        cx.obs.hosts.iter().filter(|(host, _)| cx.request.inventory.authority.as_ref() != Some(*host));
+    others.filter(|(_, facts)| facts.known().is_some_and(has_key)).map(|(host, _)| host).collect()
 }
 
 /// Returns the `ca.crt` of each host that is not joining, if it could be read.
@@ -105,8 +118,10 @@ pub(super) fn authorities<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certif
 /// one of them and the fingerprint of its CA. Returns `None` if one has it, or if no CA is known.
 pub(super) fn foreign<'a>(cx: &Context<'a>, fingerprint: &str) -> Option<(&'a HostName, &'a str)> {
     let known = authorities(cx);
-    let same = known.iter().any(|(_, other)| other.is_or_has(fingerprint));
-    known.into_iter().next().filter(|_| !same).map(|(host, ca)| (host, ca.fingerprint.as_str()))
+    if known.iter().any(|(_, other)| other.is_or_has(fingerprint)) {
+        return None;
+    }
+    known.into_iter().next().map(|(host, ca)| (host, ca.fingerprint.as_str()))
 }
 
 /// Describes the defect of the CA's key, if it is known to have one.
@@ -120,39 +135,43 @@ fn key_damage(facts: &AuthorityFacts) -> Option<&'static str> {
     }
 }
 
-/// Returns the problems that prevent confirming that this is the cluster's CA and that its private key is
-/// usable.
-fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
-    let mut found = Vec::new();
-    let place = &facts.place;
-    let (mut others, mut unknown, mut same) = (Vec::new(), Vec::new(), false);
+/// Returns a problem unless this is known to be the CA that the cluster trusts.
+fn trust_problem(facts: &AuthorityFacts) -> Option<Problem> {
+    let mut others = Vec::new();
+    let mut unknown = Vec::new();
+    let mut is_trusted = false;
     for (who, trusts) in &facts.trusted {
         match trusts {
-            Fact::Known(fingerprint) if *fingerprint == facts.fingerprint => same = true,
+            Fact::Known(fingerprint) if *fingerprint == facts.fingerprint => is_trusted = true,
             Fact::Known(fingerprint) => others.push(format!("{who} trusts {}", brief(fingerprint))),
             Fact::Unknown(why) => unknown.push(format!("{who}: {why}")),
         }
     }
+
+    let place = &facts.place;
     if !others.is_empty() {
         let message = format!(
             "the CA on {place} ({}) is not the one that the cluster trusts",
             brief(&facts.fingerprint)
         );
-        found.push(
-            Problem::new(message)
-                .evidence(others)
-                .cure("configure the location of the key of the cluster's own CA")
-                .retry(retry()),
-        );
-    } else if !same {
-        let message = format!("whether the CA on {place} is the cluster's is unknown");
-        found.push(
-            Problem::new(message)
-                .evidence(unknown)
-                .cure("configure the host of a member, or your own ca.crt, so that the two can be compared")
-                .retry(retry()),
-        );
+        let cure = "configure the location of the key of the cluster's own CA";
+        return Some(Problem::new(message).evidence(others).cure(cure).retry(retry()));
     }
+    if is_trusted {
+        return None;
+    }
+
+    let message = format!("whether the CA on {place} is the cluster's is unknown");
+    let cure = "configure the host of a member, or your own ca.crt, so that the two can be compared";
+    Some(Problem::new(message).evidence(unknown).cure(cure).retry(retry()))
+}
+
+/// Returns the problems that prevent confirming that this is the cluster's CA and that its private key is
+/// usable.
+fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
+    let place = &facts.place;
+    let mut found = Vec::from_iter(trust_problem(facts));
+
     if let Some(damage) = key_damage(facts) {
         found.push(
             Problem::new(format!("the CA on {place} cannot sign certificates: {damage}"))
@@ -160,11 +179,15 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
                 .retry(retry()),
         );
     }
+
     match &facts.can_sign {
         Fact::Known(true) => {}
         Fact::Known(false) => found.push(
             Problem::new(format!("the CA's private key cannot be read on {place}"))
-                .cure("name the file that holds ca.key, and set sudo = true for its host if the login may not read it")
+                .cure(
+                    "name the file that holds ca.key, and set sudo = true for its host if the login may \
+                     not read it",
+                )
                 .retry(retry()),
         ),
         Fact::Unknown(why) => {
@@ -195,6 +218,7 @@ pub(super) fn unproven(facts: &AuthorityFacts) -> Vec<String> {
 fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
     let mut found = doubts(facts);
     let place = &facts.place;
+
     if let (Some(Fact::Unknown(why)), Certificates::Issue) = (&facts.build, cx.request.options.certificates) {
         found.push(
             Problem::new(format!("certificates cannot be made on {place}: {why}"))
@@ -207,6 +231,7 @@ fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
                 .retry(retry()),
         );
     }
+
     if let Fact::Known(now) = &cx.obs.server_time
         && facts.not_after.duration_since(*now) < EXPIRES_SOON
     {
@@ -222,14 +247,14 @@ pub(super) fn key_travels(cx: &Context<'_>) -> Vec<Problem> {
     if !wanted(cx) || cx.request.options.certificates != Certificates::Archive {
         return Vec::new();
     }
-    let (place, only) = match &cx.obs.authority {
-        Some(Fact::Known(facts)) => {
-            (facts.place.clone(), cx.change.add.iter().all(|h| facts.archive_only.contains(h)))
-        }
-        _ => ("its holder".to_owned(), false),
-    };
-    let ask = if only { "use method = \"kwbase\" for them, with" } else { "request" };
+
+    let authority = cx.obs.authority.as_ref().and_then(Fact::known);
+    let place = authority.map_or("its holder", |facts| facts.place.as_str());
+    let all_need_archive =
+        authority.is_some_and(|facts| cx.change.add.iter().all(|host| facts.archive_only.contains(host)));
+    let ask = if all_need_archive { "use method = \"kwbase\" for them, with" } else { "request" };
     let cure = format!("{ask} {}, so that the key is not copied", Choice::IssueCertificates);
+
     let hosts: Vec<String> = cx.change.add.iter().map(|h| format!("host {h}")).collect();
     let message =
         format!("the private key of the cluster's CA will be copied from {place} to {}", hosts.join(", "));

@@ -7,7 +7,7 @@ use super::machine::amount;
 use super::stores::OldDataOf;
 use super::take_over::recommission_first;
 use crate::assess::disks::{Disk, is_never_measured};
-use crate::assess::flow::{Data, Load, Share};
+use crate::assess::flow::{Data, Inflow, Load, Share};
 use crate::assess::{Context, Member, Retry};
 use crate::fact::Fact;
 use crate::host_facts::DirectoryUse;
@@ -24,11 +24,13 @@ pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
 /// Returns the stores of the remaining members.
 fn staying<'a>(cx: &Context<'a>) -> Vec<(&'a Node, StoreId, Option<Disk>)> {
-    let of = |node: &&'a Node| {
-        let node = *node;
-        cx.disks().of_stores(node).into_iter().map(move |(store, disk)| (node, store, disk))
-    };
-    cx.staying.iter().flat_map(of).collect()
+    let mut stores = Vec::new();
+    for &node in &cx.staying {
+        for (store, disk) in cx.disks().of_stores(node) {
+            stores.push((node, store, disk));
+        }
+    }
+    stores
 }
 
 pub(super) fn percent(fraction: f64) -> String {
@@ -102,9 +104,10 @@ struct Receiver {
 
 /// Returns the sum of the file systems on which a new node has its stores.
 fn new_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
-    let machine = cx.obs.hosts.get(host)?.known()?.machine.as_deref()?;
+    let machine = cx.host_facts(host)?.machine.as_deref()?;
     let is_freed = cx.request.options.old_data == OldData::Delete
         && OldDataOf::on(&cx.hosts, cx.request, host).is_some();
+
     let mut mounts = BTreeMap::new();
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
         let space = store.space.known()?;
@@ -118,63 +121,85 @@ fn new_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
 /// so the decommission would hang otherwise.
 pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
-    let members = cx.staying.iter().filter_map(|node| {
-        let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
-        let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::and));
-        Some(Receiver { name: node.id.to_string(), disk, share: inflow.onto(&Member::Node(node.id))? })
-    });
-    let new = cx.change.add.iter().filter_map(|host| {
-        Some(Receiver {
-            name: format!("host {host}"),
-            disk: new_disk(cx, host),
-            share: inflow.onto(&Member::Host(host.clone()))?,
-        })
-    });
-    let receivers: Vec<Receiver> = members.chain(new).collect();
-    let cure = match cx.change.add.is_empty() {
-        true => format!(
-            "free or add disk space, {}",
-            recommission_first(cx, "scale out first, or replace instead")
-        ),
-        false => "free or add disk space".to_owned(),
-    };
-    let problem = |message: String, is_mild: bool| {
-        let retry = Retry::WhenFactChanges("free disk space".to_owned());
-        Problem::new(message).cure(cure.clone()).retry(retry).warn_if(is_mild || cx.is_gone())
-    };
-    let room = |disk: Disk| ((disk.room as f64 * FULL) as u64).saturating_sub(disk.used);
-    let all_room: Option<u64> = receivers.iter().map(|receiver| receiver.disk.map(room)).sum();
-    if let Some(all_room) = all_room.filter(|all_room| inflow.total() > *all_room) {
-        let names: Vec<&str> = receivers.iter().map(|receiver| receiver.name.as_str()).collect();
+    let receivers = receivers(cx, &inflow);
+
+    let total_room: Option<u64> = receivers.iter().map(|receiver| receiver.disk.map(room_until_full)).sum();
+    if let Some(total_room) = total_room
+        && inflow.total() > total_room
+    {
+        let names = receivers.iter().map(|receiver| &receiver.name);
         let message = format!(
-            "about {} must move, but the nodes that can take it ({}) have room for {} until they are {} full",
+            "about {} must move, but the nodes that can take it ({}) have room for {} until they are {} \
+             full",
             amount(inflow.total()),
             super::some(names, cx.policy.list_ranges).join(", "),
-            amount(all_room),
+            amount(total_room),
             percent(FULL)
         );
-        return vec![problem(message, false)];
+        return vec![space_problem(cx, message).warn_if(cx.is_gone())];
     }
-    let judge = |Receiver { name, disk, share }: &Receiver| {
-        // The check `disk-full` reports stores that are already full.
-        let disk = disk.filter(|disk| disk.fraction() < FULL)?;
-        let (now, then) = (percent(disk.fraction()), disk.with(share.expected?).fraction());
-        if share.forced > room(disk) {
-            let message = format!(
-                "{name} is {now} full and has room for {} until it is {} full, but about {} can move to no other node",
-                amount(room(disk)),
-                percent(FULL),
-                amount(share.forced)
-            );
-            return Some(problem(message, false));
-        }
+
+    receivers.iter().filter_map(|receiver| check_share_fits(cx, receiver)).collect()
+}
+
+fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
+    let mut receivers = Vec::new();
+    for node in &cx.staying {
+        let Some(share) = inflow.onto(&Member::Node(node.id)) else { continue };
+        let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
+        let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::and));
+        receivers.push(Receiver { name: node.id.to_string(), disk, share });
+    }
+
+    for host in &cx.change.add {
+        let Some(share) = inflow.onto(&Member::Host(host.clone())) else { continue };
+        receivers.push(Receiver { name: format!("host {host}"), disk: new_disk(cx, host), share });
+    }
+    receivers
+}
+
+fn room_until_full(disk: Disk) -> u64 {
+    ((disk.room as f64 * FULL) as u64).saturating_sub(disk.used)
+}
+
+/// Refuses if a node has no room for the data that only it can take, except in a repair. Warns if its expected
+/// share nearly fills it.
+fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
+    let Receiver { name, disk, share } = receiver;
+    // The check `disk-full` reports stores that are already full.
+    let disk = disk.filter(|disk| disk.fraction() < FULL)?;
+    let now = percent(disk.fraction());
+    let afterwards = disk.with(share.expected?).fraction();
+
+    let room = room_until_full(disk);
+    if share.forced > room {
+        let message = format!(
+            "{name} is {now} full and has room for {} until it is {} full, but about {} can move to no \
+             other node",
+            amount(room),
+            percent(FULL),
+            amount(share.forced)
+        );
+        return Some(space_problem(cx, message).warn_if(cx.is_gone()));
+    }
+
+    if afterwards > PROJECTED {
         let message = format!(
             "{name} is {now} full and would be about {} full with its share of the moved data",
-            percent(then)
+            percent(afterwards)
         );
-        (then > PROJECTED).then(|| problem(message, true))
+        return Some(space_problem(cx, message).warn_if(true));
+    }
+    None
+}
+
+fn space_problem(cx: &Context<'_>, message: String) -> Problem {
+    let cure = if cx.change.add.is_empty() {
+        format!("free or add disk space, {}", recommission_first(cx, "scale out first, or replace instead"))
+    } else {
+        "free or add disk space".to_owned()
     };
-    receivers.iter().filter_map(judge).collect()
+    Problem::new(message).cure(cure).retry(Retry::WhenFactChanges("free disk space".to_owned()))
 }
 
 /// Checks that each new host has room for its share in a cluster with locality zones. That share can be far
@@ -183,38 +208,48 @@ pub(super) fn new_stores(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !cx.layout_after().has_zones() {
         return Vec::new();
     }
+
     let bytes = cx.staying.iter().map(|node| stored(node)).fold(0, u64::saturating_add);
-    let problem = |host: &HostName| {
-        let (disk, share) = (new_disk(cx, host)?, cx.bytes_on_new_host(host, &cx.staying, bytes)?);
-        let message = format!(
-            "host {host} gets about {} because of its locality, but its stores have room for {}",
-            amount(share),
-            amount((disk.room as f64 * PROJECTED) as u64)
-        );
-        let cure = "add disk space there, or add more hosts with that locality";
-        (disk.with(share).fraction() > PROJECTED).then(|| Problem::new(message).cure(cure))
-    };
-    cx.change.add.iter().filter_map(problem).collect()
+    let mut found = Vec::new();
+    for host in &cx.change.add {
+        if let Some(disk) = new_disk(cx, host)
+            && let Some(share) = cx.bytes_on_new_host(host, &cx.staying, bytes)
+            && disk.with(share).fraction() > PROJECTED
+        {
+            let message = format!(
+                "host {host} gets about {} because of its locality, but its stores have room for {}",
+                amount(share),
+                amount((disk.room as f64 * PROJECTED) as u64)
+            );
+            let cure = "add disk space there, or add more hosts with that locality";
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
 }
 
 pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
-    let staying = staying(cx).into_iter().filter(|(_, _, disk)| disk.is_none()).map(|(n, s, _)| (n, s));
-    let leaving = leaving(cx).filter(|(_, _, bytes)| bytes.is_none()).map(|(n, s, _)| (n, s));
-    let missing: Vec<String> =
-        staying.chain(leaving).map(|(node, store)| format!("{store} of {}", node.id)).collect();
+    let mut missing = Vec::new();
+    for (node, store, disk) in staying(cx) {
+        if disk.is_none() {
+            missing.push(format!("{store} of {}", node.id));
+        }
+    }
+    for (node, store, bytes) in leaving(cx) {
+        if bytes.is_none() {
+            missing.push(format!("{store} of {}", node.id));
+        }
+    }
     if missing.is_empty() {
         return Vec::new();
     }
-    let cure = match cx
-        .leaving
-        .iter()
-        .flat_map(|node| node.stores.values())
-        .any(|store| is_never_measured(&store.status))
-    {
-        true => {
-            "KWDB does not measure a store that is a symbolic link: check with du that the other members have room for it"
-        }
-        false => "try again a minute after the node's start, when it has measured its disk",
+
+    let mut stores = cx.leaving.iter().flat_map(|node| node.stores.values());
+    let cure = if stores.any(|store| is_never_measured(&store.status)) {
+        "KWDB does not measure a store that is a symbolic link: check with du that the other members have \
+         room for it"
+    } else {
+        "try again a minute after the node's start, when it has measured its disk"
     };
     vec![Problem::new(format!("the disk usage is unknown: {}", missing.join(", "))).cure(cure)]
 }

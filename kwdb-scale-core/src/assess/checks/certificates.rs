@@ -36,43 +36,40 @@ fn secure<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     if authority::wanted(cx) {
         return Vec::new();
     }
-    let stay = |new: &Joining<'a>| new.facts.secure && !script::makes_certificates(cx, new.host);
-    machines(cx).into_iter().filter(stay).collect()
+    machines(cx)
+        .into_iter()
+        .filter(|new| new.facts.secure && !script::makes_certificates(cx, new.host))
+        .collect()
+}
+
+fn retry_when_changed(host: &HostName) -> Retry {
+    Retry::WhenFactChanges(format!("certificates of host {host}"))
 }
 
 /// Finds hosts on which the plan cannot install certificates, because the path of the certificate directory
 /// is not a directory.
 fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
-    let wanted = if authority::wanted(cx) { machines(cx) } else { Vec::new() };
-    let blocked = wanted.into_iter().filter_map(|new| {
-        let dir = new.facts.certificates().filter(|_| new.facts.secure)?;
-        let why = dir.fault.as_ref()?;
-        Some(
-            Problem::new(format!("certificates cannot be put onto host {}: {}: {why}", new.host, dir.path))
-                .cure("move it away, so that the directory can be created")
-                .retry(Retry::WhenFactChanges(format!("certificates of host {}", new.host))),
-        )
-    });
-    blocked.collect()
+    if !authority::wanted(cx) {
+        return Vec::new();
+    }
+
+    let mut found = Vec::new();
+    for new in machines(cx) {
+        if new.facts.secure
+            && let Some(dir) = new.facts.certificates()
+            && let Some(why) = &dir.fault
+        {
+            let message = format!("certificates cannot be put onto host {}: {}: {why}", new.host, dir.path);
+            let cure = "move it away, so that the directory can be created";
+            found.push(Problem::new(message).cure(cure).retry(retry_when_changed(new.host)));
+        }
+    }
+    found
 }
 
 pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = blocked_directories(cx);
     for new in secure(cx) {
-        let retry = || Retry::WhenFactChanges(format!("certificates of host {}", new.host));
-        let cure = if new.facts.archive_only {
-            format!(
-                "request {}: deploy.sh join makes them itself from the CA's private key",
-                Choice::ArchiveCertificates
-            )
-        } else {
-            format!(
-                "request {}; or make a node certificate for the host on the machine that has the CA's key, and put ca.crt, node.crt and \
-                 node.key there; {}",
-                Choice::IssueCertificates,
-                authority::KEY_LOST
-            )
-        };
         let lines = match &new.machine.certificates {
             Fact::Unknown(_) => continue,
             Fact::Known(None) => vec!["the certificate directory does not exist".to_owned()],
@@ -84,31 +81,52 @@ pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
             found.push(
                 Problem::new(message)
                     .evidence(lines)
-                    .cure(cure)
+                    .cure(new_certificates_cure(new.facts))
                     .choices([authority::method_for(new.facts)])
-                    .retry(retry()),
+                    .retry(retry_when_changed(new.host)),
             );
         }
-        found.extend(unreadable_key(new).map(|problem| problem.retry(retry())));
+
+        found.extend(unreadable_key(new));
     }
     found
 }
 
+fn new_certificates_cure(facts: &HostFacts) -> String {
+    if facts.archive_only {
+        format!(
+            "request {}: deploy.sh join makes them itself from the CA's private key",
+            Choice::ArchiveCertificates
+        )
+    } else {
+        format!(
+            "request {}; or make a node certificate for the host on the machine that has the CA's key, \
+             and put ca.crt, node.crt and node.key there; {}",
+            Choice::IssueCertificates,
+            authority::KEY_LOST
+        )
+    }
+}
+
 /// Returns a problem if the user of the unit cannot read `node.key`.
 fn unreadable_key(new: Joining<'_>) -> Option<Problem> {
-    let (dir, user) = (new.facts.certificates()?, new.machine.service_user()?);
-    let key = dir.file("node.key").filter(|key| key.owner != user && key.mode & 0o044 == 0)?;
+    let dir = new.facts.certificates()?;
+    let user = new.machine.service_user()?;
+    let key = dir.file("node.key")?;
+    let may_read = user == "root" || key.owner == user || key.mode & 0o044 != 0;
+    if !new.facts.by_service || may_read {
+        return None;
+    }
+
+    let message = format!("a node cannot start with the certificates of host {}", new.host);
     let evidence = format!(
         "node.key is readable only by {} ({:o}), and {} runs as {user}",
         key.owner,
         key.mode,
         new.machine.unit_name()
     );
-    (new.facts.by_service && user != "root").then(|| {
-        Problem::new(format!("a node cannot start with the certificates of host {}", new.host))
-            .evidence([evidence])
-            .cure(format!("run as root on host {}: {}", new.host, give_to(user, &dir.path)))
-    })
+    let cure = format!("run as root on host {}: {}", new.host, give_to(user, &dir.path));
+    Some(Problem::new(message).evidence([evidence]).cure(cure).retry(retry_when_changed(new.host)))
 }
 
 fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec<String> {
@@ -119,9 +137,26 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         }
     }
     lines.extend(dir.damage(&OF_NODE));
-    let (ca, node) = (dir.certificate(CA), dir.certificate(NODE));
-    if let Fact::Known(ca) = &ca
-        && let Some((host, other)) = foreign(cx, &ca.fingerprint)
+
+    lines.extend(issuer_faults(cx, dir));
+    lines.extend(address_faults(cx, new.host, dir));
+    lines.extend(identity_faults(cx, dir));
+
+    for name in [CA, NODE] {
+        if let Fact::Known(certificate) = dir.certificate(name) {
+            lines.extend(out_of_date(cx, name, certificate));
+        }
+    }
+    lines.extend(key_mode_faults(dir));
+    lines
+}
+
+/// Checks that `ca.crt` is the cluster's CA, and that it issued `node.crt`.
+fn issuer_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
+    let Fact::Known(ca) = dir.certificate(CA) else { return Vec::new() };
+
+    let mut lines = Vec::new();
+    if let Some((host, other)) = foreign(cx, &ca.fingerprint)
         && !ca.is_or_has(other)
     {
         lines.push(format!(
@@ -130,45 +165,64 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
             brief(other)
         ));
     }
-    if let (Fact::Known(ca), Fact::Known(node)) = (&ca, &node)
+    if let Fact::Known(node) = dir.certificate(NODE)
         && !node.names_as_issuer(ca)
     {
         lines.push(format!("{NODE} was not issued by the CA of {CA} there, but by {}", node.issuer));
     }
-    if let (Fact::Known(node), Some(entry)) = (&node, cx.request.inventory.hosts.get(new.host)) {
-        for address in [Some(&entry.address), entry.sql_address.as_ref()].into_iter().flatten() {
-            if !node.is_for(address.host()) {
-                let names = node.names.join(", ");
-                lines.push(format!("{NODE} is not for {}, but for {names}", address.host()));
-            }
+    lines
+}
+
+/// Checks that `node.crt` is valid for the addresses that the host advertises.
+fn address_faults(cx: &Context<'_>, host: &HostName, dir: &CertificateDirectory) -> Vec<String> {
+    let Fact::Known(node) = dir.certificate(NODE) else { return Vec::new() };
+    let Some(entry) = cx.request.inventory.hosts.get(host) else { return Vec::new() };
+
+    let names = node.names.join(", ");
+    std::iter::once(&entry.address)
+        .chain(&entry.sql_address)
+        .filter(|address| !node.is_for(address.host()))
+        .map(|address| format!("{NODE} is not for {}, but for {names}", address.host()))
+        .collect()
+}
+
+/// Checks that the node can act as a server, and as the client `node`.
+fn identity_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
+    let mut lines = Vec::new();
+
+    // Without a separate client certificate, `node.crt` has both roles.
+    if dir.file(NODE_CLIENT).is_none() {
+        if let Fact::Known(node) = dir.certificate(NODE) {
+            lines.extend(name_fault(NODE, node));
+            lines.extend(purpose_fault(NODE, node));
+        }
+        return lines;
+    }
+
+    if dir.file("client.node.key").is_none() {
+        lines.push(format!("there is no {}/client.node.key", dir.path));
+    }
+    lines.extend(client_faults(cx, dir, "client.node"));
+    if let Fact::Known(client) = dir.certificate(NODE_CLIENT) {
+        lines.extend(name_fault(NODE_CLIENT, client));
+    }
+
+    if dir.certificate(NODE).known().is_some_and(|node| !node.may_serve()) {
+        lines.push(format!("{NODE} may not be used as that of a server (extended key usage)"));
+    }
+    lines
+}
+
+fn key_mode_faults(dir: &CertificateDirectory) -> Vec<String> {
+    let mut lines = Vec::new();
+    for file in &dir.files {
+        let Some(stem) = file.name.strip_suffix(".key") else { continue };
+        // kwbase checks the permissions of each certificate's key, except those of CA keys.
+        let is_checked = !stem.starts_with("ca") && dir.file(&format!("{stem}.crt")).is_some();
+        if is_checked && file.mode & 0o077 != 0 {
+            lines.push(format!("{} has mode {:03o}; kwbase requires 0700 or less", file.name, file.mode));
         }
     }
-    if dir.file(NODE_CLIENT).is_some() {
-        lines.extend(
-            dir.file("client.node.key")
-                .is_none()
-                .then(|| format!("there is no {}/client.node.key", dir.path)),
-        );
-        lines.extend(client_faults(cx, dir, "client.node"));
-        lines.extend(dir.certificate(NODE_CLIENT).known().and_then(|client| name_fault(NODE_CLIENT, client)));
-        let only_client = node.known().is_some_and(|node| !node.may_serve());
-        lines.extend(
-            only_client.then(|| format!("{NODE} may not be used as that of a server (extended key usage)")),
-        );
-    } else if let Fact::Known(node) = &node {
-        lines.extend(name_fault(NODE, node).into_iter().chain(purpose_fault(NODE, node)));
-    }
-    lines.extend(
-        [(CA, &ca), (NODE, &node)].into_iter().filter_map(|(name, c)| out_of_date(cx, name, c.known()?)),
-    );
-    // kwbase checks the permissions of each certificate's key, except those of CA keys.
-    let too_open = dir.files.iter().filter(|f| {
-        let pair = f.name.strip_suffix(".key").filter(|stem| !stem.starts_with("ca"));
-        pair.is_some_and(|stem| dir.file(&format!("{stem}.crt")).is_some()) && f.mode & 0o077 != 0
-    });
-    lines.extend(
-        too_open.map(|f| format!("{} has mode {:03o}; kwbase requires 0700 or less", f.name, f.mode)),
-    );
     lines
 }
 
@@ -200,8 +254,10 @@ pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<S
 
 /// Returns the reasons why the client certificate `STEM.crt` cannot be used.
 fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Vec<String> {
-    let (file, mut lines) = (format!("{stem}.crt"), dir.damage(&[stem]));
+    let file = format!("{stem}.crt");
+    let mut lines = dir.damage(&[stem]);
     let Fact::Known(client) = dir.certificate(&file) else { return lines };
+
     // Client certificates may have a separate CA.
     let signer = [CLIENT_CA, CA].into_iter().find(|name| dir.file(name).is_some());
     if let Some((name, Fact::Known(ca))) = signer.map(|name| (name, dir.certificate(name)))
@@ -209,6 +265,7 @@ fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Ve
     {
         lines.push(format!("{file} was not issued by the CA of {name} there, but by {}", client.issuer));
     }
+
     lines.extend(purpose_fault(&file, client));
     lines.extend(out_of_date(cx, &file, client));
     lines
@@ -216,6 +273,7 @@ fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Ve
 
 pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
+
     let mut found = Vec::new();
     for new in secure(cx) {
         let files = new.facts.certificates().map_or(&[][..], |dir| dir.files.as_slice());
@@ -226,6 +284,7 @@ pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
             .filter(|(_, end)| *end > *now && end.duration_since(*now) < SOON)
             .map(|(f, end)| format!("{}: expires at {end}", f.name))
             .collect();
+
         if !lines.is_empty() {
             found.push(
                 Problem::new(format!(
@@ -242,53 +301,47 @@ pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn own_ending(cx: &Context<'_>) -> Vec<Problem> {
-    let (Some(details), Fact::Known(now)) = (cx.details, &cx.obs.server_time) else { return Vec::new() };
-    let ending = details
-        .configuration
-        .client_certificates
-        .iter()
-        .filter(|(_, end)| end.duration_since(*now) < OWN_SOON);
-    let problem = |(user, end)| {
-        Problem::new(format!("your client certificate for {user} expires at {end}; after that an operation cannot reach the cluster"))
-            .cure("renew it in time; a running operation reads the new files")
-    };
-    ending.map(problem).collect()
+    let Some(details) = cx.details else { return Vec::new() };
+    let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for (user, end) in &details.configuration.client_certificates {
+        if end.duration_since(*now) < OWN_SOON {
+            let message = format!(
+                "your client certificate for {user} expires at {end}; after that an operation cannot \
+                 reach the cluster"
+            );
+            let cure = "renew it in time; a running operation reads the new files";
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
 }
 
 pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
+    // A set, because the configured key may also be in the certificate directory.
     let mut lines = BTreeSet::new();
     for (host, facts) in &cx.obs.hosts {
         let Some(facts) = facts.known() else { continue };
-        let in_directory = facts.certificates().into_iter().flat_map(|dir| {
-            let keys = dir.files.iter().filter(|f| is_authority_key(&f.name));
-            keys.map(|f| (format!("{}/{}", dir.path, f.name), f.mode))
-        });
-        // The configured CA key may be one of the files above. `lines` is a set, so it is listed once.
-        let configured = facts.machine.as_deref().and_then(|m| m.authority_key.as_ref());
-        let configured = configured.and_then(|key| Some((key.path.clone(), key.mode?)));
-        for (path, mode) in in_directory.chain(configured).filter(|(_, mode)| mode & 0o007 != 0) {
-            lines.insert(format!("host {host}: {path} (mode {mode:03o})"));
+        for (path, mode) in authority_key_modes(facts) {
+            if is_open_to_all(mode) {
+                lines.insert(format!("host {host}: {path} (mode {mode:03o})"));
+            }
         }
-        let left = facts.machine.as_deref().and_then(|m| m.leftovers.known());
-        let name = |l: &&Leftover| l.path.rsplit('/').next().is_some_and(is_authority_key);
-        for key in left.into_iter().flatten().filter(name).filter(|key| key.mode & 0o007 != 0) {
-            let within = left.into_iter().flatten().find(|l| {
-                key.path.strip_prefix(&l.path).is_some_and(|rest| rest.starts_with('/'))
-                    && l.mode & 0o001 == 0
-            });
-            let shut = within.map_or(String::new(), |l| {
-                format!(", protected only by the mode {:03o} of {}", l.mode, l.path)
-            });
-            lines.insert(format!("host {host}: {} (mode {:03o}{shut})", key.path, key.mode));
+        if let Some(leftovers) = facts.machine.as_deref().and_then(|machine| machine.leftovers.known()) {
+            lines.extend(open_leftover_keys(host, leftovers));
         }
     }
+
     // The key may be on a machine outside the cluster, such as the operator's.
-    let authority = cx.obs.authority.as_ref().and_then(Fact::known);
-    if let Some(key) = authority.and_then(|facts| facts.key_file.as_ref())
-        && let Some(mode) = key.mode.filter(|mode| mode & 0o007 != 0)
+    if let Some(Fact::Known(authority)) = &cx.obs.authority
+        && let Some(key) = &authority.key_file
+        && let Some(mode) = key.mode
+        && is_open_to_all(mode)
     {
         lines.insert(format!("host {}: {} (mode {mode:03o})", key.host, key.path));
     }
+
     if lines.is_empty() {
         return Vec::new();
     }
@@ -297,6 +350,47 @@ pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
             .evidence(super::some(lines, cx.policy.list_ranges))
             .cure("chmod 600 it; anyone who has it can join the cluster and log in as root"),
     ]
+}
+
+/// Returns the path and mode of the CA keys in a host's certificate directory and at the configured location.
+fn authority_key_modes(facts: &HostFacts) -> Vec<(String, u32)> {
+    let mut keys = Vec::new();
+    if let Some(dir) = facts.certificates() {
+        for file in dir.files.iter().filter(|file| is_authority_key(&file.name)) {
+            keys.push((format!("{}/{}", dir.path, file.name), file.mode));
+        }
+    }
+
+    if let Some(machine) = &facts.machine
+        && let Some(key) = &machine.authority_key
+        && let Some(mode) = key.mode
+    {
+        keys.push((key.path.clone(), mode));
+    }
+    keys
+}
+
+/// Describes the leftover CA keys whose own mode does not protect them.
+fn open_leftover_keys(host: &HostName, leftovers: &[Leftover]) -> Vec<String> {
+    let keys = leftovers.iter().filter(|file| file.path.rsplit('/').next().is_some_and(is_authority_key));
+
+    let mut lines = Vec::new();
+    for key in keys.filter(|key| is_open_to_all(key.mode)) {
+        let closed_parent = leftovers.iter().find(|dir| {
+            let is_parent = key.path.strip_prefix(&dir.path).is_some_and(|rest| rest.starts_with('/'));
+            is_parent && dir.mode & 0o001 == 0
+        });
+        let protection = match closed_parent {
+            Some(dir) => format!(", protected only by the mode {:03o} of {}", dir.mode, dir.path),
+            None => String::new(),
+        };
+        lines.push(format!("host {host}: {} (mode {:03o}{protection})", key.path, key.mode));
+    }
+    lines
+}
+
+fn is_open_to_all(mode: u32) -> bool {
+    mode & 0o007 != 0
 }
 
 fn is_authority_key(name: &str) -> bool {
@@ -308,6 +402,7 @@ pub(super) fn replaced(cx: &Context<'_>) -> Vec<Problem> {
     if !authority::wanted(cx) {
         return Vec::new();
     }
+
     // Skip hosts whose certificate path is not a directory. The plan does not replace that.
     let replaceable =
         machines(cx).into_iter().filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
@@ -323,10 +418,10 @@ pub(super) fn of_members(cx: &Context<'_>) -> Vec<Problem> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host));
     damaged(others.filter_map(|(host, facts)| Some((host, facts.known()?))))
         .map(|(host, lines)| {
-            Problem::new(format!("certificates of host {host} are damaged"))
-                .evidence(lines)
-                .cure("restore the correct files; otherwise the node cannot restart, commands cannot log in, or no certificate can be \
-                    issued")
+            Problem::new(format!("certificates of host {host} are damaged")).evidence(lines).cure(
+                "restore the correct files; otherwise the node cannot restart, commands cannot log \
+                 in, or no certificate can be issued",
+            )
         })
         .collect()
 }
@@ -337,16 +432,23 @@ fn damaged<'a>(
     hosts.filter(|(_, facts)| facts.secure).filter_map(|(host, facts)| {
         let directory = facts.certificates()?;
         let mut lines = directory.damage(&ALL);
+
         // Only the first certificate is compared, and after a rotation the key may be that of a later one.
         let is_rotated = directory.certificate("ca.crt").known().is_some_and(|ca| ca.is_of_a_bundle());
-        lines.extend(directory.key_damage("ca").filter(|_| !is_rotated));
+        if !is_rotated {
+            lines.extend(directory.key_damage("ca"));
+        }
         (!lines.is_empty()).then_some((host, lines))
     })
 }
 
 /// Lists the certificate facts of a new host that could not be read.
 pub(super) fn unknown_facts(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> {
-    let Some(dir) = facts.certificates().filter(|_| facts.secure) else { return Vec::new() };
+    if !facts.secure {
+        return Vec::new();
+    }
+    let Some(dir) = facts.certificates() else { return Vec::new() };
+
     let mut lines = Vec::new();
     for name in [CA, NODE] {
         if let (Some(file), Fact::Unknown(why)) = (dir.file(name), dir.certificate(name))
@@ -358,6 +460,7 @@ pub(super) fn unknown_facts(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> 
     if let Some(Fact::Unknown(why)) = dir.file(NODE).and_then(|f| f.key.as_ref()) {
         lines.push(format!("whether node.key is the key of {NODE}: {why}"));
     }
+
     if authorities(cx).is_empty() {
         lines.push(
             "the cluster's CA: ca.crt of no member's host could be read, nor of the control host's"

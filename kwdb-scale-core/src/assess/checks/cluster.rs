@@ -15,6 +15,7 @@ pub(super) fn readable(cx: &Context<'_>) -> Vec<Problem> {
     if found.is_empty() && obs.nodes.is_empty() {
         found.push(Problem::new(format!("{} knows no node", obs.gateway)).after_secs(10));
     }
+
     for problem in &mut found {
         problem.cure = Some(format!("check that {} is a live node of an initialised cluster", obs.gateway));
     }
@@ -22,21 +23,14 @@ pub(super) fn readable(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn admin(cx: &Context<'_>) -> Vec<Problem> {
-    match &cx.obs.is_admin {
-        Fact::Known(true) => Vec::new(),
+    let problem = match &cx.obs.is_admin {
+        Fact::Known(true) => return Vec::new(),
         Fact::Known(false) => {
-            vec![
-                Problem::new("the user lacks the admin role, without which kwdb_internal cannot be read")
-                    .cure("run as root: GRANT admin TO <user>"),
-            ]
+            Problem::new("the user lacks the admin role, without which kwdb_internal cannot be read")
         }
-        Fact::Unknown(why) => {
-            vec![
-                Problem::unknown("whether the user has the admin role", why)
-                    .cure("run as root: GRANT admin TO <user>"),
-            ]
-        }
-    }
+        Fact::Unknown(why) => Problem::unknown("whether the user has the admin role", why),
+    };
+    vec![problem.cure("run as root: GRANT admin TO <user>")]
 }
 
 pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
@@ -54,6 +48,7 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
             );
             continue;
         }
+
         let lines = differences(cx, view);
         if !lines.is_empty() {
             found.push(
@@ -72,16 +67,18 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
 /// Lists the differences between another gateway's liveness records and the first gateway's. Ignores removed
 /// nodes.
 fn differences(cx: &Context<'_>, view: &View) -> Vec<String> {
-    let (Fact::Known(rows), Fact::Known(their_now)) = (&view.liveness, &view.server_time) else {
-        return Vec::new();
-    };
-    let (us, them) = (&cx.obs.gateway, &view.gateway);
+    let Fact::Known(rows) = &view.liveness else { return Vec::new() };
+    let Fact::Known(their_now) = &view.server_time else { return Vec::new() };
+    let us = &cx.obs.gateway;
+    let them = &view.gateway;
+
     let mut lines = Vec::new();
-    for node in cx.obs.nodes.values().filter(|n| n.class != NodeClass::Removed) {
+    for node in cx.present_nodes() {
         let Some(row) = rows.iter().find(|r| r.node_id == node.id) else {
             lines.push(format!("{} is unknown to {them}", node.id));
             continue;
         };
+
         let ours_expired = match (node.expiration.known(), cx.obs.server_time.known()) {
             (Some(expires), Some(now)) => Some(expires <= now),
             _ => None,
@@ -101,6 +98,7 @@ fn differences(cx: &Context<'_>, view: &View) -> Vec<String> {
             }
         }
     }
+
     for row in rows.iter().filter(|r| !cx.obs.nodes.contains_key(&r.node_id)) {
         lines.push(format!("{} is unknown to {us}", row.node_id));
     }
@@ -117,38 +115,29 @@ fn say(fact: Option<bool>) -> &'static str {
 
 pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
-    let stays = |id: NodeId| cx.at_first.iter().any(|n| n.id == id);
+    let first = (&obs.gateway, &obs.gateway_node, obs.membership.why_unknown());
+    let others = obs.other_views.iter().map(|view| (&view.gateway, &view.node, view.liveness.why_unknown()));
+
     let mut answered: BTreeSet<NodeId> = BTreeSet::new();
     let mut lines = Vec::new();
-    match (&obs.gateway_node, &obs.membership) {
-        (Fact::Known(id), Fact::Known(())) if stays(*id) => {
-            answered.insert(*id);
-        }
-        (Fact::Known(id), Fact::Known(())) => {
-            lines.push(format!("{} is {id}, which is leaving", obs.gateway))
-        }
-        (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => lines.push(format!("{}: {why}", obs.gateway)),
-    }
-    for view in &obs.other_views {
-        match (&view.node, &view.liveness) {
-            (Fact::Known(id), Fact::Known(_)) if stays(*id) => {
+    for (gateway, node, error) in std::iter::once(first).chain(others) {
+        match (node, error) {
+            (Fact::Unknown(why), _) => lines.push(format!("{gateway}: {why}")),
+            (_, Some(why)) => lines.push(format!("{gateway}: {why}")),
+            (Fact::Known(id), None) if cx.at_first.iter().any(|member| member.id == *id) => {
                 answered.insert(*id);
             }
-            (Fact::Known(id), Fact::Known(_)) => {
-                lines.push(format!("{} is {id}, which is leaving", view.gateway));
-            }
-            (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => {
-                lines.push(format!("{}: {why}", view.gateway));
-            }
+            (Fact::Known(id), None) => lines.push(format!("{gateway} is {id}, which is leaving")),
         }
     }
     if answered.len() >= 2 {
         return Vec::new();
     }
+
     // If the request itself leaves fewer than two members, neither waiting nor another seed helps.
-    let is_whole =
+    let all_are_up =
         obs.membership.known().is_some() && obs.of_class(NodeClass::Member).count() == obs.counted_members();
-    if is_whole && cx.at_first.len() < 2 && !cx.leaving.is_empty() {
+    if all_are_up && cx.at_first.len() < 2 && !cx.leaving.is_empty() {
         let message = format!(
             "members that would remain: {}; two are needed to confirm that a node is empty",
             cx.at_first.len()
@@ -159,6 +148,7 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
                 .remedies([Remedy::OneByOne]),
         ];
     }
+
     let message = format!("remaining members that answered: {}; two are needed", answered.len());
     vec![
         Problem::new(message)

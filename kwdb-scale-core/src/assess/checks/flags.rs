@@ -30,6 +30,7 @@ fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(N
         Fact::Known(rows) => rows,
         Fact::Unknown(why) => return Some(Fact::Unknown(why.clone())),
     };
+
     let runs = |id| {
         obs.nodes
             .get(id)
@@ -37,10 +38,10 @@ fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(N
     };
     let running = rows.iter().filter(|row| runs(&row.node_id));
     let known: Vec<_> = running.filter_map(|row| Some((row.node_id, row.flags.known()?))).collect();
-    Some(Fact::from_option(
-        (!known.is_empty()).then_some(known),
-        "no live member has recorded its start command",
-    ))
+    if known.is_empty() {
+        return Some(Fact::unknown("no live member has recorded its start command"));
+    }
+    Some(Fact::Known(known))
 }
 
 /// Returns the `--cluster-name` that the members require from clients of the admin RPC, if any.
@@ -61,56 +62,87 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
     let (own, members) = match (&host.start_flags, of_members(obs, details)) {
         (Some(Fact::Unknown(why)), _) => {
             let message = format!("the start flags of host {name} are unknown: {why}");
-            let cure = "let its unit or container run kwbase directly, with the flags on the command line or in a readable environment file";
-            let cure = if host.by_service { cure } else { "correct max_offset and extra_flags of the host" };
+            let cure = if host.by_service {
+                "let its unit or container run kwbase directly, with the flags on the command line or in \
+                 a readable environment file"
+            } else {
+                "correct max_offset and extra_flags of the host"
+            };
             return vec![FlagConflict::Host { message, cure: cure.to_owned() }];
         }
         (Some(_), Some(Fact::Unknown(why))) => return vec![FlagConflict::MembersUnknown(why)],
         (Some(Fact::Known(own)), Some(Fact::Known(members))) => (own, members),
         (None, _) | (_, None) => return Vec::new(),
     };
-    let place = |key: &str| match host.by_service {
-        true => format!("in the command or environment file of the unit or container on host {name}"),
-        false => format!("in {key} of host {name}"),
-    };
+
     let mut conflicts = Vec::new();
-    if let Some((nodes, theirs)) = differing(&members, |theirs| theirs.max_offset != own.max_offset) {
-        let (own, value, theirs) =
-            (own.max_offset_flag(), theirs.max_offset_value(), theirs.max_offset_flag());
-        conflicts.push(FlagConflict::Host {
-            message: format!(
-                "host {name} would start with {own}, but {nodes} {theirs}: every member would panic"
-            ),
-            cure: match host.by_service {
-                true => format!("set {theirs} {}", place("max_offset")),
-                false => format!("set max_offset = \"{value}\" for host {name}"),
-            },
-        });
-    }
-    if let Some((nodes, theirs)) = differing(&members, |theirs| theirs.has_other_name(own)) {
-        let show =
-            |flags: &SharedFlags| flags.cluster_name_flag().unwrap_or_else(|| "no --cluster-name".to_owned());
-        let fix = theirs
-            .cluster_name_flag()
-            .map_or_else(|| "remove --cluster-name".to_owned(), |flag| format!("set {flag}"));
-        conflicts.push(FlagConflict::Host {
-            message: format!(
-                "host {name} would start with {}, but {nodes} {}: it could not join",
-                show(own),
-                show(theirs)
-            ),
-            cure: format!("{fix} {}", place("extra_flags")),
-        });
-    }
-    if let Some(version) =
-        obs.version().known().filter(|version| own.use_raft_store && **version < RAFT_STORE_SINCE)
+    conflicts.extend(max_offset_conflict(host, own, &members));
+    conflicts.extend(cluster_name_conflict(host, own, &members));
+    if own.use_raft_store
+        && let Fact::Known(version) = obs.version()
+        && version < RAFT_STORE_SINCE
     {
         conflicts.push(FlagConflict::Host {
             message: format!("host {name} would start with --use-raft-store, which {version} does not have"),
-            cure: format!("remove it {}", place("use_raft_store")),
+            cure: format!("remove it {}", where_to_set(host, "use_raft_store")),
         });
     }
     conflicts
+}
+
+fn max_offset_conflict(
+    host: &HostFacts,
+    own: &SharedFlags,
+    members: &[(NodeId, &SharedFlags)],
+) -> Option<FlagConflict> {
+    let (nodes, theirs) = differing(members, |theirs| theirs.max_offset != own.max_offset)?;
+
+    let name = &host.host;
+    let message = format!(
+        "host {name} would start with {}, but {nodes} {}: every member would panic",
+        own.max_offset_flag(),
+        theirs.max_offset_flag()
+    );
+    let cure = if host.by_service {
+        format!("set {} {}", theirs.max_offset_flag(), where_to_set(host, "max_offset"))
+    } else {
+        format!("set max_offset = \"{}\" for host {name}", theirs.max_offset_value())
+    };
+    Some(FlagConflict::Host { message, cure })
+}
+
+fn cluster_name_conflict(
+    host: &HostFacts,
+    own: &SharedFlags,
+    members: &[(NodeId, &SharedFlags)],
+) -> Option<FlagConflict> {
+    let (nodes, theirs) = differing(members, |theirs| theirs.has_other_name(own))?;
+
+    let name = &host.host;
+    let show =
+        |flags: &SharedFlags| flags.cluster_name_flag().unwrap_or_else(|| "no --cluster-name".to_owned());
+    let message = format!(
+        "host {name} would start with {}, but {nodes} {}: it could not join",
+        show(own),
+        show(theirs)
+    );
+
+    let fix = match theirs.cluster_name_flag() {
+        Some(flag) => format!("set {flag}"),
+        None => "remove --cluster-name".to_owned(),
+    };
+    let cure = format!("{fix} {}", where_to_set(host, "extra_flags"));
+    Some(FlagConflict::Host { message, cure })
+}
+
+/// Describes where the operator changes a start flag: in the host's service, or in `key` of its configuration.
+fn where_to_set(host: &HostFacts, key: &str) -> String {
+    let name = &host.host;
+    if host.by_service {
+        format!("in the command or environment file of the unit or container on host {name}")
+    } else {
+        format!("in {key} of host {name}")
+    }
 }
 
 /// Returns a phrase such as `nodes 1, 2 run with` for the members that differ, and the flags of the first one.
@@ -128,6 +160,7 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
     let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, details, facts));
+
     let mut problems: Vec<Problem> = conflicts
         .map(|conflict| match conflict {
             FlagConflict::MembersUnknown(why) => {
@@ -136,41 +169,46 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
             FlagConflict::Host { message, cure } => Problem::new(message).cure(cure),
         })
         .collect();
+
+    // If the members' flags are unknown, every host reports that.
     problems.dedup_by(|a, b| a.message == b.message);
     problems
 }
 
 pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
-    let problem = |(host, facts): (_, &HostFacts)| {
+
+    let mut found = Vec::new();
+    for (host, facts) in joining(cx) {
         let whose = match (&facts.start_flags, &details.start_flags) {
             (None, _) => "the NodeLifecycle does not report the host's",
             (_, None) => "the FactSource does not report the members'",
-            _ => return None,
+            _ => continue,
         };
         let message = format!("the start flags of host {host} were not compared with the members': {whose}");
-        Some(Problem::new(message).cure(
-            "compare --max-offset and --cluster-name yourself: another --max-offset makes every member panic",
-        ))
-    };
-    joining(cx).into_iter().filter_map(problem).collect()
+        let cure = "compare --max-offset and --cluster-name yourself: another --max-offset makes every \
+                    member panic";
+        found.push(Problem::new(message).cure(cure));
+    }
+    found
 }
 
 pub(super) fn raft_store(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(Fact::Known(members)) = cx.details.and_then(|details| of_members(cx.obs, details)) else {
-        return Vec::new();
-    };
-    let problem = |(host, facts): (_, &HostFacts)| {
-        let own = facts.start_flags.as_ref()?.known()?.use_raft_store;
-        let (nodes, _) = differing(&members, |theirs| theirs.use_raft_store != own)?;
-        let message = format!(
-            "host {host} would start with --use-raft-store={own}, but {nodes} --use-raft-store={}",
-            !own
-        );
-        Some(
-            Problem::new(message)
-                .cure("give it the members' value before its first start: a store cannot change it later"),
-        )
-    };
-    joining(cx).into_iter().filter_map(problem).collect()
+    let Some(details) = cx.details else { return Vec::new() };
+    let Some(Fact::Known(members)) = of_members(cx.obs, details) else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for (host, facts) in joining(cx) {
+        let Some(Fact::Known(flags)) = &facts.start_flags else { continue };
+        let own = flags.use_raft_store;
+        if let Some((nodes, _)) = differing(&members, |theirs| theirs.use_raft_store != own) {
+            let message = format!(
+                "host {host} would start with --use-raft-store={own}, but {nodes} --use-raft-store={}",
+                !own
+            );
+            let cure = "give it the members' value before its first start: a store cannot change it later";
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
 }

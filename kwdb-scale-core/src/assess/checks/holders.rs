@@ -4,7 +4,7 @@
 use super::{Problem, authority};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
-use crate::host_facts::{HostFacts, Machine, NODE_FILE};
+use crate::host_facts::{HostFacts, NODE_FILE};
 use crate::observation::Node;
 use crate::topology::HostName;
 
@@ -27,6 +27,7 @@ fn authority_keys(facts: &HostFacts) -> Vec<Key<'_>> {
         let sum = sum.unwrap_or_else(|| Fact::unknown("it was not read"));
         keys.push(Key { path: format!("{}/{CA_KEY}", dir.path), sum: sum.map(String::as_str) });
     }
+
     let configured = facts.machine.as_deref().and_then(|m| m.authority_key.as_ref());
     if let Some(key) = configured.filter(|k| keys.iter().all(|other| other.path != k.path)) {
         match &key.sha256 {
@@ -53,10 +54,11 @@ fn missing_copy_evidence(
     key: &Key<'_>,
     others: &[(&HostName, &HostFacts)],
 ) -> Option<Vec<String>> {
-    let mut lines = issuer_keeps(cx, Some(&key.path)).err()?;
+    let Err(mut lines) = issuer_keeps(cx, Some(&key.path)) else { return None };
     if let Fact::Unknown(why) = &key.sum {
         lines.push(format!("{} there: {why}", key.path));
     }
+
     for (host, facts) in others {
         for other in authority_keys(facts) {
             match (&other.sum, &key.sum) {
@@ -72,8 +74,18 @@ fn missing_copy_evidence(
     Some(lines)
 }
 
-fn has_peers(machine: &Machine) -> bool {
+fn has_node_file(facts: &HostFacts) -> bool {
+    let Some(machine) = &facts.machine else { return false };
     matches!(machine.installed, Fact::Known(Some(_))) && matches!(machine.peers, Fact::Known(Some(_)))
+}
+
+fn has_intact_key(facts: &HostFacts) -> bool {
+    let is_damaged = facts.certificates().is_some_and(|dir| dir.key_damage("ca").is_some());
+    !is_damaged && authority_keys(facts).iter().any(|key| key.sum.known().is_some())
+}
+
+fn is_configured_holder(cx: &Context<'_>, host: &HostName) -> bool {
+    cx.request.inventory.authority.as_ref() == Some(host)
 }
 
 /// Returns the hosts of the leaving nodes, except a new machine that takes over the address of a lost one.
@@ -99,6 +111,7 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
         }
         Some(Fact::Known(facts)) => facts,
     };
+
     let mut lines = authority::unproven(facts);
     if let Some(file) = &facts.key_file {
         // The key is on the caller's own machine, which may also be the machine of the leaving node.
@@ -120,17 +133,15 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     // Without the facts of any host, it is unknown whether the cluster is secure and so has a CA.
     let insecure = known.peek().is_some() && !known.any(|facts| facts.secure);
     let others = staying(cx);
-    let holds = |facts: &HostFacts| {
-        let damaged = facts.certificates().is_some_and(|dir| dir.key_damage("ca").is_some());
-        !damaged && authority_keys(facts).iter().any(|key| key.sum.known().is_some())
-    };
-    if insecure || others.iter().any(|(_, facts)| holds(facts)) {
+    if insecure || others.iter().any(|(_, facts)| has_intact_key(facts)) {
         return Ok(());
     }
+
     let mut lines = vec!["no remaining host is known to have it".to_owned()];
     if cx.obs.authority.is_some() {
         return issuer_keeps(cx, None).map_err(|why| lines.into_iter().chain(why).collect());
     }
+
     // Trust the configured location of the key, unless that host is leaving, or was inspected and has no key.
     let declared = inventory.authority.as_ref().is_some_and(|host| {
         let seen = others.iter().find(|(other, _)| *other == host);
@@ -139,6 +150,7 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     if inventory.authority_elsewhere || declared {
         return Ok(());
     }
+
     lines.push("the configuration does not give its location".to_owned());
     Err(lines)
 }
@@ -149,18 +161,22 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
     let Err(lines) = is_kept(cx) else { return Vec::new() };
     let is_down = |n: &Node| cx.is_gone() || n.is_live == Fact::Known(false);
     let nodes = cx.leaving.iter().filter(|n| is_down(n) == down);
-    let hosts = nodes.filter_map(|n| cx.hosts.host_of(n));
-    let problem = |host: &'a HostName| {
-        let why = cx.obs.hosts.get(host)?.why_unknown()?;
-        let message = format!(
-            "host {host} leaves, and whether it has the only private key of the cluster's CA is unknown: {why}"
-        );
-        Some((host, Problem::new(message).evidence(lines.clone())))
-    };
-    // `last_holder` reports the configured CA host separately.
-    let is_ca_host =
-        |host: &&HostName| !cx.is_gone() && cx.request.inventory.authority.as_ref() == Some(*host);
-    hosts.filter(|host| !is_ca_host(host)).filter_map(problem).collect()
+
+    let mut found = Vec::new();
+    for host in nodes.filter_map(|node| cx.hosts.host_of(node)) {
+        // `unseen_holder_problem` reports the configured CA host separately.
+        if !cx.is_gone() && is_configured_holder(cx, host) {
+            continue;
+        }
+        if let Some(Fact::Unknown(why)) = cx.obs.hosts.get(host) {
+            let message = format!(
+                "host {host} leaves, and whether it has the only private key of the cluster's CA is \
+                 unknown: {why}"
+            );
+            found.push((host, Problem::new(message).evidence(lines.clone())));
+        }
+    }
+    found
 }
 
 /// Warns about hosts of dead nodes that may hold the only copy of the CA's key. It does not refuse, because
@@ -171,78 +187,92 @@ pub(super) fn unseen_dead(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
-    let leaving = leaving(cx);
-    let known = |host: &HostName| cx.obs.hosts.get(host).and_then(Fact::known);
+    let mut found = Vec::new();
+    for (host, problem) in unseen(cx, false) {
+        let cure = format!("make the host reachable, or {}", Choice::AuthorityKey);
+        found.push(problem.cure(cure).choices([Choice::AuthorityKey]).inspect(host));
+    }
+
     let others = staying(cx);
-    let mut found: Vec<Problem> = unseen(cx, false)
-        .into_iter()
-        .map(|(host, problem)| {
-            problem
-                .cure(format!("make the host reachable, or {}", Choice::AuthorityKey))
-                .choices([Choice::AuthorityKey])
-                .inspect(host)
-        })
-        .collect();
-    for host in &leaving {
-        let retry = || Retry::WhenFactChanges("holders of the CA's key and of the NODE file".to_owned());
-        let Some(facts) = known(host) else {
-            // If the machine is gone, the key is lost whether or not its node is removed, and `unseen_dead`
-            // only warns.
-            if cx.request.inventory.authority.as_ref() == Some(*host) && !cx.is_gone() {
-                let why =
-                    cx.obs.hosts.get(*host).and_then(Fact::why_unknown).unwrap_or("it was not inspected");
-                found.push(
-                    Problem::new(format!(
-                        "host {host} leaves, and is configured to have the private key of the cluster's CA; it is unknown if another \
-                         host has it: {why}"
-                    ))
-                    .cure("make the host reachable, or copy the key to a remaining host and configure that one")
-                    .retry(retry()),
-                );
-            }
+    for host in leaving(cx) {
+        let Some(facts) = cx.host_facts(host) else {
+            found.extend(unseen_holder_problem(cx, host));
             continue;
         };
-        if let (Some(path), Err(lines)) = (missing_key(facts), is_kept(cx)) {
-            found.push(
-                Problem::new(format!(
-                    "host {host} leaves, and is configured to have the private key of the cluster's CA at {path}; that file is missing, \
-                     so the key may be elsewhere on the host"
-                ))
-                .evidence(lines)
-                .cure(format!(
-                    "find the key, and copy it with ca.crt to a remaining host or to your own machine, and {}. If that is impossible or \
-                     the key is lost, remove it from the configuration. Without the key no certificate can be issued any more",
-                    Choice::AuthorityKey))
-.choices([Choice::AuthorityKey])
-                .retry(retry()),
-            );
-        }
+
+        found.extend(missing_key_problem(cx, host, facts));
         for key in authority_keys(facts) {
             if let Some(lines) = missing_copy_evidence(cx, &key, &others) {
-                found.push(
-                    Problem::new(format!(
-                        "host {host} leaves, and no other known host has a verified copy of the private key of the cluster's CA ({})",
-                        key.path
-                    ))
-                    .evidence(lines)
-                    .cure(format!(
-                        "copy ca.key and ca.crt to the certificate directory of a remaining member or of {}, or to the configured \
-                         location of the key, and make them readable for the login there; copies elsewhere do not count. Without the \
-                         key no certificate can be issued any more",
-                        Choice::ControlHost))
-.choices([Choice::ControlHost])
-                    .retry(retry()),
-                );
+                found.push(only_copy_problem(host, &key).evidence(lines));
             }
         }
-        let keeps = |facts: &HostFacts| facts.machine.as_deref().is_some_and(has_peers);
-        if keeps(facts) && !others.iter().any(|(_, other)| keeps(other)) {
-            found.push(
-                Problem::new(format!("host {host} leaves, and no other known host has {NODE_FILE}"))
-                    .cure("copy the installer's directory and /etc/kaiwudb/info to a remaining node, so that deploy.sh can be run there")
-                    .retry(retry()),
-            );
+
+        if has_node_file(facts) && !others.iter().any(|(_, other)| has_node_file(other)) {
+            let message = format!("host {host} leaves, and no other known host has {NODE_FILE}");
+            let cure = "copy the installer's directory and /etc/kaiwudb/info to a remaining node, so that \
+                        deploy.sh can be run there";
+            found.push(Problem::new(message).cure(cure).retry(retry_when_changed()));
         }
     }
     found
+}
+
+/// Returns a problem if a leaving host that could not be inspected is configured to have the CA's key.
+fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
+    // If the machine is gone, the key is lost whether or not its node is removed, and `unseen_dead`
+    // only warns.
+    if !is_configured_holder(cx, host) || cx.is_gone() {
+        return None;
+    }
+
+    let why = cx.obs.hosts.get(host).and_then(Fact::why_unknown).unwrap_or("it was not inspected");
+    let message = format!(
+        "host {host} leaves, and is configured to have the private key of the cluster's CA; it is unknown \
+         if another host has it: {why}"
+    );
+    let cure = "make the host reachable, or copy the key to a remaining host and configure that one";
+    Some(Problem::new(message).cure(cure).retry(retry_when_changed()))
+}
+
+/// Returns a problem if the key is not at its configured path on a leaving host, nor known to survive.
+fn missing_key_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
+    let path = missing_key(facts)?;
+    let Err(lines) = is_kept(cx) else { return None };
+
+    let message = format!(
+        "host {host} leaves, and is configured to have the private key of the cluster's CA at {path}; \
+         that file is missing, so the key may be elsewhere on the host"
+    );
+    let cure = format!(
+        "find the key, and copy it with ca.crt to a remaining host or to your own machine, and {}. If \
+         that is impossible or the key is lost, remove it from the configuration. Without the key no \
+         certificate can be issued any more",
+        Choice::AuthorityKey
+    );
+    Some(
+        Problem::new(message)
+            .evidence(lines)
+            .cure(cure)
+            .choices([Choice::AuthorityKey])
+            .retry(retry_when_changed()),
+    )
+}
+
+fn only_copy_problem(host: &HostName, key: &Key<'_>) -> Problem {
+    let message = format!(
+        "host {host} leaves, and no other known host has a verified copy of the private key of the \
+         cluster's CA ({})",
+        key.path
+    );
+    let cure = format!(
+        "copy ca.key and ca.crt to the certificate directory of a remaining member or of {}, or to the \
+         configured location of the key, and make them readable for the login there; copies elsewhere do \
+         not count. Without the key no certificate can be issued any more",
+        Choice::ControlHost
+    );
+    Problem::new(message).cure(cure).choices([Choice::ControlHost]).retry(retry_when_changed())
+}
+
+fn retry_when_changed() -> Retry {
+    Retry::WhenFactChanges("holders of the CA's key and of the NODE file".to_owned())
 }

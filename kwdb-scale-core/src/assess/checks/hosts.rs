@@ -3,28 +3,24 @@
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::subjects::{is_installed_by, joining, machines, reinspect_cure};
+use super::subjects::{comma_separated, is_installed_by, joining, machines, reinspect_cure};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
+use crate::host_facts::HostFacts;
 use crate::topology::{HostName, NodeClass, is_any};
 
 pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
-    cx.change
-        .add
-        .iter()
-        .filter_map(|host| {
-            let why = match cx.obs.hosts.get(host) {
-                Some(Fact::Known(_)) => return None,
-                Some(Fact::Unknown(why)) => why.as_str(),
-                None => "it was not inspected",
-            };
-            Some(
-                Problem::new(format!("host {host} is unknown: {why}"))
-                    .cure(reinspect_cure(host))
-                    .inspect(host),
-            )
-        })
-        .collect()
+    let mut found = Vec::new();
+    for host in &cx.change.add {
+        let why = match cx.obs.hosts.get(host) {
+            Some(Fact::Known(_)) => continue,
+            Some(Fact::Unknown(why)) => why.as_str(),
+            None => "it was not inspected",
+        };
+        let message = format!("host {host} is unknown: {why}");
+        found.push(Problem::new(message).cure(reinspect_cure(host)).inspect(host));
+    }
+    found
 }
 
 /// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
@@ -40,33 +36,20 @@ pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn version(cx: &Context<'_>) -> Vec<Problem> {
-    let cluster: Vec<&String> = cx
-        .obs
-        .nodes
-        .values()
-        .filter(|n| n.class != NodeClass::Removed)
-        .filter_map(|n| n.build.known())
-        .collect();
+    let cluster_builds: Vec<&String> = cx.present_nodes().filter_map(|node| node.build.known()).collect();
+
     let mut found = Vec::new();
     for (host, facts) in joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts)) {
-        let retry = Retry::WhenFactChanges(format!("kwbase of host {host}"));
-        match (&facts.build, cluster.first()) {
-            (Fact::Unknown(why), _) => {
-                found.push(Problem::unknown(&format!("the kwbase release of host {host}"), why).retry(retry))
-            }
-            (Fact::Known(_), None) => {
-                found.push(Problem::new("the cluster's release is unknown").retry(retry));
-            }
+        let problem = match (&facts.build, cluster_builds.first()) {
+            (Fact::Unknown(why), _) => Problem::unknown(&format!("the kwbase release of host {host}"), why),
+            (Fact::Known(_), None) => Problem::new("the cluster's release is unknown"),
+            (Fact::Known(build), _) if cluster_builds.iter().all(|other| *other == build) => continue,
             (Fact::Known(build), Some(members)) => {
-                if cluster.iter().any(|other| *other != build) {
-                    found.push(
-                        Problem::new(format!("host {host} has kwbase {build}, the cluster runs {members}"))
-                            .cure(format!("install KWDB {members} on host {host}"))
-                            .retry(retry),
-                    );
-                }
+                Problem::new(format!("host {host} has kwbase {build}, the cluster runs {members}"))
+                    .cure(format!("install KWDB {members} on host {host}"))
             }
-        }
+        };
+        found.push(problem.retry(Retry::WhenFactChanges(format!("kwbase of host {host}"))));
     }
     found
 }
@@ -74,50 +57,49 @@ pub(super) fn version(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
-        let clashes = facts.machine.as_deref().map_or(&[][..], |machine| &machine.clashes);
-        if !clashes.is_empty() {
-            found.push(
-                Problem::new(format!("two services of the node on host {host} would listen at the same address"))
-                    .evidence(clashes.iter().cloned())
-                    .cure("give each a port of its own; KWDB has 26257, 8080 for HTTP and 27257 for brpc by default"),
-            );
+        if let Some(machine) = &facts.machine
+            && !machine.clashes.is_empty()
+        {
+            let message = format!("two services of the node on host {host} would listen at the same address");
+            let cure =
+                "give each a port of its own; KWDB has 26257, 8080 for HTTP and 27257 for brpc by default";
+            found.push(Problem::new(message).evidence(machine.clashes.iter().cloned()).cure(cure));
         }
-        match &facts.listening {
-            Fact::Known(list) if list.is_empty() => {}
-            Fact::Known(list) => {
-                let list: Vec<String> = list.iter().map(ToString::to_string).collect();
-                // The listener may be a member that is configured under another name or address.
-                let nodes = facts.machine.as_deref().and_then(|machine| machine.processes.known());
-                let cure = match nodes.is_some_and(|nodes| !nodes.is_empty()) {
-                    true => {
-                        "give the new node other ports, or name another host: a KWDB node runs on that machine, and may be using these \
-                         ports"
-                    }
-                    false => "stop that program, or give the node other ports",
-                };
-                found.push(
-                    Problem::new(format!("ports of host {host} are already in use: {}", list.join(", ")))
-                        .cure(cure)
-                        .retry(Retry::WhenFactChanges(format!("listeners of host {host}"))),
-                );
+
+        let problem = match &facts.listening {
+            Fact::Known(used) if used.is_empty() => continue,
+            Fact::Known(used) => {
+                Problem::new(format!("ports of host {host} are already in use: {}", comma_separated(used)))
+                    .cure(used_ports_cure(facts))
             }
-            Fact::Unknown(why) => found.push(
-                Problem::unknown(&format!("whether something listens on host {host}"), why)
-                    .retry(Retry::WhenFactChanges(format!("listeners of host {host}"))),
-            ),
-        }
+            Fact::Unknown(why) => Problem::unknown(&format!("whether something listens on host {host}"), why),
+        };
+        found.push(problem.retry(Retry::WhenFactChanges(format!("listeners of host {host}"))));
     }
     found
+}
+
+fn used_ports_cure(facts: &HostFacts) -> &'static str {
+    // The listener may be a member that is configured under another name or address.
+    let nodes = facts.machine.as_deref().and_then(|machine| machine.processes.known());
+    if nodes.is_some_and(|nodes| !nodes.is_empty()) {
+        "give the new node other ports, or name another host: a KWDB node runs on that machine, and may \
+         be using these ports"
+    } else {
+        "stop that program, or give the node other ports"
+    }
 }
 
 pub(super) fn secure(cx: &Context<'_>) -> Vec<Problem> {
     let mut modes: BTreeMap<bool, Vec<String>> = BTreeMap::new();
     for (host, facts) in &cx.obs.hosts {
-        let member = cx.staying.iter().chain(&cx.leaving).any(|n| cx.hosts.host_of(n) == Some(host));
-        if let (Fact::Known(facts), true) = (facts, member || cx.change.add.contains(host)) {
+        let Fact::Known(facts) = facts else { continue };
+        let is_member = cx.members_before().any(|node| cx.hosts.host_of(node) == Some(host));
+        if is_member || cx.change.add.contains(host) {
             modes.entry(facts.secure).or_default().push(host.to_string());
         }
     }
+
     match (modes.get(&true), modes.get(&false)) {
         (Some(secure), Some(insecure)) => vec![
             Problem::new("some hosts are configured secure and some insecure")
@@ -136,32 +118,41 @@ pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
         // The plan creates the certificates before the node starts.
         return Vec::new();
     }
-    let joins = joining(cx).into_iter().filter(|(host, _)| !super::script::makes_certificates(cx, host));
-    joins
-        .filter_map(|(host, facts)| {
-            let dir = facts.certificates().filter(|_| facts.secure);
-            let faults = dir.map(|dir| super::certificates::root_faults(cx, dir)).unwrap_or_default();
-            match &facts.can_authenticate {
-                Fact::Known(true) if faults.is_empty() => None,
-                Fact::Unknown(why) if faults.is_empty() => Some(Problem::unknown(
-                    &format!("whether commands on host {host} can authenticate"),
-                    why,
-                )),
-                _ => {
-                    let cure = if facts.archive_only {
-                        format!("request {}", Choice::ArchiveCertificates)
-                    } else {
-                        format!(
-                            "request {}, or put client.root.crt and client.root.key of the cluster's CA there before starting",
-                            Choice::IssueCertificates
-                        )
-                    };
-                    let message = format!("root's client certificate and key cannot be used on host {host}");
-                    Some(Problem::new(message).evidence(faults).cure(cure).choices([super::authority::method_for(facts)]))
-                }
-            }
-        })
+
+    joining(cx)
+        .into_iter()
+        .filter(|(host, _)| !super::script::makes_certificates(cx, host))
+        .filter_map(|(host, facts)| root_login_problem(cx, host, facts))
         .collect()
+}
+
+fn root_login_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
+    let faults = match facts.certificates() {
+        Some(dir) if facts.secure => super::certificates::root_faults(cx, dir),
+        _ => Vec::new(),
+    };
+    if faults.is_empty() {
+        match &facts.can_authenticate {
+            Fact::Known(true) => return None,
+            Fact::Known(false) => {}
+            Fact::Unknown(why) => {
+                let what = format!("whether commands on host {host} can authenticate");
+                return Some(Problem::unknown(&what, why));
+            }
+        }
+    }
+
+    let message = format!("root's client certificate and key cannot be used on host {host}");
+    let cure = if facts.archive_only {
+        format!("request {}", Choice::ArchiveCertificates)
+    } else {
+        format!(
+            "request {}, or put client.root.crt and client.root.key of the cluster's CA there before \
+             starting",
+            Choice::IssueCertificates
+        )
+    };
+    Some(Problem::new(message).evidence(faults).cure(cure).choices([super::authority::method_for(facts)]))
 }
 
 /// Finds new nodes that would advertise a wildcard address such as `0.0.0.0`. Such a node still joins, but
@@ -172,81 +163,89 @@ pub(super) fn advertised(cx: &Context<'_>) -> Vec<Problem> {
         let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };
         let rpc = Some((&entry.address, "", "advertise_addr"));
         let sql = entry.sql_address.as_ref().map(|sql| (sql, " for SQL", "advertise_sql_addr"));
-        let all = rpc.into_iter().chain(sql).filter(|(address, ..)| is_any(address.host()));
-        found.extend(all.map(|(address, what, field)| {
-            Problem::new(format!(
-                "host {host} would advertise {address}{what}, which other nodes cannot connect to"
-            ))
-            .cure(format!("give the host the address at which the others reach it ({field} = \"HOST:PORT\")"))
-        }));
+
+        for (address, what, field) in rpc.into_iter().chain(sql) {
+            if is_any(address.host()) {
+                let message = format!(
+                    "host {host} would advertise {address}{what}, which other nodes cannot connect to"
+                );
+                let cure = format!(
+                    "give the host the address at which the others reach it ({field} = \"HOST:PORT\")"
+                );
+                found.push(Problem::new(message).cure(cure));
+            }
+        }
     }
     found
 }
 
 pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
-    let others_dial = cx
+    let remote_member = cx
         .obs
-        .nodes
-        .values()
-        .filter(|n| n.class == NodeClass::Member)
-        .filter_map(|n| n.address.known())
-        .find(|a| !a.is_loopback());
-    cx.change
-        .add
-        .iter()
-        .filter_map(|host| {
-            let address = &cx.request.inventory.hosts.get(host)?.address;
-            let problem = if address.port().is_none() {
-                format!("the address of host {host}, {address}, has no port")
-            } else if is_any(address.host()) {
-                // The check `host-advertised` refuses this.
-                return None;
-            } else if let (true, Some(other)) = (address.is_loopback(), others_dial) {
-                format!("host {host} would advertise {address}, which {other} cannot connect to")
-            } else {
-                return None;
-            };
-            Some(Problem::new(problem).cure("give the host the address at which the other nodes reach it"))
-        })
-        .collect()
+        .of_class(NodeClass::Member)
+        .filter_map(|node| node.address.known())
+        .find(|address| !address.is_loopback());
+
+    let mut found = Vec::new();
+    for host in &cx.change.add {
+        let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };
+        let address = &entry.address;
+        let message = if address.port().is_none() {
+            format!("the address of host {host}, {address}, has no port")
+        } else if is_any(address.host()) {
+            // The check `host-advertised` refuses this.
+            continue;
+        } else if address.is_loopback()
+            && let Some(other) = remote_member
+        {
+            format!("host {host} would advertise {address}, which {other} cannot connect to")
+        } else {
+            continue;
+        };
+        found.push(Problem::new(message).cure("give the host the address at which the other nodes reach it"));
+    }
+    found
 }
 
 /// Finds listen addresses of a new node that its machine does not have. Usually this means that the commands
 /// reach a different machine than intended.
 pub(super) fn listen_address(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = Vec::new();
     // A node that deploy.sh starts listens on all addresses.
-    let all = machines(cx).into_iter().filter(|new| new.facts.script.is_none());
-    all.filter_map(|new| {
-        let foreign: Vec<String> = new.machine.cannot_bind().iter().map(ToString::to_string).collect();
-        let own = new.machine.addresses.known()?.iter().filter(|network| !network.ip.is_loopback());
+    for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
+        let Fact::Known(networks) = &new.machine.addresses else { continue };
+        let foreign = new.machine.cannot_bind();
+        if foreign.is_empty() {
+            continue;
+        }
+
         let host = new.host;
         let message = format!(
             "the node on host {host} would listen at {}, but that machine has no such address",
-            foreign.join(", ")
+            comma_separated(foreign)
         );
-        (!foreign.is_empty()).then(|| {
-            Problem::new(message)
-                .evidence(super::some(own.map(|n| format!("it has {n}")), cx.policy.list_ranges))
-                .cure("correct the address (behind NAT, advertise the public address and listen at the private one), or check that \
-                    commands reach the right machine")
-                .retry(Retry::WhenFactChanges(format!("addresses of host {host}")))
-        })
-    })
-    .collect()
+        let own = networks.iter().filter(|network| !network.ip.is_loopback());
+        let evidence = super::some(own.map(|network| format!("it has {network}")), cx.policy.list_ranges);
+        let cure = "correct the address (behind NAT, advertise the public address and listen at the \
+                    private one), or check that commands reach the right machine";
+        let retry = Retry::WhenFactChanges(format!("addresses of host {host}"));
+        found.push(Problem::new(message).evidence(evidence).cure(cure).retry(retry));
+    }
+    found
 }
 
 pub(super) fn reused(cx: &Context<'_>) -> Vec<Problem> {
-    cx.change
-        .add
-        .iter()
-        .filter_map(|host| {
-            let address = &cx.request.inventory.hosts.get(host)?.address;
-            let former: Vec<String> = cx.hosts.removed_from(host).iter().map(|n| n.id.to_string()).collect();
-            let message = format!(
+    let mut found = Vec::new();
+    for host in &cx.change.add {
+        let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };
+        let former = cx.hosts.removed_from(host);
+        if !former.is_empty() {
+            let address = &entry.address;
+            found.push(Problem::new(format!(
                 "host {host} reuses {address}, the address of removed {}; the new node gets a new id",
-                former.join(", ")
-            );
-            (!former.is_empty()).then(|| Problem::new(message))
-        })
-        .collect()
+                comma_separated(former.iter().map(|node| node.id))
+            )));
+        }
+    }
+    found
 }

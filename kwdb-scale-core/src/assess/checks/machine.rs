@@ -2,12 +2,12 @@
 //! modules `certificates` and `network`.
 
 use super::Problem;
-use super::subjects::{Joining, lacks_unit, machines};
+use super::subjects::{Joining, comma_separated, lacks_unit, machines};
 use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{
-    ClockOffset, DirectoryUse, InstallMethod, Installed, MODE_FILE, Machine, Owner, PROGRAM, UNIT, Writable,
+    ClockOffset, DirectoryUse, InstallMethod, Installed, MODE_FILE, Machine, Owner, PROGRAM, UNIT,
 };
 use crate::start_command::compose;
 use crate::topology::{HostName, NodeClass};
@@ -42,11 +42,10 @@ impl Joining<'_> {
 
 /// Returns the inspected machines of the live members.
 pub(super) fn members<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> {
-    let members = cx.obs.of_class(NodeClass::Member).filter_map(|n| cx.hosts.host_of(n));
     let mut found: Vec<(&HostName, &Machine)> = Vec::new();
-    for host in members {
-        let machine = cx.obs.hosts.get(host).and_then(Fact::known).and_then(|f| f.machine.as_deref());
-        if let Some(machine) = machine
+    for node in cx.obs.of_class(NodeClass::Member) {
+        if let Some(host) = cx.hosts.host_of(node)
+            && let Some(machine) = cx.host_facts(host).and_then(|facts| facts.machine.as_deref())
             && !found.iter().any(|(name, _)| *name == host)
         {
             found.push((host, machine));
@@ -86,6 +85,7 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
             let what = format!("how KWDB was installed on host {host} ({MODE_FILE})");
             found.push(Problem::unknown(&what, why).retry(new.changes("MODE file")));
         }
+
         let Some(installed) = new.installed() else { continue };
         if let Fact::Known(mode) = &cx.mode
             && installed.start_mode != *mode
@@ -100,6 +100,7 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
                     .retry(new.changes("MODE file")),
             );
         }
+
         if installed.secure() != new.facts.secure {
             let word = |secure| if secure { "secure" } else { "insecure" };
             found.push(
@@ -120,110 +121,127 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
-        let (host, machine) = (new.host, new.machine);
-        let processes = machine.processes.known().map_or(&[][..], Vec::as_slice);
-        let ours = processes.iter().filter(|p| new.facts.runs_as(p));
-        let mut lines: Vec<String> = ours
-            .map(|p| {
-                format!(
-                    "process {} of {}: kwbase {} --store={}",
-                    p.pid,
-                    p.user,
-                    p.start_mode,
-                    p.stores.join(",")
-                )
-            })
-            .collect();
-        // A node that is missing from the process list, because it was started in another way, still holds
-        // its store's lock.
-        let listed: Vec<u32> = processes.iter().map(|p| p.pid).collect();
-        let nodes = new.facts.users.known().into_iter().flatten().filter(|user| user.is_node());
-        lines.extend(nodes.filter(|user| !listed.contains(&user.pid)).map(ToString::to_string));
-        // Ignore the machine's unit if commands run inside a container, or if the unit runs another node with
-        // different stores.
-        if let (Fact::Known(Some(unit)), false) = (&machine.unit, machine.inside)
-            && unit.is_up()
-        {
-            let main = processes.iter().find(|p| Some(p.pid) == unit.main_pid);
-            if main.is_none_or(|p| new.facts.runs_as(p)) {
-                lines.push(format!("{} is {}", machine.unit_name(), unit.active));
+        let mut lines = describe_node_processes(new);
+        lines.extend(describe_running_unit(new));
+        lines.extend(describe_running_container(new));
+        if lines.is_empty() {
+            continue;
+        }
+
+        let message = format!("KWDB is already running on host {}", new.host);
+        let cure = match new.facts.stores.iter().find_map(|store| node_of(cx.obs, store)) {
+            Some(node) => {
+                format!("that is {} of this cluster: leave it alone, and name another host", node.id)
             }
-        }
-        if let Fact::Known(Some(container)) = &machine.container
-            && container.is_up()
-        {
-            let record = machine.installed.known().and_then(Option::as_ref);
-            let installers = !machine.inside && record.is_none_or(|i| new.facts.has_store(&i.data_root));
-            // A container that is configured as the owner always belongs to this host, however commands reach
-            // it.
-            if let Owner::Container { name, .. } = &machine.owner {
-                lines.push(format!("container {name} of {} is {}", container.image, container.state));
-            } else if installers {
-                lines.push(format!("the container of {} is {}", container.image, container.state));
-            }
-        }
-        if !lines.is_empty() {
-            let cure = match new.facts.stores.iter().find_map(|store| node_of(cx.obs, store)) {
-                Some(node) => {
-                    format!("that is {} of this cluster: leave it alone, and name another host", node.id)
-                }
-                None => "check which cluster it belongs to; stop it only if it has none, and otherwise name another host"
-                    .to_owned(),
-            };
-            found.push(
-                Problem::new(format!("KWDB is already running on host {host}"))
-                    .evidence(lines)
-                    .cure(cure)
-                    .retry(new.changes("processes")),
-            );
-        }
+            None => "check which cluster it belongs to; stop it only if it has none, and otherwise name \
+                     another host"
+                .to_owned(),
+        };
+        found.push(Problem::new(message).evidence(lines).cure(cure).retry(new.changes("processes")));
     }
     found
+}
+
+fn describe_node_processes(new: Joining<'_>) -> Vec<String> {
+    let processes = new.machine.processes.known().map_or(&[][..], Vec::as_slice);
+    let mut lines = Vec::new();
+    for process in processes.iter().filter(|process| new.facts.runs_as(process)) {
+        lines.push(format!(
+            "process {} of {}: kwbase {} --store={}",
+            process.pid,
+            process.user,
+            process.start_mode,
+            process.stores.join(",")
+        ));
+    }
+
+    // A node that is missing from the process list, because it was started in another way, still holds
+    // its store's lock.
+    for user in new.facts.users.known().into_iter().flatten() {
+        if user.is_node() && !processes.iter().any(|process| process.pid == user.pid) {
+            lines.push(user.to_string());
+        }
+    }
+    lines
+}
+
+fn describe_running_unit(new: Joining<'_>) -> Option<String> {
+    let machine = new.machine;
+    let Fact::Known(Some(unit)) = &machine.unit else { return None };
+    // The machine's unit does not matter if commands run inside a container.
+    if machine.inside || !unit.is_up() {
+        return None;
+    }
+
+    // The unit may run another node, with different stores.
+    let mut processes = machine.processes.known().into_iter().flatten();
+    let main = processes.find(|process| Some(process.pid) == unit.main_pid);
+    if main.is_some_and(|process| !new.facts.runs_as(process)) {
+        return None;
+    }
+    Some(format!("{} is {}", machine.unit_name(), unit.active))
+}
+
+fn describe_running_container(new: Joining<'_>) -> Option<String> {
+    let machine = new.machine;
+    let Fact::Known(Some(container)) = &machine.container else { return None };
+    if !container.is_up() {
+        return None;
+    }
+
+    // A container that is configured as the owner always belongs to this host, however commands reach it.
+    if let Owner::Container { name, .. } = &machine.owner {
+        return Some(format!("container {name} of {} is {}", container.image, container.state));
+    }
+
+    let installed = machine.installed.known().and_then(Option::as_ref);
+    let has_other_store = installed.is_some_and(|installed| !new.facts.has_store(&installed.data_root));
+    if machine.inside || has_other_store {
+        return None;
+    }
+    Some(format!("the container of {} is {}", container.image, container.state))
 }
 
 pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
-        let machine = new.machine;
-        if let Some(fault) = &machine.output_fault {
-            found.push(
-                Problem::new(format!(
-                    "the output of the start on host {} cannot be written: {fault}",
-                    new.host
-                ))
-                .cure("create the directory for the login, or give the host another output_file")
-                .retry(new.changes("directory of output_file")),
-            );
+        if let Some(fault) = &new.machine.output_fault {
+            let message = format!("the output of the start on host {} cannot be written: {fault}", new.host);
+            let cure = "create the directory for the login, or give the host another output_file";
+            found.push(Problem::new(message).cure(cure).retry(new.changes("directory of output_file")));
         }
-        // A service runs the node as another user, for whom write access was not tested. Use the permission
-        // bits instead.
-        let user = machine.service_user().filter(|_| new.facts.by_service);
-        if new.facts.by_service && user.is_none() {
-            continue;
-        }
-        let shut = |w: &&Writable| match user {
-            None => w.writable == Fact::Known(false),
-            Some(user) => w.rights.as_ref().is_some_and(|rights| rights.shut_out(user)),
-        };
-        let rights = |w: &Writable| w.rights.as_ref().map(|r| format!(": {r}")).unwrap_or_default();
-        let closed = machine.writable.iter().filter(|w| new.facts.has_store(&w.directory)).filter(shut);
-        let lines: Vec<String> = closed.map(|w| format!("{}{}", w.directory, rights(w))).collect();
-        if !lines.is_empty() {
-            let who = match user {
-                Some(user) => format!("{user}, as whom {} runs", machine.unit_name()),
-                None => machine.user.to_string(),
-            };
-            found.push(
-                Problem::new(format!("the store directories of host {} are not writable by {who}", new.host))
-                    .evidence(lines)
-                    .cure(
-                        "make the directory and give it to the user that runs kwbase, or run as another user",
-                    )
-                    .retry(new.changes("writable")),
-            );
-        }
+        found.extend(unwritable_stores_problem(new));
     }
     found
+}
+
+fn unwritable_stores_problem(new: Joining<'_>) -> Option<Problem> {
+    let machine = new.machine;
+    let service_user = if new.facts.by_service { Some(machine.service_user()?) } else { None };
+
+    let mut lines = Vec::new();
+    for store in machine.writable.iter().filter(|dir| new.facts.has_store(&dir.directory)) {
+        let is_unwritable = match service_user {
+            // Write access was not tested for the user of a service. Use the permission bits instead.
+            Some(user) => store.rights.as_ref().is_some_and(|rights| rights.shut_out(user)),
+            None => store.writable == Fact::Known(false),
+        };
+        if is_unwritable {
+            let rights = store.rights.as_ref().map(|rights| format!(": {rights}")).unwrap_or_default();
+            lines.push(format!("{}{rights}", store.directory));
+        }
+    }
+    if lines.is_empty() {
+        return None;
+    }
+
+    let who = match service_user {
+        Some(user) => format!("{user}, as whom {} runs", machine.unit_name()),
+        None => machine.user.to_string(),
+    };
+    let message = format!("the store directories of host {} are not writable by {who}", new.host);
+    let cure = "make the directory and give it to the user that runs kwbase, or run as another user";
+    Some(Problem::new(message).evidence(lines).cure(cure).retry(new.changes("writable")))
 }
 
 pub(super) fn amount(bytes: u64) -> String {
@@ -262,6 +280,7 @@ pub(super) fn disk_small(cx: &Context<'_>) -> Vec<Problem> {
     sizes.sort_unstable();
     let Some(median) = sizes.get(sizes.len() / 2).copied().filter(|m| *m > 0) else { return Vec::new() };
     let wanted = u128::from(median) * u128::from(cx.policy.min_disk_percent) / 100;
+
     let mut found = Vec::new();
     for new in machines(cx) {
         for file_system in new.machine.file_systems.iter().filter(|f| f.purpose == DirectoryUse::Store) {
@@ -269,23 +288,23 @@ pub(super) fn disk_small(cx: &Context<'_>) -> Vec<Problem> {
             if u128::from(space.size) < wanted {
                 found.push(
                     Problem::new(format!(
-                        "store {} of host {} is on {} of disk, less than {} % of the median store of the members ({})",
+                        "store {} of host {} is on {} of disk, less than {} % of the median store of the \
+                         members ({})",
                         file_system.directory,
                         new.host,
                         amount(space.size),
                         cx.policy.min_disk_percent,
                         amount(median)
                     ))
-                    .cure("give the node a disk like those of the others: it gets as many replicas as they have"),
+                    .cure(
+                        "give the node a disk like those of the others: it gets as many replicas as they \
+                         have",
+                    ),
                 );
             }
         }
     }
     found
-}
-
-fn count(limit: Option<u64>) -> String {
-    limit.map_or_else(|| "unlimited".to_owned(), |n| n.to_string())
 }
 
 /// Returns the number of open files that a host needs: `each` for every store, plus `more`.
@@ -306,67 +325,79 @@ fn too_few(new: &Joining<'_>, wanted: u64) -> Option<u64> {
 /// Checks only the hard limit of open files, because kwbase raises its soft limit up to the hard one
 /// (observed on V3.2.1).
 pub(super) fn open_files(cx: &Context<'_>) -> Vec<Problem> {
-    let new = machines(cx).into_iter().filter(|new| !new.facts.by_service);
-    new.filter_map(|new| {
+    let mut found = Vec::new();
+    for new in machines(cx).into_iter().filter(|new| !new.facts.by_service) {
         let least = files(&new, FILES_LEAST);
-        let hard = too_few(&new, least)?;
+        let Some(hard) = too_few(&new, least) else { continue };
+
         let host = new.host;
-        Some(
-            Problem::new(format!(
-                "a session on host {host} may open {hard} files, and kwbase does not start below {least}"
-            ))
-            .cure(format!(
-                "raise the hard limit of open files (nofile) for the user that runs kwbase, or start the node with {UNIT}, which sets it"
-            ))
-            .retry(new.changes("limit of open files")),
-        )
-    })
-    .collect()
+        let message = format!(
+            "a session on host {host} may open {hard} files, and kwbase does not start below {least}"
+        );
+        let cure = format!(
+            "raise the hard limit of open files (nofile) for the user that runs kwbase, or start the node \
+             with {UNIT}, which sets it"
+        );
+        found.push(Problem::new(message).cure(cure).retry(new.changes("limit of open files")));
+    }
+    found
 }
 
 pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts often have the same limits, so report those together.
-    let mut found: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
+    let mut groups: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
     // Skip deploy.sh hosts: the installed service sets all three limits at every start.
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none() && !lacks_unit(new.facts)) {
-        let (limits, setup) = (&new.machine.limits, &new.facts.setup);
-        let locked_memory =
-            if new.facts.by_service { setup.locked_memory.as_ref() } else { limits.locked_memory.known() };
-        let mut lines = Vec::new();
-        let good = files(&new, FILES_GOOD);
-        // The check `host-open-files` reports a limit below the minimum.
-        if let Some(hard) =
-            too_few(&new, good).filter(|h| new.facts.by_service || *h >= files(&new, FILES_LEAST))
-        {
-            lines.push(format!("open files: {hard}; kwbase recommends {good}"));
+        let lines = describe_low_limits(&new);
+        if lines.is_empty() {
+            continue;
         }
-        if let Some(memory) = locked_memory
-            && memory.hard.is_some()
-        {
-            lines.push(format!("locked memory: {} bytes; KWDB's service has no limit", count(memory.hard)));
-        }
-        if let Fact::Known(maps) = &limits.max_map_count
-            && *maps < MAPS
-            && !(new.facts.by_service && setup.sets_map_count)
-        {
-            lines.push(format!("vm.max_map_count: {maps}; KWDB's service sets {MAPS}"));
-        }
-        match found.iter_mut().find(|(others, _)| *others == lines) {
+        match groups.iter_mut().find(|(others, _)| *others == lines) {
             Some((_, hosts)) => hosts.push(new.host),
-            None if lines.is_empty() => {}
-            None => found.push((lines, vec![new.host])),
+            None => groups.push((lines, vec![new.host])),
         }
     }
-    let problem = |(lines, hosts): (Vec<String>, Vec<&HostName>)| {
+
+    let mut found = Vec::new();
+    for (lines, hosts) in groups {
         let which = if hosts.len() == 1 { "host" } else { "hosts" };
-        let hosts = hosts.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        Problem::new(format!("limits of {which} {hosts} are lower than KWDB's service sets them"))
-            .evidence(lines)
-            .cure(format!(
-                "raise them in the node's unit, or for the user that runs kwbase; the installer's {UNIT} sets them"
-            ))
-    };
-    found.into_iter().map(problem).collect()
+        let hosts = comma_separated(hosts);
+        let message = format!("limits of {which} {hosts} are lower than KWDB's service sets them");
+        let cure = format!(
+            "raise them in the node's unit, or for the user that runs kwbase; the installer's {UNIT} sets \
+             them"
+        );
+        found.push(Problem::new(message).evidence(lines).cure(cure));
+    }
+    found
+}
+
+fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
+    let limits = &new.machine.limits;
+    let setup = &new.facts.setup;
+    let by_service = new.facts.by_service;
+    let mut lines = Vec::new();
+
+    let good = files(new, FILES_GOOD);
+    // The check `host-open-files` reports a session's limit that is below the minimum.
+    if let Some(hard) = too_few(new, good)
+        && (by_service || hard >= files(new, FILES_LEAST))
+    {
+        lines.push(format!("open files: {hard}; kwbase recommends {good}"));
+    }
+
+    let locked_memory = if by_service { setup.locked_memory.as_ref() } else { limits.locked_memory.known() };
+    if let Some(hard) = locked_memory.and_then(|limit| limit.hard) {
+        lines.push(format!("locked memory: {hard} bytes; KWDB's service has no limit"));
+    }
+
+    if let Fact::Known(maps) = &limits.max_map_count
+        && *maps < MAPS
+        && !(by_service && setup.sets_map_count)
+    {
+        lines.push(format!("vm.max_map_count: {maps}; KWDB's service sets {MAPS}"));
+    }
+    lines
 }
 
 fn milliseconds(distance: jiff::SignedDuration) -> String {
@@ -376,7 +407,9 @@ fn milliseconds(distance: jiff::SignedDuration) -> String {
 /// A new host whose clock is known to differ from other clocks by more than the allowed skew.
 struct Skewed<'a> {
     host: &'a HostName,
+    /// One line for each clock that is too far from the host's.
     far: Vec<String>,
+    /// The number of clocks that it was compared with.
     others: usize,
     /// `true` if a node would shut down on this host, because its clock is too far from those of more than
     /// half of the members.
@@ -389,6 +422,7 @@ fn skewed<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
         .into_iter()
         .filter_map(|(host, machine)| Some((format!("host {host}"), *machine.clock.known()?)))
         .collect();
+
     let mut found = Vec::new();
     for new in machines(cx) {
         let Fact::Known(own) = &new.machine.clock else { continue };
@@ -400,15 +434,11 @@ fn skewed<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
             .filter(|(_, other)| own.surely_from(*other) > most)
             .map(|(name, other)| format!("{} from {name}, or more", milliseconds(own.surely_from(*other))))
             .collect();
+
         if !far.is_empty() {
             let members = cx.obs.of_class(NodeClass::Member).count();
-            let ends_itself = far.len() * 2 > members;
-            found.push(Skewed {
-                host: new.host,
-                far,
-                others: others.len(),
-                ends_itself: ends_itself && !peers.is_empty(),
-            });
+            let ends_itself = !peers.is_empty() && far.len() * 2 > members;
+            found.push(Skewed { host: new.host, far, others: others.len(), ends_itself });
         }
     }
     found
@@ -424,8 +454,10 @@ fn clock_problem(cx: &Context<'_>, skewed: Skewed<'_>) -> Problem {
     );
     Problem::new(message)
         .evidence(skewed.far)
-        .cure("set up time synchronisation (chrony, ntp): a node shuts down if its clock differs from half of the others by 80 % of the \
-            maximum offset (500 ms)")
+        .cure(
+            "set up time synchronisation (chrony, ntp): a node shuts down if its clock differs from half \
+             of the others by 80 % of the maximum offset (500 ms)",
+        )
         .retry(Retry::WhenFactChanges(format!("the clock of host {}", skewed.host)))
 }
 
@@ -459,10 +491,14 @@ pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
+
     vec![
         Problem::new("hosts have leftover files that may contain private keys, including a CA's")
             .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure("keep the CA's key in at least two safe places, and remove these files when no operation is running"),
+            .cure(
+                "keep the CA's key in at least two safe places, and remove these files when no operation \
+                 is running",
+            ),
     ]
 }
 
@@ -477,6 +513,7 @@ pub(super) fn unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
         lines.extend(super::certificates::unknown_facts(cx, facts));
         lines.extend(super::script::unknown_facts(cx, host));
         lines.extend(super::network::unknown_facts(cx, host));
+
         if !lines.is_empty() {
             found.push(
                 Problem::new(format!("some facts about host {host} could not be read"))

@@ -6,7 +6,6 @@ use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::{Means, Node};
-use crate::port_error::PortErrorKind;
 use crate::request::{Finish, Pace};
 use crate::topology::{HostName, NodeId};
 
@@ -15,63 +14,74 @@ use crate::topology::{HostName, NodeId};
 pub(super) fn owned<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, &'a HostName)> {
     cx.leaving.iter().filter_map(|node| {
         let host = cx.hosts.host_of(node)?;
-        let by_service_manager =
-            cx.obs.hosts.get(host).and_then(Fact::known).is_some_and(|facts| facts.by_service);
+        let by_service_manager = cx.host_facts(host).is_some_and(|facts| facts.by_service);
         (by_service_manager || cx.obs.owned.contains(host)).then_some((*node, host))
     })
 }
 
 /// Reports, for the plan, how nodes are queried, marked and stopped, if that is known.
 pub(super) fn report(cx: &Context<'_>) -> Vec<Problem> {
-    let say = |means: &Means| match means {
-        _ if cx.is_gone() && !cx.leaving.is_empty() => {
-            format!("dead nodes are marked and counted by {means}")
+    let Some(means) = &cx.obs.means else { return Vec::new() };
+
+    let message = if cx.leaving.is_empty() {
+        match means {
+            Means::AdminRpc { why, .. } => {
+                format!("new nodes report their readiness through the admin RPC ({why})")
+            }
+            Means::CommandLine { why, .. } => format!("whether new nodes are ready is judged by SQL ({why})"),
         }
-        _ if !cx.leaving.is_empty() => format!("nodes are marked and counted by {means}"),
-        Means::AdminRpc { why, .. } => {
-            format!("new nodes report their readiness through the admin RPC ({why})")
-        }
-        Means::CommandLine { why, .. } => format!("whether new nodes are ready is judged by SQL ({why})"),
+    } else if cx.is_gone() {
+        format!("dead nodes are marked and counted by {means}")
+    } else {
+        format!("nodes are marked and counted by {means}")
     };
-    let more = |means: &Means| {
-        let by_owner = |(node, host): (&Node, &HostName)| {
-            format!("node {} is stopped through its service manager on host {host}", node.id.0)
-        };
-        let scripted = |host: &HostName| script::of(cx, host).is_some();
-        let joins = cx.change.add.iter().filter(|host| scripted(host));
-        let mut lines: Vec<String> =
-            joins.map(|host| format!("a node is added on host {host} by deploy.sh join")).collect();
-        if means.marks_on_hosts() && !cx.is_gone() {
-            let marked = cx.leaving.iter().filter_map(|node| Some((node.id, cx.hosts.host_of(node)?)));
-            let marked = marked.filter(|(_, host)| scripted(host));
-            lines.extend(marked.map(|(id, host)| {
-                format!("node {} is marked by deploy.sh decommission on host {host}", id.0)
-            }));
+    vec![Problem::new(message).evidence(describe_special_cases(cx, means))]
+}
+
+/// Lists the nodes that `deploy.sh` or a service manager handles, and a pace that `means` cannot keep.
+fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
+    let uses_script = |host: &HostName| script::of(cx, host).is_some();
+    let mut lines = Vec::new();
+    for host in cx.change.add.iter().filter(|host| uses_script(host)) {
+        lines.push(format!("a node is added on host {host} by deploy.sh join"));
+    }
+
+    if means.marks_on_hosts() && !cx.is_gone() {
+        for node in &cx.leaving {
+            if let Some(host) = cx.hosts.host_of(node)
+                && uses_script(host)
+            {
+                lines.push(format!("node {} is marked by deploy.sh decommission on host {host}", node.id.0));
+            }
         }
-        if cx.request.options.finish == Finish::Stop && !cx.is_gone() {
-            lines.extend(owned(cx).map(by_owner));
+    }
+
+    if cx.request.options.finish == Finish::Stop && !cx.is_gone() {
+        for (node, host) in owned(cx) {
+            lines.push(format!("node {} is stopped through its service manager on host {host}", node.id.0));
         }
-        if matches!(means, Means::CommandLine { .. }) && cx.request.options.pace == Pace::Full {
-            lines.push(
-                "replicas move at KWDB's own pace, because a faster pace needs the admin RPC".to_owned(),
-            );
-        }
-        lines
-    };
-    cx.obs.means.iter().map(|means| Problem::new(say(means)).evidence(more(means))).collect()
+    }
+
+    if matches!(means, Means::CommandLine { .. }) && cx.request.options.pace == Pace::Full {
+        lines.push("replicas move at KWDB's own pace, because a faster pace needs the admin RPC".to_owned());
+    }
+    lines
 }
 
 /// Returns the reason why a host cannot run kwbase commands against the cluster as root, or `None` if it can.
 fn why_not(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
-    if let Some(Means::CommandLine { refused: Some(refused), .. }) = &cx.obs.means {
-        let dir = facts.certificates();
-        let theirs = dir.map(|dir| dir.certificate("client.root.crt"));
-        if theirs.is_some_and(|theirs| theirs.known().is_some_and(|c| c.fingerprint == *refused)) {
-            return Some("its client.root.crt is the same certificate that a member refused".to_owned());
-        }
+    if let Some(Means::CommandLine { refused: Some(refused), .. }) = &cx.obs.means
+        && let Some(dir) = facts.certificates()
+        && let Fact::Known(certificate) = dir.certificate("client.root.crt")
+        && certificate.fingerprint == *refused
+    {
+        return Some("its client.root.crt is the same certificate that a member refused".to_owned());
     }
+    if facts.can_mark() {
+        return None;
+    }
+
     match (&facts.build, &facts.can_authenticate) {
-        _ if facts.can_mark() => None,
         (Fact::Unknown(why), _) => Some(format!("no kwbase: {why}")),
         (_, Fact::Unknown(why)) => Some(why.clone()),
         (_, Fact::Known(_)) => {
@@ -88,44 +98,49 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop || cx.is_gone() {
         return Vec::new();
     }
-    let problem = |node: NodeId, host: &HostName, why: &str, cure: &str| {
-        let message = format!(
-            "the process of node {} belongs to a service on host {host}, but that host cannot query the cluster before the stop",
-            node.0
-        );
-        Problem::new(message)
-            .evidence([format!("{host}: {why}")])
-            .cure(format!("{cure}; or {}", Choice::LeaveDrained))
-            .choices([Choice::LeaveDrained])
-            .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
-    };
+
     let mut found = Vec::new();
     for (node, host) in owned(cx) {
         match cx.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => {
                 let cure =
                     "install kwbase there, and on a secure cluster also client.root.crt and client.root.key";
-                found.extend(why_not(cx, facts).map(|why| problem(node.id, host, &why, cure)));
+                found.extend(why_not(cx, facts).map(|why| stop_problem(node.id, host, &why, cure)));
             }
             // A node that is down does not need to be stopped, and its host may be lost.
             _ if node.is_live == Fact::Known(false) => {}
-            Some(Fact::Unknown(why)) => found.push(problem(node.id, host, why, "fix that error")),
-            None => found.push(problem(node.id, host, "it was not inspected", "inspect it")),
+            Some(Fact::Unknown(why)) => found.push(stop_problem(node.id, host, why, "fix that error")),
+            None => found.push(stop_problem(node.id, host, "it was not inspected", "inspect it")),
         }
     }
     found
 }
 
+fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem {
+    let message = format!(
+        "the process of node {} belongs to a service on host {host}, but that host cannot query the \
+         cluster before the stop",
+        node.0
+    );
+    Problem::new(message)
+        .evidence([format!("{host}: {why}")])
+        .cure(format!("{cure}; or {}", Choice::LeaveDrained))
+        .choices([Choice::LeaveDrained])
+        .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
+}
+
 pub(super) fn stop_errors(cx: &Context<'_>) -> Vec<Problem> {
-    let errors = cx.details.into_iter().flat_map(|details| &details.stop_errors);
-    let problem = |(node, (kind, error)): (&NodeId, &(PortErrorKind, String))| {
+    let Some(details) = cx.details else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for (node, (kind, error)) in &details.stop_errors {
         let problem = Problem::new(format!("{node} could not be stopped once it is empty"))
             .evidence([error.clone()])
             .cure(format!("fix that error; or {}", Choice::LeaveDrained))
             .choices([Choice::LeaveDrained]);
-        if kind.is_transient() { problem.after_secs(10) } else { problem }
-    };
-    errors.map(problem).collect()
+        found.push(if kind.is_transient() { problem.after_secs(10) } else { problem });
+    }
+    found
 }
 
 /// Lists the hosts that cannot mark nodes in a one-by-one replacement, in which every old member may leave.
@@ -149,6 +164,7 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) {
         return Vec::new();
     }
+
     let mut lines = Vec::new();
     let mut hosts: Vec<&HostName> = Vec::new();
     for node in &cx.staying {
@@ -157,6 +173,8 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
             None => lines.push(format!("{}: its host is not configured", node.id)),
         }
     }
+
+    // One host that can mark nodes is enough.
     for host in hosts.into_iter().chain(&cx.request.inventory.control) {
         match cx.obs.hosts.get(host) {
             None => lines.push(format!("{host}: it was not inspected")),
@@ -167,6 +185,7 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
             },
         }
     }
+
     if cx.request.operation.is_one_by_one() && !cx.change.add.is_empty() {
         let missing = cannot_mark_in_turn(cx);
         if missing.is_empty() {
@@ -174,11 +193,17 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
         }
         lines.extend(missing);
     }
+
     vec![
-        Problem::new("neither the host of a remaining member nor a control host can run kwbase node decommission as root")
-            .evidence(lines)
-            .cure("configure the host of a remaining member, with kwbase and, on a secure cluster, client.root.crt and client.root.key \
-                there")
-            .retry(Retry::WhenFactChanges("hosts of the members that stay".to_owned())),
+        Problem::new(
+            "neither the host of a remaining member nor a control host can run kwbase node decommission \
+             as root",
+        )
+        .evidence(lines)
+        .cure(
+            "configure the host of a remaining member, with kwbase and, on a secure cluster, \
+             client.root.crt and client.root.key there",
+        )
+        .retry(Retry::WhenFactChanges("hosts of the members that stay".to_owned())),
     ]
 }

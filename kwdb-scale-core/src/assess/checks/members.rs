@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::subjects::name;
-use super::{Problem, gone, known_or, take_over};
+use super::subjects::{comma_separated, name};
+use super::{Problem, gone, take_over};
 use crate::assess::{Context, OperationKind, Remedy, Retry};
 use crate::fact::Fact;
 use crate::gone::is_down;
@@ -12,54 +12,54 @@ use crate::policy::MIN_MEMBERS;
 use crate::topology::{NodeClass, NodeId, StartMode};
 use crate::version::Version;
 
-/// Returns all nodes except removed ones.
-fn present<'a>(cx: &Context<'a>) -> impl Iterator<Item = &'a Node> {
-    cx.obs.nodes.values().filter(|n| n.class != NodeClass::Removed)
-}
-
 pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
-    cx.obs
-        .of_class(NodeClass::Unknown)
-        .map(|n| {
-            let why = [&n.decommissioning.as_ref().map(|_| ()), &n.expiration.as_ref().map(|_| ())]
-                .iter()
-                .find_map(|f| f.why_unknown().map(str::to_owned))
-                .or_else(|| n.replicas.why_unknown().map(str::to_owned))
-                .unwrap_or_else(|| "its liveness row is incomplete".to_owned());
-            Problem::new(format!(
-                "cannot determine if {} is a member, leaving, removed or dead: {why}",
-                name(n)
-            ))
-            .retry(Retry::WhenFactChanges(format!("liveness and ranges of {}", n.id)))
-        })
-        .collect()
+    let mut found = Vec::new();
+    for node in cx.obs.of_class(NodeClass::Unknown) {
+        let why = node
+            .decommissioning
+            .why_unknown()
+            .or(node.expiration.why_unknown())
+            .or(node.replicas.why_unknown())
+            .unwrap_or("its liveness row is incomplete");
+        let message =
+            format!("cannot determine if {} is a member, leaving, removed or dead: {why}", name(node));
+        let retry = Retry::WhenFactChanges(format!("liveness and ranges of {}", node.id));
+        found.push(Problem::new(message).retry(retry));
+    }
+    found
 }
 
 pub(super) fn described(cx: &Context<'_>) -> Vec<Problem> {
-    present(cx)
-        .filter(|n| n.class != NodeClass::Dead && !cx.states_gone(n) && !(cx.adopts(n) && n.is_silent()))
-        .filter_map(|n| {
-            let facts = [
-                ("address", n.address.why_unknown()),
-                ("locality", n.locality.why_unknown()),
-                ("start mode", n.start_mode.why_unknown()),
-                ("build", n.build.why_unknown()),
-            ];
-            let missing: Vec<&str> = facts.iter().filter(|(_, why)| why.is_some()).map(|(w, _)| *w).collect();
-            let why = facts.iter().find_map(|(_, why)| *why)?;
-            Some(
-                Problem::new(format!("{} of {} is unknown: {why}", missing.join(", "), n.id))
-                    .cure("wait a few seconds for gossip to reach all nodes")
-                    .after_secs(10),
-            )
-        })
-        .collect()
+    let mut found = Vec::new();
+    for node in cx.present_nodes() {
+        let is_dead =
+            node.class == NodeClass::Dead || cx.states_gone(node) || (cx.adopts(node) && node.is_silent());
+        if is_dead {
+            continue;
+        }
+
+        let facts = [
+            ("address", node.address.why_unknown()),
+            ("locality", node.locality.why_unknown()),
+            ("start mode", node.start_mode.why_unknown()),
+            ("build", node.build.why_unknown()),
+        ];
+        let Some(why) = facts.iter().find_map(|(_, why)| *why) else { continue };
+
+        let missing = facts.iter().filter(|(_, why)| why.is_some()).map(|(what, _)| what);
+        let message = format!("{} of {} is unknown: {why}", comma_separated(missing), node.id);
+        let cure = "wait a few seconds for gossip to reach all nodes";
+        found.push(Problem::new(message).cure(cure).after_secs(10));
+    }
+    found
 }
 
 pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for node in present(cx).filter(|n| !cx.change.remove.contains(&n.id) || n.class != NodeClass::Dead) {
+    for node in cx.present_nodes() {
         match node.class {
+            // The checks `target-alive` and `gone-down` examine a dead node that leaves.
+            NodeClass::Dead if cx.change.remove.contains(&node.id) => {}
             NodeClass::Dead => found.push(
                 Problem::new(format!("{} is down", name(node)))
                     .evidence(liveness(node))
@@ -81,6 +81,7 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
             _ => {}
         }
     }
+
     // With nothing to change, only warn. The exception is `Goal::Reach`, which is not met while a listed
     // member is down.
     let is_fulfilled = cx.change.kind == OperationKind::Nothing && cx.request.operation.members().is_none();
@@ -117,7 +118,7 @@ pub(super) fn target_alive(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
-    present(cx)
+    cx.present_nodes()
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
         .filter_map(|n| match &n.draining {
             Fact::Known(false) => None,
@@ -136,7 +137,7 @@ pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn upgrading(cx: &Context<'_>) -> Vec<Problem> {
-    present(cx)
+    cx.present_nodes()
         .filter_map(|n| match &n.upgrading {
             Fact::Known(false) => None,
             Fact::Known(true) => Some(
@@ -157,24 +158,32 @@ fn marked(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
 }
 
 pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
-    let cure = match cx.obs.counted_members() {
-        members if members < MIN_MEMBERS => {
-            format!("recommission it first: its removal cannot finish with fewer than {MIN_MEMBERS} other members")
-        }
-        _ => "wait, resume the operation that marked it, or recommission it; if no run is working on it, scale it in with --take-over".to_owned(),
+    let cure = if cx.obs.counted_members() < MIN_MEMBERS {
+        format!(
+            "recommission it first: its removal cannot finish with fewer than {MIN_MEMBERS} other members"
+        )
+    } else {
+        "wait, resume the operation that marked it, or recommission it; if no run is working on it, scale \
+         it in with --take-over"
+            .to_owned()
     };
-    cx.obs
-        .of_class(NodeClass::Leaving)
+
+    let mut found = Vec::new();
+    for node in cx.obs.of_class(NodeClass::Leaving) {
         // A dead node that is already marked can still be removed as gone.
-        .filter(|n| !(n.is_drained() || cx.adopts(n) || cx.states_gone(n) && is_down(cx.obs, n)))
-        .map(|n| {
-            Problem::new(format!("{} is already being decommissioned", name(n)))
-                .evidence([format!("replicas left: {}", n.replicas)])
-                .cure(cure.clone())
+        if node.is_drained() || cx.adopts(node) || (cx.states_gone(node) && is_down(cx.obs, node)) {
+            continue;
+        }
+
+        found.push(
+            Problem::new(format!("{} is already being decommissioned", name(node)))
+                .evidence([format!("replicas left: {}", node.replicas)])
+                .cure(&cure)
                 .remedies([Remedy::Recommission(marked(cx, false))])
-                .retry(Retry::WhenFactChanges(format!("class of {}", n.id)))
-        })
-        .collect()
+                .retry(Retry::WhenFactChanges(format!("class of {}", node.id))),
+        );
+    }
+    found
 }
 
 pub(super) fn drained(cx: &Context<'_>) -> Vec<Problem> {
@@ -183,34 +192,34 @@ pub(super) fn drained(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| n.is_drained() && !cx.change.remove.contains(&n.id))
         .map(|n| {
             Problem::new(format!(
-                "{} is decommissioned and empty, but still running; it was left running, or restarted with its old store",
+                "{} is decommissioned and empty, but still running; it was left running, or restarted \
+                 with its old store",
                 name(n)
             ))
             .cure(format!("stop it with a scale-in of {}, or recommission it", n.id))
-.remedies(Remedy::for_empty(cx.obs, marked(cx, true)))
+            .remedies(Remedy::for_empty(cx.obs, marked(cx, true)))
         })
         .collect()
 }
 
 pub(super) fn start_mode(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.mode, "the start mode of the cluster", |mode| match mode {
-        StartMode::MultiReplica | StartMode::SingleReplica => Vec::new(),
-        StartMode::SingleNode => vec![
+    let problem = match &cx.mode {
+        Fact::Known(StartMode::MultiReplica | StartMode::SingleReplica) => return Vec::new(),
+        Fact::Known(StartMode::SingleNode) => {
             Problem::new("the cluster runs with start-single-node, which cannot be scaled")
                 .cure("make a cluster with kwbase start and move the data there")
-                .retry(Retry::Never),
-        ],
-        StartMode::Unknown(word) => {
-            vec![Problem::new(format!("the start mode '{word}' is not known to this library"))]
+                .retry(Retry::Never)
         }
-    })
-    .into_iter()
-    .map(|p| p.evidence(modes(cx)))
-    .collect()
+        Fact::Known(StartMode::Unknown(word)) => {
+            Problem::new(format!("the start mode '{word}' is not known to this library"))
+        }
+        Fact::Unknown(why) => Problem::unknown("the start mode of the cluster", why),
+    };
+    vec![problem.evidence(modes(cx))]
 }
 
 fn modes(cx: &Context<'_>) -> Vec<String> {
-    present(cx).map(|n| format!("{}: {}", n.id, n.start_mode)).collect()
+    cx.present_nodes().map(|n| format!("{}: {}", n.id, n.start_mode)).collect()
 }
 
 pub(super) fn single_replica(cx: &Context<'_>) -> Vec<Problem> {
@@ -227,7 +236,7 @@ pub(super) fn single_replica(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn version_supported(cx: &Context<'_>) -> Vec<Problem> {
-    present(cx)
+    cx.present_nodes()
         .filter_map(|n| Some((n, *n.version().known()?)))
         .filter(|(_, v)| *v < Version::OLDEST)
         .map(|(n, v)| {
@@ -244,7 +253,7 @@ pub(super) fn version_supported(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     let mut builds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in present(cx) {
+    for node in cx.present_nodes() {
         if let Some(build) = node.build.known() {
             builds.entry(build).or_default().push(node.id.to_string());
         }
@@ -252,6 +261,7 @@ pub(super) fn version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     if builds.len() < 2 {
         return Vec::new();
     }
+
     vec![
         Problem::new("the nodes run different releases")
             .evidence(builds.iter().map(|(build, nodes)| format!("{build}: {}", nodes.join(", "))))
@@ -269,24 +279,25 @@ fn is_after_tag(build: &str) -> bool {
         .any(|pair| matches!(pair, [count, hash] if count.parse::<u32>().is_ok() && hash.starts_with('g')))
 }
 
+fn is_known_release(version: Version, build: &str) -> bool {
+    version < Version::NEWEST || (version == Version::NEWEST && !is_after_tag(build))
+}
+
 pub(super) fn version_known(cx: &Context<'_>) -> Vec<Problem> {
-    let mut strange: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in present(cx) {
+    let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for node in cx.present_nodes() {
         let Some(build) = node.build.known() else { continue };
-        if node
-            .version()
-            .known()
-            .is_none_or(|v| *v > Version::NEWEST || *v == Version::NEWEST && is_after_tag(build))
-        {
-            strange.entry(build).or_default().push(node.id.to_string());
+        if !node.version().known().is_some_and(|version| is_known_release(*version, build)) {
+            unknown.entry(build).or_default().push(node.id);
         }
     }
-    strange
+
+    unknown
         .into_iter()
         .map(|(build, nodes)| {
             Problem::new(format!(
                 "this library does not know release '{build}' ({}) and treats it as {}",
-                nodes.join(", "),
+                comma_separated(nodes),
                 Version::NEWEST
             ))
         })
@@ -298,28 +309,28 @@ pub(super) fn remain(cx: &Context<'_>) -> Vec<Problem> {
     if after >= MIN_MEMBERS {
         return Vec::new();
     }
-    let stay: Vec<String> = cx.staying.iter().map(|n| n.id.to_string()).collect();
+
+    let staying = if cx.staying.is_empty() {
+        "none".to_owned()
+    } else {
+        comma_separated(cx.staying.iter().map(|node| node.id))
+    };
+    let mut lines = vec![format!("stay: {staying}")];
+    if !cx.change.add.is_empty() {
+        lines.push(format!("join: {}", comma_separated(&cx.change.add)));
+    }
+
     let message = format!(
-        "{after} live member{} would remain; a minimum of {MIN_MEMBERS} is needed, and with fewer the removal would hang indefinitely",
+        "{after} live member{} would remain; a minimum of {MIN_MEMBERS} is needed, and with fewer the \
+         removal would hang indefinitely",
         if after == 1 { "" } else { "s" }
     );
-    let mut lines =
-        vec![format!("stay: {}", if stay.is_empty() { "none".to_owned() } else { stay.join(", ") })];
-    if !cx.change.add.is_empty() {
-        let add: Vec<&str> = cx.change.add.iter().map(|h| h.as_str()).collect();
-        lines.push(format!("join: {}", add.join(", ")));
-    }
-    vec![
-        Problem::new(message)
-            .evidence(lines)
-            .cure(match cx.is_gone() {
-                true => gone::replace(cx),
-                false => take_over::recommission_first(
-                    cx,
-                    &format!("scale out by {} first, or replace instead", MIN_MEMBERS - after),
-                ),
-            })
-            .remedies(gone::too_few(cx))
-            .retry(Retry::WhenFactChanges("number of live members".to_owned())),
-    ]
+    let cure = if cx.is_gone() {
+        gone::replace(cx)
+    } else {
+        let add_nodes = format!("scale out by {} first, or replace instead", MIN_MEMBERS - after);
+        take_over::recommission_first(cx, &add_nodes)
+    };
+    let retry = Retry::WhenFactChanges("number of live members".to_owned());
+    vec![Problem::new(message).evidence(lines).cure(cure).remedies(gone::too_few(cx)).retry(retry)]
 }

@@ -148,14 +148,15 @@ impl Check {
     /// Runs the check if it applies to the change.
     pub(crate) fn run(&self, context: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
         let Some(severity) = self.severity(context.change.kind) else { return Vec::new() };
-        (self.run)(context)
-            .into_iter()
-            .map(|Problem { message, evidence, cure, remedies, retry, only_warns }| {
-                let severity = if only_warns { severity.min(Severity::Warn) } else { severity };
-                let retry = (severity == Severity::Refuse).then_some(retry);
-                (Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry }, remedies)
-            })
-            .collect()
+
+        let mut findings = Vec::new();
+        for Problem { message, evidence, cure, remedies, retry, only_warns } in (self.run)(context) {
+            let severity = if only_warns { severity.min(Severity::Warn) } else { severity };
+            let retry = (severity == Severity::Refuse).then_some(retry);
+            let finding = Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry };
+            findings.push((finding, remedies));
+        }
+        findings
     }
 }
 

@@ -11,7 +11,10 @@ use crate::host_facts::{DirectoryUse, Machine};
 fn store_on_root(machine: &Machine) -> Option<Option<&str>> {
     let mut on_root = None;
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
-        on_root = on_root.or((store.space.known()?.mount == "/").then_some(store.directory.as_str()));
+        let space = store.space.known()?;
+        if space.mount == "/" && on_root.is_none() {
+            on_root = Some(store.directory.as_str());
+        }
     }
     Some(on_root)
 }
@@ -19,21 +22,26 @@ fn store_on_root(machine: &Machine) -> Option<Option<&str>> {
 pub(super) fn mounted(cx: &Context<'_>) -> Vec<Problem> {
     let members = Vec::from_iter(members(cx).into_iter().filter_map(|(_, machine)| store_on_root(machine)));
     let have_own_disks = !members.is_empty() && members.iter().all(Option::is_none);
+
     let mut found = Vec::new();
     for new in machines(cx) {
-        let (host, unmounted) = (new.host, &new.facts.setup.unmounted);
-        found.extend(unmounted.iter().map(|point| {
-            Problem::new(format!(
-                "{point} of host {host} is in /etc/fstab but not mounted, so the next boot would hide the node's data"
-            ))
-            .cure("mount it, or correct /etc/fstab")
-            .inspect(host)
-        }));
-        if let Some(store) =
-            store_on_root(new.machine).flatten().filter(|_| have_own_disks && unmounted.is_empty())
+        let host = new.host;
+        let unmounted = &new.facts.setup.unmounted;
+        for point in unmounted {
+            let message = format!(
+                "{point} of host {host} is in /etc/fstab but not mounted, so the next boot would hide \
+                 the node's data"
+            );
+            found.push(Problem::new(message).cure("mount it, or correct /etc/fstab").inspect(host));
+        }
+
+        if have_own_disks
+            && unmounted.is_empty()
+            && let Some(Some(store)) = store_on_root(new.machine)
         {
             let message = format!(
-                "store {store} of host {host} is on the root file system, unlike the stores of the members"
+                "store {store} of host {host} is on the root file system, unlike the stores of the \
+                 members"
             );
             found.push(Problem::new(message).cure("mount its data disk, if it has one").warn_if(true));
         }

@@ -29,7 +29,10 @@ pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
 
     let problem = Problem::new("new hosts and members cannot resolve all of each other's names")
         .evidence(super::some(lines, cx.policy.list_ranges))
-        .cure("add each name to DNS or to /etc/hosts of those hosts; a new node may also advertise its IP address")
+        .cure(
+            "add each name to DNS or to /etc/hosts of those hosts; a new node may also advertise its IP \
+             address",
+        )
         .retry(Retry::WhenFactChanges("names of new hosts and members".to_owned()));
     vec![problem.warn_if(cx.is_gone() || may_know_more)]
 }
@@ -41,7 +44,7 @@ fn unknown_name<'a>(cx: &Context<'a>, connection: &Reach) -> Option<(&'a HostFac
         return None;
     }
 
-    let facts = cx.obs.hosts.get(&connection.from)?.known()?;
+    let facts = cx.host_facts(&connection.from)?;
     let name = connection.to.dns_name()?;
     facts.setup.resolved.get(&name)?.is_empty().then_some((facts, name))
 }
@@ -60,7 +63,8 @@ pub(super) fn loopback(cx: &Context<'_>) -> Vec<Problem> {
 
         let host = new.host;
         let message = format!(
-            "the node on host {host} would listen at {address}, which is the loopback address {ip} there, so no member could connect to it"
+            "the node on host {host} would listen at {address}, which is the loopback address {ip} \
+             there, so no member could connect to it"
         );
         let cure = match address.dns_name() {
             Some(name) => {
@@ -76,7 +80,7 @@ pub(super) fn loopback(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns `false` only if a member is known to be reached over a network. `new` is the joining host.
 fn may_be_on_loopback(cx: &Context<'_>, member: &Node, new: &HostFacts) -> bool {
-    let own = cx.hosts.host_of(member).and_then(|host| cx.obs.hosts.get(host)?.known());
+    let own = cx.hosts.host_of(member).and_then(|host| cx.host_facts(host));
     let advertised = member.address.known().and_then(|address| ip_on(new, address));
     advertised.is_none_or(|ip| ip.is_loopback()) || own.and_then(loopback_listener).is_some()
 }

@@ -26,32 +26,37 @@ fn fault(cx: &Context<'_>, connection: &Reach) -> Option<String> {
 }
 
 fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
-    let all: Vec<&Reach> = cx.obs.reach.iter().filter(|w| wanted(w)).collect();
-    let lines: Vec<String> = all.iter().filter_map(|w| fault(cx, w)).collect();
-    if lines.is_empty() {
+    let tested: Vec<&Reach> = cx.obs.reach.iter().filter(|connection| wanted(connection)).collect();
+    let (failed, lines): (Vec<&Reach>, Vec<String>) =
+        tested.iter().filter_map(|&connection| Some((connection, fault(cx, connection)?))).unzip();
+    if failed.is_empty() {
         return Vec::new();
     }
-    let is_to = |connection: &Reach, node: &Node| {
-        [&node.address, &node.sql_address]
-            .iter()
-            .any(|at| at.known().is_some_and(|at| with_port(at).0 == with_port(&connection.to).0))
-    };
-    let mut down = cx.obs.of_class(NodeClass::Member).filter(|node| node.is_live == Fact::Known(false));
-    let cure = match down.find(|node| all.iter().any(|connection| fault(cx, connection).is_some() && is_to(connection, node))) {
+
+    let stopped_target = cx
+        .obs
+        .of_class(NodeClass::Member)
+        .filter(|node| node.is_live == Fact::Known(false))
+        .find(|node| failed.iter().any(|connection| goes_to_machine_of(connection, node)));
+    let cure = match stopped_target {
         Some(node) => format!("{} is not alive: restart it, or try again in 15 s", node.id),
-        None => "if a node has just stopped, try again in 15 s; otherwise open the ports in both directions, and check that each node \
-            advertises a reachable address".to_owned(),
+        None => {
+            "if a node has just stopped, try again in 15 s; otherwise open the ports in both directions, \
+             and check that each node advertises a reachable address"
+                .to_owned()
+        }
     };
-    vec![
-        Problem::new(format!(
-            "{} of {} connections between new hosts and members failed",
-            lines.len(),
-            all.len()
-        ))
-        .evidence(super::some(lines, cx.policy.list_ranges))
-        .cure(cure)
-        .retry(Retry::WhenFactChanges("ways between new hosts and members".to_owned())),
-    ]
+
+    let message =
+        format!("{} of {} connections between new hosts and members failed", failed.len(), tested.len());
+    let retry = Retry::WhenFactChanges("ways between new hosts and members".to_owned());
+    vec![Problem::new(message).evidence(super::some(lines, cx.policy.list_ranges)).cure(cure).retry(retry)]
+}
+
+fn goes_to_machine_of(connection: &Reach, node: &Node) -> bool {
+    let (machine, _) = with_port(&connection.to);
+    let mut addresses = [&node.address, &node.sql_address].into_iter().filter_map(Fact::known);
+    addresses.any(|address| with_port(address).0 == machine)
 }
 
 pub(super) fn reach(cx: &Context<'_>) -> Vec<Problem> {
@@ -59,20 +64,18 @@ pub(super) fn reach(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
-    let problem = |host: &HostName| {
-        let reasons = cx
-            .obs
-            .reach
-            .iter()
-            .filter(|connection| connection.from == *host)
-            .map(|connection| connection.state.why_unknown());
-        let why = *reasons.collect::<Option<Vec<_>>>()?.first()?;
-        Some(
-            Problem::new(format!("the connections from host {host} to the members were not tested: {why}"))
-                .cure("check them yourself"),
-        )
-    };
-    super::subjects::joining(cx).into_iter().filter_map(|(host, _)| problem(host)).collect()
+    let mut found = Vec::new();
+    for (host, _) in super::subjects::joining(cx) {
+        let mut outgoing = cx.obs.reach.iter().filter(|connection| connection.from == *host);
+        if let Some(first) = outgoing.next()
+            && let Fact::Unknown(why) = &first.state
+            && outgoing.all(|connection| connection.state.known().is_none())
+        {
+            let message = format!("the connections from host {host} to the members were not tested: {why}");
+            found.push(Problem::new(message).cure("check them yourself"));
+        }
+    }
+    found
 }
 
 /// Checks the brpc port, because time-series queries hang if a firewall drops its packets. A refused
@@ -90,44 +93,48 @@ pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Lists the connections from and to a new host that could not be tested.
 pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Vec<String> {
-    let inventory = &cx.request.inventory;
-    let own = inventory.hosts.get(host);
-    let is_own = |w: &&Reach| {
-        w.from == *host
-            || own.is_some_and(|e| {
-                w.to == e.address
-                    || e.sql_address.as_ref() == Some(&w.to)
-                    || e.brpc_address.as_ref() == Some(&w.to)
-            })
-    };
-    let connections: Vec<&Reach> = cx.obs.reach.iter().filter(is_own).collect();
-    let mut lines: Vec<String> = Vec::new();
-    if !connections.iter().any(|w| w.from == *host) {
+    let connections: Vec<&Reach> = cx
+        .obs
+        .reach
+        .iter()
+        .filter(|connection| connection.from == *host || goes_to_host(cx, connection, host))
+        .collect();
+
+    let mut lines = Vec::new();
+    if !connections.iter().any(|connection| connection.from == *host) {
         lines.push("connections from it to the members were not tested".to_owned());
     }
-    if !connections.iter().any(|w| w.from != *host) {
+    if !connections.iter().any(|connection| connection.from != *host) {
         lines.push("connections from the members to it were not tested".to_owned());
     }
-    lines.extend(connections.iter().filter_map(|w| match &w.state {
-        Fact::Unknown(why) => Some(format!("from host {} to {} ({}): {why}", w.from, w.to, w.service)),
-        Fact::Known(_) => None,
-    }));
-    if !Capabilities::of(cx.obs.version().known().copied()).brpc_addr {
-        return lines;
+    for Reach { from, to, service, state, .. } in connections {
+        if let Fact::Unknown(why) = state {
+            lines.push(format!("from host {from} to {to} ({service}): {why}"));
+        }
     }
-    // The cluster does not report brpc addresses, so they can only come from the inventory.
-    let undescribed = |node: &Node| {
-        let entry = cx.hosts.host_of(node).and_then(|h| inventory.hosts.get(h));
-        entry.is_none_or(|e| e.brpc_address.is_none())
-    };
-    let members: Vec<String> = cx
-        .staying
-        .iter()
-        .filter(|n| n.address.known().is_some() && undescribed(n))
-        .map(|n| n.id.to_string())
-        .collect();
-    if !members.is_empty() {
-        lines.push(format!("the brpc address of {}: the inventory does not have it", members.join(", ")));
+
+    if Capabilities::of(cx.obs.version().known().copied()).brpc_addr {
+        let members: Vec<String> = cx
+            .staying
+            .iter()
+            .filter(|node| node.address.known().is_some() && !is_brpc_address_known(cx, node))
+            .map(|node| node.id.to_string())
+            .collect();
+        if !members.is_empty() {
+            lines.push(format!("the brpc address of {}: the inventory does not have it", members.join(", ")));
+        }
     }
     lines
+}
+
+fn goes_to_host(cx: &Context<'_>, connection: &Reach, host: &HostName) -> bool {
+    let Some(entry) = cx.request.inventory.hosts.get(host) else { return false };
+    let to = &connection.to;
+    entry.address == *to || entry.sql_address.as_ref() == Some(to) || entry.brpc_address.as_ref() == Some(to)
+}
+
+fn is_brpc_address_known(cx: &Context<'_>, node: &Node) -> bool {
+    // The cluster does not report brpc addresses, so they can only come from the inventory.
+    let entry = cx.hosts.host_of(node).and_then(|host| cx.request.inventory.hosts.get(host));
+    entry.is_some_and(|entry| entry.brpc_address.is_some())
 }

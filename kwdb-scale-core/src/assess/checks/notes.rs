@@ -21,7 +21,8 @@ pub(super) fn queries(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn ts_ddl(_: &Context<'_>) -> Vec<Problem> {
     note(
-        "CREATE INDEX and DROP INDEX on time-series tables may return timeout errors during the operation: retry them afterwards",
+        "CREATE INDEX and DROP INDEX on time-series tables may return timeout errors during the \
+         operation: retry them afterwards",
     )
 }
 
@@ -45,7 +46,8 @@ pub(super) fn redistribution(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let effect = format!(
-        "{TS_REBALANCE} = false stops most balancing of time-series ranges; relational ranges, repair and decommissioning continue"
+        "{TS_REBALANCE} = false stops most balancing of time-series ranges; relational ranges, repair and \
+         decommissioning continue"
     );
     note(match cx.request.options.redistribution {
         Redistribution::Leave => {
@@ -63,7 +65,8 @@ pub(super) fn single_replica(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     note(
-        "single-replica cluster: existing data is not migrated, only newly created tables use the new node, and the cluster cannot be scaled in afterwards",
+        "single-replica cluster: existing data is not migrated, only newly created tables use the new \
+         node, and the cluster cannot be scaled in afterwards",
     )
 }
 
@@ -73,7 +76,8 @@ pub(super) fn clients(cx: &Context<'_>) -> Vec<Problem> {
     }
     let stop = match cx.request.options.finish {
         Finish::Stop => {
-            "clients must leave the node before it is stopped: open transactions may see SQLSTATE 57P01 or a closed connection"
+            "clients must leave the node before it is stopped: open transactions may see SQLSTATE 57P01 \
+             or a closed connection"
         }
         Finish::LeaveDrained => "it stays running and serving until it is quit (the page's optional step)",
     };
@@ -83,14 +87,15 @@ pub(super) fn clients(cx: &Context<'_>) -> Vec<Problem> {
 /// Estimates the replica moves if nodes with `counts` replicas leave a cluster of `members` live nodes in
 /// batches of `at_a_time`. The replicas of each batch are spread over all other nodes, including those that
 /// leave later.
-fn expected_moves(counts: &[u64], at_a_time: usize, members: usize) -> u64 {
+fn expected_moves(counts: &[u64], at_a_time: usize, mut members: usize) -> u64 {
     let mut left = counts.to_vec();
-    let (mut members, mut moves) = (members, 0_u64);
+    let mut moves = 0_u64;
     while !left.is_empty() {
         let batch: Vec<u64> = left.drain(..at_a_time.clamp(1, left.len())).collect();
         members = members.saturating_sub(batch.len());
         let moved: u64 = batch.iter().fold(0, |sum, n| sum.saturating_add(*n));
         moves = moves.saturating_add(moved);
+
         let share = moved / u64::try_from(members.max(1)).unwrap_or(u64::MAX);
         for count in &mut left {
             *count = count.saturating_add(share);
@@ -109,28 +114,41 @@ pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
             }
         }
     }
-    let members = cx.staying.len() + cx.change.add.len() + counts.len();
-    let expected = |at_a_time| expected_moves(&counts, at_a_time, members);
-    let percent = |more: u64, than: u64| more.saturating_sub(than).saturating_mul(100) / than.max(1);
-    let (all, together) = (counts.len(), expected(counts.len()));
-    let at_a_time = cx.request.at_a_time(all);
-    let asked = expected(at_a_time);
-    match (all, at_a_time) {
-        _ if together == 0 => note("the leaving nodes hold nothing: no replica will move"),
-        _ if cx.is_gone() => note(format!("about {together} replicas will be replaced")),
-        (0 | 1, _) => note(format!("about {together} replicas will move")),
-        (_, n) if n < all => note(format!(
-            "about {asked} replicas will move with {n} of {all} nodes leaving at a time: {} % more than about {together} \
-             with all marked together",
-            percent(asked, together)
-        )),
-        _ => note(format!(
-            "about {together} replicas will move with all {all} nodes marked together; one node at a time would move about {} ({} % \
-             more), and take about twice as long on small data",
-            expected(1),
-            percent(expected(1), together)
-        )),
+
+    let all = counts.len();
+    let members = cx.live_after() + all;
+    let together = expected_moves(&counts, all, members);
+    if together == 0 {
+        return note("the leaving nodes hold nothing: no replica will move");
     }
+    if cx.is_gone() {
+        return note(format!("about {together} replicas will be replaced"));
+    }
+    if all <= 1 {
+        return note(format!("about {together} replicas will move"));
+    }
+
+    let n = cx.request.at_a_time(all);
+    if n < all {
+        let asked = expected_moves(&counts, n, members);
+        return note(format!(
+            "about {asked} replicas will move with {n} of {all} nodes leaving at a time: {} % more than \
+             about {together} with all marked together",
+            percent_more(asked, together)
+        ));
+    }
+
+    let one_by_one = expected_moves(&counts, 1, members);
+    note(format!(
+        "about {together} replicas will move with all {all} nodes marked together; one node at a time \
+         would move about {} ({} % more), and take about twice as long on small data",
+        one_by_one,
+        percent_more(one_by_one, together)
+    ))
+}
+
+fn percent_more(value: u64, base: u64) -> u64 {
+    value.saturating_sub(base).saturating_mul(100) / base.max(1)
 }
 
 pub(super) fn schedules(cx: &Context<'_>) -> Vec<Problem> {
@@ -138,7 +156,8 @@ pub(super) fn schedules(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() || !options.drain || options.finish != Finish::LeaveDrained {
         return Vec::new();
     }
-    let message = "a drained node that keeps running still fires SQL schedules but cannot run them, which can block a schedule";
+    let message = "a drained node that keeps running still fires SQL schedules but cannot run them, which \
+                   can block a schedule";
     vec![Problem::new(message).cure("stop the node soon, or leave it running without draining it")]
 }
 
@@ -146,16 +165,14 @@ pub(super) fn rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() || cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
-    let value = cx
-        .obs
-        .setting(TIME_UNTIL_DEAD)
-        .known()
-        .copied()
-        .flatten()
-        .map(|value| format!(" ({value})"))
-        .unwrap_or_default();
+
+    let value = match cx.obs.setting(TIME_UNTIL_DEAD) {
+        Fact::Known(Some(value)) => format!(" ({value})"),
+        _ => String::new(),
+    };
     note(format!(
-        "KWDB refuses CONFIGURE ZONE USING REBALANCE until {TIME_UNTIL_DEAD}{value} has passed after a node was stopped"
+        "KWDB refuses CONFIGURE ZONE USING REBALANCE until {TIME_UNTIL_DEAD}{value} has passed after a \
+         node was stopped"
     ))
 }
 

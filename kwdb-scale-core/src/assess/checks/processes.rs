@@ -11,7 +11,7 @@ use crate::request::Finish;
 fn leaving<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {
     let live = cx.leaving.iter().filter(|node| node.is_live == Fact::Known(true) && !cx.states_gone(node));
     live.filter_map(|&node| {
-        let facts = cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known()?;
+        let facts = cx.host_facts(cx.hosts.host_of(node)?)?;
         let process = facts.process_at(node.address.known()?);
         facts.machine.is_some().then_some((node, facts, process))
     })
@@ -29,13 +29,18 @@ pub(super) fn unseen(cx: &Context<'_>) -> Vec<Problem> {
             _ if facts.by_service && facts.runs_in_container() => {}
             None => problems.push(
                 Problem::new(format!(
-                    "{id} is alive, but its process is not found on host {host}, so it is unknown if a service restarts it"
+                    "{id} is alive, but its process is not found on host {host}, so it is unknown if a \
+                     service restarts it"
                 ))
-                .cure(format!("check that host {host} is the node's machine, and let commands run as root there (sudo = true)")),
+                .cure(format!(
+                    "check that host {host} is the node's machine, and let commands run as root there \
+                     (sudo = true)"
+                )),
             ),
             Some(process) if !facts.runs_as(process) && process.container.is_none() => problems.push(
                 Problem::new(format!(
-                    "{id} keeps its data in {}, which is not a store of host {host}, so its disk and exports were not checked",
+                    "{id} keeps its data in {}, which is not a store of host {host}, so its disk and \
+                     exports were not checked",
                     process.stores.join(", ")
                 ))
                 .cure(format!("give host {host} the absolute path in its stores")),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::subjects::comma_separated;
 use super::{Problem, some};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
@@ -26,9 +27,10 @@ impl<'a> Names<'a> {
     /// Formats a range as `r58 (app.kv) on s1, s2, s3`.
     fn describe(&self, id: RangeId) -> String {
         let Some(row) = self.0.get(&id) else { return id.to_string() };
-        let full = |s: &Option<String>| s.clone().filter(|s| !s.is_empty());
-        let what = match (full(&row.database), full(&row.table)) {
-            (Some(database), Some(table)) => format!("{database}.{table}"),
+        let what = match (&row.database, &row.table) {
+            (Some(database), Some(table)) if !database.is_empty() && !table.is_empty() => {
+                format!("{database}.{table}")
+            }
             _ => row.start_key.clone(),
         };
         let stores: Vec<String> = row.replicas.iter().map(ToString::to_string).collect();
@@ -44,6 +46,7 @@ pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
     if health.unavailable.is_empty() {
         return Vec::new();
     }
+
     let names = Names::of(cx);
     let down: BTreeSet<NodeId> = health
         .unavailable
@@ -53,23 +56,20 @@ pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| !live_nodes(cx.obs).any(|live| live.id == n.id))
         .map(|n| n.id)
         .collect();
-    let down: Vec<String> = down.iter().map(ToString::to_string).collect();
-    vec![
-        Problem::new(format!(
-            "ranges without a live quorum: {} of {}",
-            health.unavailable.len(),
-            health.total
-        ))
-        .evidence(some(health.unavailable.iter().map(|id| names.describe(*id)), cx.policy.list_ranges))
-        .cure(match cx.is_gone() {
-            true => format!(
-                "restart enough of {} with their existing stores; a range that does not regain its quorum must be restored from a backup",
-                down.join(", ")
-            ),
-            false => format!("bring back the nodes that hold their replicas: {}", down.join(", ")),
-        })
-        .retry(Retry::WhenFactChanges("unavailable ranges".to_owned())),
-    ]
+    let cure = if cx.is_gone() {
+        format!(
+            "restart enough of {} with their existing stores; a range that does not regain its quorum \
+             must be restored from a backup",
+            comma_separated(down)
+        )
+    } else {
+        format!("bring back the nodes that hold their replicas: {}", comma_separated(down))
+    };
+
+    let message = format!("ranges without a live quorum: {} of {}", health.unavailable.len(), health.total);
+    let evidence = some(health.unavailable.iter().map(|id| names.describe(*id)), cx.policy.list_ranges);
+    let retry = Retry::WhenFactChanges("unavailable ranges".to_owned());
+    vec![Problem::new(message).evidence(evidence).cure(cure).retry(retry)]
 }
 
 fn short(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Vec<String> {
@@ -86,16 +86,20 @@ pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
     if health.under_replicated.is_empty() || cx.is_gone() {
         return Vec::new();
     }
-    let message = format!("under-replicated ranges: {} of {}", health.under_replicated.len(), health.total);
+
     let names = Names::of(cx);
     let stores = health.under_replicated.iter().flat_map(|short| names.stores(short.range));
     let lost = lost_stores(cx.obs, stores.copied().collect());
-    let cure = match lost.is_empty() {
-        true => "wait until the cluster has replicated them; restart nodes that are down".to_owned(),
-        false => format!(
-            "restart the node with its missing store, or wait: KWDB replaces a lost store's replicas after {TIME_UNTIL_DEAD}"
-        ),
+    let cure = if lost.is_empty() {
+        "wait until the cluster has replicated them; restart nodes that are down".to_owned()
+    } else {
+        format!(
+            "restart the node with its missing store, or wait: KWDB replaces a lost store's replicas \
+             after {TIME_UNTIL_DEAD}"
+        )
     };
+
+    let message = format!("under-replicated ranges: {} of {}", health.under_replicated.len(), health.total);
     let lost = lost.iter().map(|store| format!("{store} is lost: no node reports it"));
     vec![
         Problem::new(message)
@@ -114,8 +118,10 @@ pub(super) fn unclear(cx: &Context<'_>) -> Vec<Problem> {
     if health.unclear.is_empty() {
         return Vec::new();
     }
+
     let message = format!(
-        "ranges that may be under-replicated, but whose table was dropped or has zones with different replication factors: {} of {}",
+        "ranges that may be under-replicated, but whose table was dropped or has zones with different \
+         replication factors: {} of {}",
         health.unclear.len(),
         health.total
     );
@@ -134,6 +140,7 @@ pub(super) fn mapped(cx: &Context<'_>) -> Vec<Problem> {
     if health.unmapped.is_empty() {
         return Vec::new();
     }
+
     let names = Names::of(cx);
     vec![
         Problem::new(format!(
@@ -160,31 +167,31 @@ pub(super) fn learners(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
-    // `fresh` reports missing and stale status rows.
+    // The check `status-fresh` reports missing and stale status rows.
     if !stale_status(cx.obs, cx.policy.max_status_age).is_empty() {
         return Vec::new();
     }
-    match page_health(cx.obs, cx.policy.max_status_age) {
+    let sums = match page_health(cx.obs, cx.policy.max_status_age) {
+        Fact::Known(sums) => sums,
         Fact::Unknown(why) => {
-            vec![Problem::unknown("the result of the health query in KWDB's manual", &why).after_secs(15)]
+            let what = "the result of the health query in KWDB's manual";
+            return vec![Problem::unknown(what, &why).after_secs(15)];
         }
-        Fact::Known(sums) => {
-            // Under-replication is expected in single-replica mode and while dead nodes are removed. The
-            // gauges cannot show whether only the dead nodes' replicas are missing.
-            let under = if cx.single_replica() || cx.is_gone() { 0 } else { sums.under_replicated };
-            if sums.unavailable == 0 && under == 0 {
-                return Vec::new();
-            }
-            vec![
-                Problem::new(format!(
-                    "the nodes' metrics report {} unavailable and {under} under-replicated ranges",
-                    sums.unavailable
-                ))
-                .cure("wait until the cluster has replicated them; metrics lag by up to 10 s")
-                .after_secs(15),
-            ]
-        }
+    };
+
+    // Under-replication is expected in single-replica mode and while dead nodes are removed. The
+    // gauges cannot show whether only the dead nodes' replicas are missing.
+    let under = if cx.single_replica() || cx.is_gone() { 0 } else { sums.under_replicated };
+    if sums.unavailable == 0 && under == 0 {
+        return Vec::new();
     }
+
+    let message = format!(
+        "the nodes' metrics report {} unavailable and {under} under-replicated ranges",
+        sums.unavailable
+    );
+    let cure = "wait until the cluster has replicated them; metrics lag by up to 10 s";
+    vec![Problem::new(message).cure(cure).after_secs(15)]
 }
 
 pub(super) fn fresh(cx: &Context<'_>) -> Vec<Problem> {
@@ -192,6 +199,7 @@ pub(super) fn fresh(cx: &Context<'_>) -> Vec<Problem> {
     if stale.is_empty() {
         return Vec::new();
     }
+
     let most = cx.policy.max_status_age.as_secs();
     vec![
         Problem::new(format!(

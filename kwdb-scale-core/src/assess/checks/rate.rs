@@ -14,21 +14,18 @@ const FULL_RANGE: u64 = 512 << 20;
 const SLOWDOWN: u64 = 10;
 
 pub(super) fn lowered(cx: &Context<'_>) -> Vec<Problem> {
-    let now = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
-    let lower = cx
-        .request
-        .operation
-        .extra_options()
-        .rate
-        .filter(|rate| cx.is_gone() && rate.bytes_per_second() < now);
-    let problem = |rate| {
-        Problem::new(format!(
-            "a rate of {rate}/s is below the current {}/s, and would slow down the repair",
-            size(now)
-        ))
-        .cure(format!("leave the rate out, or choose at least {}", size(now)))
-    };
-    Vec::from_iter(lower.map(problem))
+    let Some(rate) = cx.request.operation.extra_options().rate else { return Vec::new() };
+    let current = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
+    if !cx.is_gone() || rate.bytes_per_second() >= current {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "a rate of {rate}/s is below the current {}/s, and would slow down the repair",
+        size(current)
+    );
+    let cure = format!("leave the rate out, or choose at least {}", size(current));
+    vec![Problem::new(message).cure(cure)]
 }
 
 /// Returns the settings that the requested rate changes, each with the value that the operation will restore.
@@ -46,10 +43,10 @@ fn list(values: &[(&str, &str)]) -> String {
 
 pub(super) fn restored(cx: &Context<'_>) -> Vec<Problem> {
     let values = restored_values(cx);
-    Vec::from_iter(
-        (!values.is_empty())
-            .then(|| Problem::new(format!("the operation restores {} at its end", list(&values)))),
-    )
+    if values.is_empty() {
+        return Vec::new();
+    }
+    vec![Problem::new(format!("the operation restores {} at its end", list(&values)))]
 }
 
 pub(super) fn not_default(cx: &Context<'_>) -> Vec<Problem> {
@@ -73,26 +70,33 @@ pub(super) fn not_default(cx: &Context<'_>) -> Vec<Problem> {
 /// KWDB derives a copy's timeout from the rate. Time-series copies ignore the rate, so with a shorter timeout
 /// they could fail on every attempt.
 pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
-    let before = cx.obs.rate(REBALANCE_RATE);
-    cx.request.operation.extra_options().rate.filter(|rate| rate.bytes_per_second() > before)?;
+    let current_rate = cx.obs.rate(REBALANCE_RATE);
+    let requested_rate = cx.request.operation.extra_options().rate?;
+    if requested_rate.bytes_per_second() <= current_rate {
+        return None;
+    }
     let budget: SignedDuration = cx.obs.setting(TIME_BUDGET).known().copied()??.parse().ok()?;
-    let sizes = cx.details.and_then(|details| details.sizes.as_ref()?.known());
-    // Without range sizes, use the largest store as an upper bound.
-    let stores = || {
-        cx.obs
-            .nodes
-            .values()
-            .flat_map(|node| node.stores.values())
-            .filter_map(|store| store.status.used)
-            .max()
-    };
-    let largest =
-        sizes.and_then(|sizes| sizes.iter().filter_map(|row| row.largest_replica).max()).or_else(stores);
+
     // Double the size, because ranges grow during the operation.
-    let largest = largest.map_or(FULL_RANGE, |bytes| bytes.max(FULL_RANGE)).saturating_mul(2);
-    let minutes = (largest / before).saturating_mul(SLOWDOWN).div_ceil(60);
-    (minutes.saturating_mul(60) > budget.as_secs().unsigned_abs()).then(|| match minutes {
+    let largest = largest_replica_bytes(cx).unwrap_or(0).max(FULL_RANGE).saturating_mul(2);
+    let minutes = (largest / current_rate).saturating_mul(SLOWDOWN).div_ceil(60);
+    if minutes.saturating_mul(60) <= budget.as_secs().unsigned_abs() {
+        return None;
+    }
+
+    Some(match minutes {
         ..60 => format!("{minutes}m0s"),
         _ => format!("{}h{}m0s", minutes / 60, minutes % 60),
     })
+}
+
+fn largest_replica_bytes(cx: &Context<'_>) -> Option<u64> {
+    let sizes = cx.details.and_then(|details| details.sizes.as_ref()?.known());
+    if let Some(largest) = sizes.into_iter().flatten().filter_map(|row| row.largest_replica).max() {
+        return Some(largest);
+    }
+
+    // Without range sizes, use the largest store as an upper bound.
+    let stores = cx.obs.nodes.values().flat_map(|node| node.stores.values());
+    stores.filter_map(|store| store.status.used).max()
 }

@@ -10,7 +10,7 @@ use crate::topology::HostName;
 
 /// Returns the facts about `deploy.sh` on a host, if the host uses it.
 pub(super) fn of<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<ScriptFacts>> {
-    cx.obs.hosts.get(host)?.known()?.script.as_ref()
+    cx.host_facts(host)?.script.as_ref()
 }
 
 fn problem(message: String, evidence: impl IntoIterator<Item = String>, host: &HostName) -> Problem {
@@ -20,12 +20,11 @@ fn problem(message: String, evidence: impl IntoIterator<Item = String>, host: &H
 /// Returns `true` if `deploy.sh join` will create a new host's certificates from an archive of the cluster's
 /// CA that is already on the host. The script deletes any existing certificates.
 pub(super) fn makes_certificates(cx: &Context<'_>, host: &HostName) -> bool {
-    let script = of(cx, host).and_then(Fact::known);
-    let archive = script.filter(|s| s.archive == Some(true) && s.archive_fault.is_none());
-    match archive.and_then(|s| s.archive_authority.as_ref()) {
-        Some(Fact::Known(authority)) => authority::foreign(cx, authority).is_none(),
-        _ => false,
-    }
+    let Some(Fact::Known(script)) = of(cx, host) else { return false };
+    let Some(Fact::Known(fingerprint)) = &script.archive_authority else { return false };
+    script.archive == Some(true)
+        && script.archive_fault.is_none()
+        && authority::foreign(cx, fingerprint).is_none()
 }
 
 /// Like [`of`], but adds a problem to `found` and returns `None` if the facts are unknown.
@@ -50,15 +49,16 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
             let message = format!("deploy.sh join cannot add a node on host {host}");
             found.push(problem(message, hindered, host).cure("fix these problems"));
         }
+
         if script.archive == Some(false) && !authority::wanted(cx) {
             let message =
                 format!("host {host} does not have kaiwudb_certs.tar.gz, which deploy.sh join needs");
-            found.push(problem(message, [], host).cure(
-                format!(
-                    "request {}, or put kaiwudb_certs.tar.gz, with ca.crt and ca.key, where the script looks for it",
-                    Choice::ArchiveCertificates
-                ),
-            ).choices([Choice::ArchiveCertificates]));
+            let cure = format!(
+                "request {}, or put kaiwudb_certs.tar.gz, with ca.crt and ca.key, where the script looks \
+                 for it",
+                Choice::ArchiveCertificates
+            );
+            found.push(problem(message, [], host).cure(cure).choices([Choice::ArchiveCertificates]));
         }
         found.extend(archive(cx, host, script));
     }
@@ -69,7 +69,8 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
 /// An existing archive is always used and never replaced, even if the request asks for certificates.
 fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Problem> {
     let cure = if authority::wanted(cx) {
-        "move it away (installers before V3.1.0 leave one with the host's own CA there); the cluster's archive is then copied there"
+        "move it away (installers before V3.1.0 leave one with the host's own CA there); the cluster's \
+         archive is then copied there"
             .to_owned()
     } else {
         format!(
@@ -78,21 +79,15 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
         )
     };
     let choice = (!authority::wanted(cx)).then_some(Choice::ArchiveCertificates);
+
     if let Some(fault) = &script.archive_fault {
         let message = format!("deploy.sh join cannot make certificates from the archive on host {host}");
         return Some(problem(message, [fault.clone()], host).cure(cure).choices(choice));
     }
-    let own = match &cx.obs.authority {
-        Some(Fact::Known(facts)) if authority::wanted(cx) => Some(facts.fingerprint.as_str()),
-        _ => None,
-    };
+
     match script.archive_authority.as_ref()? {
         Fact::Known(fingerprint) => {
-            let other = match own {
-                Some(own) => (own != fingerprint).then(|| format!("the cluster's ({})", brief(own))),
-                None => authority::foreign(cx, fingerprint)
-                    .map(|(member, other)| format!("on host {member} ({})", brief(other))),
-            }?;
+            let other = describe_differing_ca(cx, fingerprint)?;
             let message = format!(
                 "the archive of certificates on host {host} belongs to another CA ({}) than {other}",
                 brief(fingerprint)
@@ -108,6 +103,19 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
     }
 }
 
+/// Describes the cluster's CA, if it is known and does not have this fingerprint.
+fn describe_differing_ca(cx: &Context<'_>, fingerprint: &str) -> Option<String> {
+    if authority::wanted(cx)
+        && let Some(Fact::Known(ca)) = &cx.obs.authority
+    {
+        return (ca.fingerprint != fingerprint)
+            .then(|| format!("the cluster's ({})", brief(&ca.fingerprint)));
+    }
+
+    let (member, other) = authority::foreign(cx, fingerprint)?;
+    Some(format!("on host {member} ({})", brief(other)))
+}
+
 /// Returns the reason why the certificate archive on a new host could not be read, if there is one.
 pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String> {
     let why = of(cx, host)?.known()?.archive_authority.as_ref()?.why_unknown()?;
@@ -116,8 +124,8 @@ pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String>
 
 /// The cure that configures a host, which `deploy.sh` installed, so that its node is decommissioned without
 /// the script.
-const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without install_dir and the other keys of deploy.sh, and with \
-    owner = \"systemd\"";
+const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without install_dir and the other \
+                         keys of deploy.sh, and with owner = \"systemd\"";
 
 /// Finds the reasons why `deploy.sh decommission` cannot mark exactly the leaving nodes.
 pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
@@ -125,6 +133,7 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) || cx.is_gone() {
         return Vec::new();
     }
+
     let mut found = Vec::new();
     for node in cx.leaving.iter().filter(|node| node.decommissioning != Fact::Known(true)) {
         let Some(host) = cx.hosts.host_of(node) else { continue };
@@ -135,16 +144,22 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
             let cure = format!("fix these problems, or {BY_KWBASE}");
             found.push(problem(message, script.unusable.iter().cloned(), host).cure(cure));
         }
+
         if let Some(name) = super::flags::required_name(cx) {
             let message = format!(
-                "deploy.sh decommission on host {host} cannot pass --cluster-name={name}, which the members require"
+                "deploy.sh decommission on host {host} cannot pass --cluster-name={name}, which the \
+                 members require"
             );
             found.push(problem(message, [], host).cure(BY_KWBASE));
         }
+
         let Some(address) = &script.address else { continue };
-        let at = |n: &&crate::observation::Node| n.sql_address.known().is_some_and(|a| a.host() == address);
-        let others: Vec<String> =
-            cx.staying.iter().copied().filter(|n| at(n)).map(|n| n.id.to_string()).collect();
+        let others: Vec<String> = cx
+            .staying
+            .iter()
+            .filter(|other| other.sql_address.known().is_some_and(|at| at.host() == address))
+            .map(|other| other.id.to_string())
+            .collect();
         if !others.is_empty() {
             let message = format!(
                 "deploy.sh decommission on host {host} would also mark {}: it marks every node at {address}",

@@ -15,7 +15,8 @@ pub(super) fn duplicates(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let message = format!(
-        "{DEDUP_RULE} is {rule}, so time-series rows that are written while their range moves can be doubled"
+        "{DEDUP_RULE} is {rule}, so time-series rows that are written while their range moves can be \
+         doubled"
     );
     vec![Problem::new(message).cure("stop the writers of time-series tables until no range moves any more")]
 }
@@ -27,8 +28,8 @@ pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let message = format!(
-        "on {release}, time-series ranges move only at KWDB's own pace, and those of a dropped database may never move, which stalls a \
-         removal"
+        "on {release}, time-series ranges move only at KWDB's own pace, and those of a dropped database \
+         may never move, which stalls a removal"
     );
     vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
 }
@@ -41,10 +42,11 @@ pub(super) fn dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let message = format!(
-        "ranges of a dropped time-series database have to move: {count}; a node that has never had their table cannot \
-         receive them, which stalls the removal"
+        "ranges of a dropped time-series database have to move: {count}; a node that has never had their \
+         table cannot receive them, which stalls the removal"
     );
-    let cure = "if it stalls, resume it when the job `GC for DROP DATABASE` has ended, `gc.ttlseconds` after the drop";
+    let cure = "if it stalls, resume it when the job `GC for DROP DATABASE` has ended, `gc.ttlseconds` \
+                after the drop";
     vec![Problem::new(message).cure(cure)]
 }
 
@@ -61,7 +63,7 @@ pub(super) fn kept_files(cx: &Context<'_>) -> Vec<Problem> {
     } else {
         "upgrade to V3.1.0 or newer, which can free that space on request"
     };
-    let message =
-        "the members keep the files of time-series ranges that leave them, so their disks stay full at first";
+    let message = "the members keep the files of time-series ranges that leave them, so their disks stay \
+                   full at first";
     vec![Problem::new(message).cure(cure)]
 }

@@ -6,7 +6,7 @@ use super::capacity::{PROJECTED, PROJECTED_PERMILLE, percent, still_there, store
 use super::machine::amount;
 use super::stores::OldDataOf;
 use crate::assess::disks::Disk;
-use crate::assess::flow::{Data, Load, series_replicas};
+use crate::assess::flow::{Data, Inflow, Load, series_replicas};
 use crate::assess::{Context, Member, Retry, SeriesDisk};
 use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
@@ -28,12 +28,20 @@ fn series_bytes(cx: &Context<'_>, node: &Node) -> u64 {
 /// Estimates the time-series data of a node whose host cannot be inspected, from the bytes per replica on the
 /// separate disks of the remaining members.
 fn like_its_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
-    cx.disks().of_series(node).err()?;
+    if cx.disks().of_series(node).is_ok() {
+        return None;
+    }
+
     let (peers, bytes): (Vec<&Node>, Vec<u64>) =
         cx.staying.iter().filter_map(|peer| Some((*peer, separate_bytes(cx, peer)?))).unzip();
-    let ranges = cx.obs.ranges.known().filter(|_| !peers.is_empty())?;
-    let each = bytes.into_iter().fold(0, u64::saturating_add).checked_div(series_replicas(ranges, &peers))?;
-    Some(each.saturating_mul(series_replicas(ranges, &[node])))
+    if peers.is_empty() {
+        return None;
+    }
+
+    let ranges = cx.obs.ranges.known()?;
+    let total = bytes.into_iter().fold(0, u64::saturating_add);
+    let per_replica = total.checked_div(series_replicas(ranges, &peers))?;
+    Some(per_replica.saturating_mul(series_replicas(ranges, &[node])))
 }
 
 fn series_load(cx: &Context<'_>, node: &Node) -> Load {
@@ -72,9 +80,14 @@ impl Target {
     /// Returns a problem if the disk has no room for `share` more bytes, which are a share of `what`.
     fn lacks_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
         let Self { disk, place, source, .. } = self;
-        let missing = disk.with(share).used.checked_sub(self.limit()).filter(|missing| *missing > 0)?;
+        let missing = disk.with(share).used.saturating_sub(self.limit());
+        if missing == 0 {
+            return None;
+        }
+
         let message = format!(
-            "the time-series disk of {owner} ({place}) has too little room for its share of {what}: {missing} bytes ({}) are missing",
+            "the time-series disk of {owner} ({place}) has too little room for its share of {what}: \
+             {missing} bytes ({}) are missing",
             amount(missing),
         );
         let evidence = format!(
@@ -95,10 +108,12 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
     if let Ok(Some(series)) = disks.of_series(node) {
         return (series.is_own || cx.has_series).then(|| Target::of(&series));
     }
+
     // KWDB stops placing replicas on a full store, so new nodes take the data that does not fit.
     if !cx.has_series || !cx.change.add.is_empty() {
         return None;
     }
+
     let (_, disk) = disks.of_stores(node).into_iter().next()?;
     let place = disks.first_store(node).map(|(host, directory)| format!("host {host}, {directory}"));
     Some(Target {
@@ -123,30 +138,39 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
     let separate = cx.leaving.iter().filter(|node| separate_bytes(cx, node).is_some());
     let stores = cx.leaving.iter().map(|node| store_load(cx, node));
     let all = cx.flow().inflow(stores.chain(separate.map(|node| series_load(cx, node))));
-    let problem = |node: &&Node| {
-        let target = target(cx, node)?;
+
+    let mut found = Vec::new();
+    for node in &cx.staying {
+        let Some(target) = target(cx, node) else { continue };
+        // A disk that also has a store receives every kind of data.
         let inflow = if target.is_shared { &all } else { &series };
+        found.extend(check_member_room(cx, node, &target, inflow));
+    }
+    found
+}
+
+fn check_member_room(cx: &Context<'_>, node: &Node, target: &Target, inflow: &Inflow<'_>) -> Option<Problem> {
+    let per_node = match inflow.onto(&Member::Node(node.id)).and_then(|share| share.expected) {
+        Some(bytes) => bytes,
         // Without time-series ranges, it is unknown where such data would go.
-        let may_receive = !cx.has_series && cx.change.add.is_empty() && !cx.is_gone();
-        let each = inflow
-            .onto(&Member::Node(node.id))
-            .and_then(|share| share.expected)
-            .or(may_receive.then_some(0))?;
-        let share = each.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
-        let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
-        // If the disk is already over the limit, adding nodes to reduce its share does not help.
-        let cure = match target.disk.used > target.limit() || !cx.change.add.is_empty() {
-            true => "free or add disk space there",
-            false => "free or add disk space there, scale out first, or replace instead",
-        };
-        let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
-        let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
-        let problem = target.lacks_room(&store, share, "the moved data")?;
-        Some(
-            problem.cure(cure).retry(retry).warn_if(target.is_shared && cx.is_gone() || relieves_members(cx)),
-        )
+        None if !cx.has_series && cx.change.add.is_empty() && !cx.is_gone() => 0,
+        None => return None,
     };
-    cx.staying.iter().filter_map(problem).collect()
+    let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
+    let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
+    let problem = target.lacks_room(&store, share, "the moved data")?;
+
+    // If the disk is already over the limit, adding nodes to reduce its share does not help.
+    let cure = if target.disk.used > target.limit() || !cx.change.add.is_empty() {
+        "free or add disk space there"
+    } else {
+        "free or add disk space there, scale out first, or replace instead"
+    };
+
+    let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
+    let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
+    let is_mild = (target.is_shared && cx.is_gone()) || relieves_members(cx);
+    Some(problem.cure(cure).retry(retry).warn_if(is_mild))
 }
 
 /// Finds members that could receive a time-series range although their disk is over the limit already. They need
@@ -162,7 +186,8 @@ pub(super) fn full_receivers(cx: &Context<'_>) -> Vec<Problem> {
             && series_replicas(ranges, &[node]) < all
         {
             problems.push(Problem::new(format!(
-                "the time-series disk of {} ({}) is over {} full, so time-series ranges move only at KWDB's own pace",
+                "the time-series disk of {} ({}) is over {} full, so time-series ranges move only at \
+                 KWDB's own pace",
                 node.id,
                 target.place,
                 percent(PROJECTED)
@@ -183,59 +208,60 @@ fn relieves_members(cx: &Context<'_>) -> bool {
 fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let disks = cx.disks();
     let series = disks.of_new_host(host).ok()?;
-    let after = cx.live_after();
+    let per_node = bytes_to_fit_on_new_host(cx, &series)?;
+    let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
+    let share = per_node.saturating_mul(disks.count_same(&series, new_disks));
+
+    let mut target = Target::of(&series);
+    let is_emptied = series.is_own
+        && cx.request.options.old_data == OldData::Delete
+        && OldDataOf::on(&cx.hosts, cx.request, host).is_some();
+    if is_emptied {
+        target.disk.used = 0;
+    }
+
+    let problem = target.lacks_room("the new node", share, "the data")?;
+    let retry = Retry::WhenFactChanges(format!("disk of host {host}"));
+    Some(problem.cure("free or add disk space there").retry(retry).warn_if(target.is_shared && cx.is_gone()))
+}
+
+/// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or else
+/// of the members. Returns `None` if the disk needs no check, or if there is no node to compare with.
+fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option<u64> {
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
+
     // KWDB stops placing replicas on a full store, and other members take the rest, unless every node needs
     // every range.
-    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS || !cx.has_series) {
+    if !series.is_own && (peers.is_empty() || cx.live_after() > MIN_MEMBERS || !cx.has_series) {
         return None;
     }
     if cx.leaving.is_empty() && !balances_series(cx) {
         return None;
     }
+
     if peers.is_empty() {
-        peers.extend(
-            cx.staying.iter().filter(|node| matches!(disks.of_series(node), Ok(Some(disk)) if disk.is_own)),
-        );
+        peers.extend(cx.staying.iter().filter(|node| cx.disks().has_own_series_disk(node)));
     }
-    let of_peer = |node: &&Node| match separate_bytes(cx, node) {
+    let peer_bytes = peers.iter().map(|node| match separate_bytes(cx, node) {
+        // The new node has one disk for what this peer keeps on two.
         Some(bytes) if !series.is_own => bytes.saturating_add(stored(node)),
         _ => series_bytes(cx, node),
-    };
-    let bytes = peers.iter().map(of_peer).fold(0, u64::saturating_add);
-    let each = cx.bytes_on_new_host(host, &peers, bytes)?;
-    let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
-    let mut target = Target::of(&series);
-    if series.is_own
-        && cx.request.options.old_data == OldData::Delete
-        && OldDataOf::on(&cx.hosts, cx.request, host).is_some()
-    {
-        target.disk.used = 0;
-    }
-    let problem = target.lacks_room(
-        "the new node",
-        each.saturating_mul(disks.count_same(&series, new_disks)),
-        "the data",
-    )?;
-    Some(
-        problem
-            .cure("free or add disk space there")
-            .retry(Retry::WhenFactChanges(format!("disk of host {host}")))
-            .warn_if(target.is_shared && cx.is_gone()),
-    )
+    });
+    cx.bytes_on_new_host(series.host, &peers, peer_bytes.fold(0, u64::saturating_add))
 }
 
 /// Returns `true` if KWDB moves time-series ranges to a new node although no node leaves.
 fn balances_series(cx: &Context<'_>) -> bool {
     let is_off =
         super::settings::is_off(cx, TS_REBALANCE) || cx.request.options.redistribution == Redistribution::Off;
-    cx.has_series && !cx.single_replica() && !is_off
+    cx.moves_series() && !is_off
 }
 
 /// Finds nodes whose time-series disk or data cannot be measured, if the cluster has such data or such disks.
 pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
     let disks = cx.disks();
     let mut found = Vec::new();
+
     // Nothing is read from a machine that is gone.
     let leaving = cx.leaving.iter().filter(|node| !cx.states_gone(node));
     let mut lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
@@ -249,13 +275,21 @@ pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
                 .cure("configure the hosts and make them reachable, or check the disks yourself"),
         );
     }
-    let uncounted = cx.leaving.iter().filter_map(|node| disks.of_series(node).ok()?).filter(|d| !d.is_own);
-    found.extend(uncounted.filter(|_| cx.has_series).map(|series| {
-        Problem::new(format!(
-            "how much time-series data leaves host {} is unknown: KWDB does not count {}, which shares the disk of a store",
-            series.host, series.directory
-        ))
-        .cure("measure that directory, and check that the remaining members have room for it")
-    }));
+
+    if cx.has_series {
+        for node in &cx.leaving {
+            if let Ok(Some(series)) = disks.of_series(node)
+                && !series.is_own
+            {
+                let message = format!(
+                    "how much time-series data leaves host {} is unknown: KWDB does not count {}, which \
+                     shares the disk of a store",
+                    series.host, series.directory
+                );
+                let cure = "measure that directory, and check that the remaining members have room for it";
+                found.push(Problem::new(message).cure(cure));
+            }
+        }
+    }
     found
 }

@@ -1,7 +1,7 @@
 //! Checks that a new node survives a logout and a reboot, and that the members can find each other afterwards.
 
 use super::Problem;
-use super::subjects::{is_installed_by, machines};
+use super::subjects::{Joining, is_installed_by, machines};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit};
@@ -58,53 +58,72 @@ pub(super) fn unit_disabled(cx: &Context<'_>) -> Vec<Problem> {
             Problem::new("no member's unit is enabled, so the cluster does not survive a reboot").cure(cure),
         ];
     }
-    let is_disabled = |unit: &Option<Unit>| unit.as_ref().is_some_and(|unit| unit.enabled == "disabled");
-    let disabled = machines(cx)
-        .into_iter()
-        .filter(|new| new.facts.by_service && new.machine.unit.known().is_some_and(is_disabled));
-    let problem = |host| {
-        Problem::new(format!("the unit that starts the node of host {host} is disabled, so the node would not start after a reboot"))
-            .cure("systemctl enable it there, unless that is wanted")
-    };
-    disabled.map(|new| problem(new.host)).collect()
+
+    let mut found = Vec::new();
+    for new in machines(cx) {
+        if new.facts.by_service
+            && let Fact::Known(Some(unit)) = &new.machine.unit
+            && unit.enabled == "disabled"
+        {
+            let host = new.host;
+            let message = format!(
+                "the unit that starts the node of host {host} is disabled, so the node would not \
+                 start after a reboot"
+            );
+            found.push(Problem::new(message).cure("systemctl enable it there, unless that is wanted"));
+        }
+    }
+    found
 }
 
 /// Finds new nodes that no service manager would run, although units run the members.
 pub(super) fn owner(cx: &Context<'_>) -> Vec<Problem> {
-    let (Some(config), Some((member, _))) = (cx.configuration(), member_units(&cx.hosts).next()) else {
-        return Vec::new();
-    };
-    let problem = |host: &HostName| {
-        let configured = config.hosts.get(host)?;
-        Some(match &configured.start_command {
-            None => Problem::new(format!("a unit runs the node of host {member}, but host {host} has no owner")).cure(format!(
-                "set owner = \"systemd\" for host {host}, and add --install if KWDB is not installed there; or set owner = \"quit\" \
-                 to run its node without a unit"
-            )),
-            Some(command) => {
-                Problem::new(format!("no unit runs the node of host {host}, so it will not come back after a reboot"))
-                    .cure(format!("start it then with: {command}"))
-                    .warn_if(true)
-            }
-        })
-    };
-    machines(cx)
-        .iter()
-        .filter(|new| !new.facts.by_service && !is_installed_by(cx.request, new.facts))
-        .filter_map(|new| problem(new.host))
-        .collect()
+    let Some(config) = cx.configuration() else { return Vec::new() };
+    let Some((member, _)) = member_units(&cx.hosts).next() else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for Joining { host, facts, .. } in machines(cx) {
+        if facts.by_service || is_installed_by(cx.request, facts) {
+            continue;
+        }
+        let Some(configured) = config.hosts.get(host) else { continue };
+
+        if let Some(command) = &configured.start_command {
+            let message =
+                format!("no unit runs the node of host {host}, so it will not come back after a reboot");
+            found.push(Problem::new(message).cure(format!("start it then with: {command}")).warn_if(true));
+        } else {
+            let message = format!("a unit runs the node of host {member}, but host {host} has no owner");
+            let cure = format!(
+                "set owner = \"systemd\" for host {host}, and add --install if KWDB is not installed \
+                 there; or set owner = \"quit\" to run its node without a unit"
+            );
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
+}
+
+/// Returns the joining hosts whose node runs neither in a service nor in a container.
+fn hosts_started_by_login<'a>(cx: &Context<'a>) -> impl Iterator<Item = Joining<'a>> {
+    machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside)
 }
 
 pub(super) fn logout(cx: &Context<'_>) -> Vec<Problem> {
-    let ours = machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside);
-    let problem = |host, user: &Fact<String>| {
-        Problem::new(format!("host {host} ends the processes of {user} at logout (KillUserProcesses=yes), and would end the node"))
-            .cure(format!("set owner = \"systemd\" for the host, or run loginctl enable-linger {user} there"))
-            .inspect(host)
-    };
-    ours.filter(|new| new.facts.setup.logout == Logout::Killed)
-        .map(|new| problem(new.host, &new.machine.user))
-        .collect()
+    let mut found = Vec::new();
+    for Joining { host, facts, machine } in hosts_started_by_login(cx) {
+        if facts.setup.logout == Logout::Killed {
+            let user = &machine.user;
+            let message = format!(
+                "host {host} ends the processes of {user} at logout (KillUserProcesses=yes), and \
+                 would end the node"
+            );
+            let cure =
+                format!("set owner = \"systemd\" for the host, or run loginctl enable-linger {user} there");
+            found.push(Problem::new(message).cure(cure).inspect(host));
+        }
+    }
+    found
 }
 
 /// Returns `true` if nodes mount their compressed time-series data, with `sudo` unless they run as root.
@@ -121,87 +140,104 @@ pub(super) fn may_mount(cx: &Context<'_>) -> Vec<Problem> {
     if !mounts_segments(cx.obs) {
         return Vec::new();
     }
-    let ours = machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside);
-    let problems = ours.filter(|new| new.machine.sudo != Fact::Known(true)).map(|new| {
-        let (host, user) = (new.host, &new.machine.user);
-        let problem = match new.machine.sudo.why_unknown() {
-            Some(why) => Problem::unknown(&format!("whether {user} can use sudo on host {host}"), why),
-            None => Problem::new(format!("{user} cannot use sudo without a password on host {host}")),
+
+    let mut found = Vec::new();
+    for Joining { host, machine, .. } in hosts_started_by_login(cx) {
+        let user = &machine.user;
+        let problem = match &machine.sudo {
+            Fact::Known(true) => continue,
+            Fact::Known(false) => {
+                Problem::new(format!("{user} cannot use sudo without a password on host {host}"))
+            }
+            Fact::Unknown(why) => {
+                Problem::unknown(&format!("whether {user} can use sudo on host {host}"), why)
+            }
         };
-        problem
-            .evidence([
-                "before V3.0.0, a node reads compressed time-series data only through sudo mount".to_owned()
-            ])
-            .cure("allow that user sudo without a password, as KWDB's installer does")
-            .inspect(host)
-            .warn_if(!cx.has_series)
-    });
-    problems.collect()
+
+        let reason = "before V3.0.0, a node reads compressed time-series data only through sudo mount";
+        let cure = "allow that user sudo without a password, as KWDB's installer does";
+        found.push(problem.evidence([reason.to_owned()]).cure(cure).inspect(host).warn_if(!cx.has_series));
+    }
+    found
 }
 
 /// Finds new nodes that would run as root on a store that another user owns. That user could not use the
 /// files afterwards.
 pub(super) fn store_owner(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for new in machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside) {
+    for new in hosts_started_by_login(cx) {
         if new.machine.user.known().is_none_or(|user| user != "root") {
             continue;
         }
-        for store in
-            new.facts.stores.iter().filter(|store| store.content != Fact::Known(StoreContent::Absent))
-        {
-            let directory =
-                new.machine.writable.iter().find(|w| w.directory == store.path.trim_end_matches('/'));
-            let Some(owner) =
-                directory.and_then(|w| Some(&w.rights.as_ref()?.owner)).filter(|owner| *owner != "root")
-            else {
-                continue;
-            };
-            found.push(
-                Problem::new(format!(
+
+        for store in &new.facts.stores {
+            let path = store.path.trim_end_matches('/');
+            if store.content != Fact::Known(StoreContent::Absent)
+                && let Some(directory) = new.machine.writable.iter().find(|dir| dir.directory == path)
+                && let Some(rights) = &directory.rights
+                && rights.owner != "root"
+            {
+                let owner = &rights.owner;
+                let message = format!(
                     "the node on host {} would run as root, but {} belongs to {owner}",
                     new.host, store.path
-                ))
-                .cure(format!("set owner = \"systemd\" or sudo = \"{owner}\" for the host"))
-                .inspect(new.host),
-            );
+                );
+                let cure = format!("set owner = \"systemd\" or sudo = \"{owner}\" for the host");
+                found.push(Problem::new(message).cure(cure).inspect(new.host));
+            }
         }
     }
     found
 }
 
 pub(super) fn broken_unit(cx: &Context<'_>) -> Vec<Problem> {
-    let broken = machines(cx).into_iter().filter(|new| new.facts.by_service && new.facts.setup.lacks_sysctl);
-    let problem = |host, unit: &str| {
-        Problem::new(format!("{unit} of host {host} cannot start: its ExecStartPre runs sudo without a program"))
-            .evidence([format!("KWDB's installer writes that into {UNIT} if sysctl is not on its PATH")])
-            .cure("write ExecStartPre=+/usr/sbin/sysctl -w vm.max_map_count=10000000 instead, and run systemctl daemon-reload")
-            .retry(Retry::WhenFactChanges(format!("{unit} of host {host}")))
+    let mut found = Vec::new();
+    for Joining { host, facts, machine } in machines(cx) {
+        if facts.by_service && facts.setup.lacks_sysctl {
+            let unit = machine.unit_name();
+            let message =
+                format!("{unit} of host {host} cannot start: its ExecStartPre runs sudo without a program");
+            let evidence = format!("KWDB's installer writes that into {UNIT} if sysctl is not on its PATH");
+            let cure = "write ExecStartPre=+/usr/sbin/sysctl -w vm.max_map_count=10000000 instead, and \
+                        run systemctl daemon-reload";
+            let retry = Retry::WhenFactChanges(format!("{unit} of host {host}"));
+            found.push(Problem::new(message).evidence([evidence]).cure(cure).retry(retry));
+        }
+    }
+    found
+}
+
+/// Describes where a member's `--join` is set, if it names only nodes that are not among the members `after`
+/// the change.
+fn locate_stale_join_list(cx: &Context<'_>, member: &Node, after: &[&Address]) -> Option<String> {
+    let host = cx.hosts.host_of(member)?;
+    let facts = cx.host_facts(host)?;
+    let join = &running_unit(facts)?.starts.as_ref()?.join;
+
+    let has_left = |address: &Address| {
+        !after.contains(&address) && cx.obs.nodes.values().any(|node| node.address.known() == Some(address))
     };
-    broken.map(|new| problem(new.host, new.machine.unit_name())).collect()
+    if join.is_empty() || !join.iter().all(has_left) {
+        return None;
+    }
+
+    let files = match facts.setup.join_files.as_slice() {
+        [] => facts.machine.as_deref()?.unit_name().to_owned(),
+        files => files.join(" and "),
+    };
+    Some(format!("{files} on host {host}"))
 }
 
 /// Finds members whose `--join` names only nodes that leave or have left.
 pub(super) fn join_lists(cx: &Context<'_>) -> Vec<Problem> {
     let new = cx.change.add.iter().filter_map(|host| Some(&cx.request.inventory.hosts.get(host)?.address));
     let after: Vec<&Address> = cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();
-    let has_left = |address: &Address| {
-        !after.contains(&address) && cx.obs.nodes.values().any(|n| n.address.known() == Some(address))
-    };
-    let stale = |node: &&Node| {
-        let host = cx.hosts.host_of(node)?;
-        let facts = cx.obs.hosts.get(host)?.known()?;
-        let join = &running_unit(facts)?.starts.as_ref()?.join;
-        let files = match facts.setup.join_files.as_slice() {
-            [] => facts.machine.as_deref()?.unit_name().to_owned(),
-            files => files.join(" and "),
-        };
-        (!join.is_empty() && join.iter().all(has_left)).then(|| format!("{files} on host {host}"))
-    };
-    let places: Vec<String> = cx.staying.iter().filter_map(stale).collect();
+    let places: Vec<String> =
+        cx.staying.iter().filter_map(|node| locate_stale_join_list(cx, node, &after)).collect();
     if places.is_empty() {
         return Vec::new();
     }
+
     let list: Vec<&str> = after.iter().take(JOIN_LIST).map(|address| address.as_str()).collect();
     vec![Problem::new("after the change, the --join of some members names no member").cure(format!(
         "write --join={} in {}, and run systemctl daemon-reload there; no restart is needed",

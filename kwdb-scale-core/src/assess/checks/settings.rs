@@ -13,34 +13,30 @@ use crate::version::Capabilities;
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
     let problems = known_or(&cx.obs.jobs, "which jobs run", |rows| {
-        let running: Vec<String> = rows
-            .iter()
-            .filter(|j| j.hinders())
-            .map(|j| {
-                let what = j.description.as_deref().unwrap_or("no description");
-                let one_line: String = what.split_whitespace().collect::<Vec<_>>().join(" ");
-                let short: String = one_line.chars().take(120).collect();
-                format!("{} {} ({}): {short}", j.job_type, j.job_id, j.status)
-            })
-            .collect();
+        let running: Vec<String> = rows.iter().filter(|job| job.hinders()).map(describe_job).collect();
         if running.is_empty() {
             return Vec::new();
         }
-        let cure = match rows.iter().any(JobRow::is_export) {
-            true => {
-                "wait for them to end, or CANCEL JOB <id>; an export ends with CANCEL QUERY (see SHOW CLUSTER QUERIES)"
-            }
-            false => "wait for them to end, or CANCEL JOB <id>",
+
+        let message = format!("unfinished jobs: {}", running.len());
+        let cure = if rows.iter().any(JobRow::is_export) {
+            "wait for them to end, or CANCEL JOB <id>; an export ends with CANCEL QUERY (see SHOW CLUSTER \
+             QUERIES)"
+        } else {
+            "wait for them to end, or CANCEL JOB <id>"
         };
-        vec![
-            Problem::new(format!("unfinished jobs: {}", running.len()))
-                .evidence(some(running, cx.policy.list_ranges))
-                .cure(cure)
-                .after_secs(60),
-        ]
+        vec![Problem::new(message).evidence(some(running, cx.policy.list_ranges)).cure(cure).after_secs(60)]
     });
+
     // A repair must not wait.
     problems.into_iter().map(|problem| problem.warn_if(cx.is_gone())).collect()
+}
+
+fn describe_job(job: &JobRow) -> String {
+    let description = job.description.as_deref().unwrap_or("no description");
+    let one_line = description.split_whitespace().collect::<Vec<_>>().join(" ");
+    let short: String = one_line.chars().take(120).collect();
+    format!("{} {} ({}): {short}", job.job_type, job.job_id, job.status)
 }
 
 pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
@@ -75,12 +71,20 @@ fn value<'a>(observation: &'a Observation, name: &str) -> Result<Option<&'a str>
 /// Refuses a plan that changes a setting of a read-only cluster. Such a cluster still moves replicas, but
 /// rejects changes to its settings.
 pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
-    let name = match cx.obs.setting(READ_ONLY) == Fact::Known(Some("true")) {
-        true if switches_rebalance_off(cx.obs, cx.request) == Ok(true) => TS_REBALANCE,
-        true if switches_repair_on(cx.obs, cx.request) == Ok(true) => TS_DEAD_REBALANCE,
-        true if cx.request.operation.extra_options().rate.is_some() => RECOVERY_RATE,
-        _ => return Vec::new(),
+    if cx.obs.setting(READ_ONLY) != Fact::Known(Some("true")) {
+        return Vec::new();
+    }
+
+    let name = if switches_rebalance_off(cx.obs, cx.request) == Ok(true) {
+        TS_REBALANCE
+    } else if switches_repair_on(cx.obs, cx.request) == Ok(true) {
+        TS_DEAD_REBALANCE
+    } else if cx.request.operation.extra_options().rate.is_some() {
+        RECOVERY_RATE
+    } else {
+        return Vec::new();
     };
+
     vec![
         Problem::new(format!("the plan has to change {name}, but the cluster setting {READ_ONLY} is true"))
             .cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))
@@ -101,47 +105,43 @@ pub(super) fn balancing_off(cx: &Context<'_>) -> Vec<Problem> {
     if found.is_empty() {
         return Vec::new();
     }
+
     let values = Vec::from_iter(found.iter().map(|(name, value)| format!("{name} = {value}"))).join(", ");
     let problem = Problem::new(format!(
         "a pause has switched balancing off, so new nodes get no share of the data: {values}"
     ));
-    vec![match cx.details.and_then(|details| details.paused_by.as_ref()) {
-        Some(id) => problem
-            .cure(format!("resume or undo the paused operation ({id})"))
-            .remedies([Remedy::Resume(id.clone()), Remedy::Undo(id.clone())]),
-        None => {
-            let resets =
-                Vec::from_iter(found.iter().map(|(name, _)| format!("RESET CLUSTER SETTING {name};")));
-            problem
-                .evidence(
-                    ["no journal here records that pause, so the earlier values are unknown".to_owned()],
-                )
-                .cure(format!(
-                    "resume or undo it where it was paused; if its journal is lost: {}",
-                    resets.join(" ")
-                ))
-        }
-    }]
+    if let Some(id) = cx.details.and_then(|details| details.paused_by.as_ref()) {
+        let cure = format!("resume or undo the paused operation ({id})");
+        return vec![problem.cure(cure).remedies([Remedy::Resume(id.clone()), Remedy::Undo(id.clone())])];
+    }
+
+    let resets = Vec::from_iter(found.iter().map(|(name, _)| format!("RESET CLUSTER SETTING {name};")));
+    let evidence = "no journal here records that pause, so the earlier values are unknown".to_owned();
+    let cure = format!("resume or undo it where it was paused; if its journal is lost: {}", resets.join(" "));
+    vec![problem.evidence([evidence]).cure(cure)]
 }
 
 pub(super) fn ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !paused_settings(cx).is_empty() {
         return Vec::new();
     }
+
     let consequence =
         "time-series ranges are not balanced onto the new node, which gets little or no such data";
     let cure = format!("SET CLUSTER SETTING {TS_REBALANCE} = true;");
-    match (is_off(cx, TS_REBALANCE), cx.request.options.redistribution) {
-        (true, _) => {
-            vec![Problem::new(format!("{TS_REBALANCE} is false: {consequence}")).cure(cure)]
-        }
-        (false, Redistribution::Off) => {
+    if is_off(cx, TS_REBALANCE) {
+        return vec![Problem::new(format!("{TS_REBALANCE} is false: {consequence}")).cure(cure)];
+    }
+
+    match cx.request.options.redistribution {
+        Redistribution::Off => {
             vec![Problem::new(format!("{TS_REBALANCE} is set to false as asked: {consequence}")).cure(cure)]
         }
-        (false, Redistribution::OffDuring) => vec![Problem::new(format!(
-            "{TS_REBALANCE} is false during the operation as asked: time-series ranges are balanced onto the new node only afterwards"
+        Redistribution::OffDuring => vec![Problem::new(format!(
+            "{TS_REBALANCE} is false during the operation as asked: time-series ranges are balanced onto \
+             the new node only afterwards"
         ))],
-        (false, Redistribution::Leave) => Vec::new(),
+        Redistribution::Leave => Vec::new(),
     }
 }
 
@@ -153,14 +153,17 @@ pub(crate) fn balances_series(observation: &Observation, request: &Request) -> b
 
 pub(super) fn ts_pace(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
-    let asks =
+    let is_hurried =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
     let is_affected = cx.moves_series() && balances_series(cx.obs, cx.request);
     let is_old = !Capabilities::of(cx.obs.version().known().copied()).reliable_series_moves;
-    Vec::from_iter((asks && is_affected && is_old).then(|| {
-        Problem::new("at the full pace, relational ranges fill the new node first, so it gets fewer time-series ranges")
-            .cure("use the default pace if time-series data is what needs to be spread")
-    }))
+    if !(is_hurried && is_affected && is_old) {
+        return Vec::new();
+    }
+
+    let message =
+        "at the full pace, relational ranges fill the new node first, so it gets fewer time-series ranges";
+    vec![Problem::new(message).cure("use the default pace if time-series data is what needs to be spread")]
 }
 
 pub(super) fn ts_dead_rebalance(cx: &Context<'_>) -> Vec<Problem> {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::Problem;
-use super::subjects::joining;
+use super::subjects::{comma_separated, joining};
 use crate::assess::disks::node_of;
 use crate::assess::safety::{
     Answer, IN_USE_CURE, KEEP_EXPORTS, KEEP_LAST_COPY, exports_message, last_copies, safe_to_move,
@@ -24,10 +24,12 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
         if facts.stores.is_empty() {
             found.push(Problem::new(format!("no store directory of host {host} is known")));
         }
+
         let old = OldDataOf::on(&cx.hosts, cx.request, host);
         if let Some(old) = &old {
             found.extend(refusals(cx, host, old, cx.request.options.old_data));
         }
+
         for store in &facts.stores {
             match &store.content {
                 Fact::Known(StoreContent::Absent | StoreContent::Empty) => {}
@@ -52,29 +54,34 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds running members that could not restart, because their store lacks the file with the start mode.
 pub(super) fn startable(cx: &Context<'_>) -> Vec<Problem> {
-    let lacks = |node: &Node| {
-        let host = cx.hosts.host_of(node)?;
-        let store = cx.obs.hosts.get(host)?.known()?.stores.first()?;
-        let is_its = store.advertised.known()?.as_ref()? == node.address.known()?;
-        (is_its && store.content.known()?.lacks_start_mode()).then_some((host, &store.path))
-    };
     let mode = cx.mode.known().map_or("the start mode", |mode| mode.as_str());
-    let members = cx.obs.of_class(NodeClass::Member);
-    let found = members.filter_map(|node| {
-        lacks(node).map(|(host, path)| {
-            Problem::new(format!(
-                "{} on host {host} will not start again: {path} has no {START_MODE}",
-                node.id
-            ))
-            .cure(format!("write '{mode}' into that file, without a line break"))
-        })
-    });
-    found.collect()
+
+    let mut found = Vec::new();
+    for node in cx.obs.of_class(NodeClass::Member) {
+        if let Some((host, store)) = own_first_store(cx, node)
+            && store.content.known().is_some_and(StoreContent::lacks_start_mode)
+        {
+            let path = &store.path;
+            let message =
+                format!("{} on host {host} will not start again: {path} has no {START_MODE}", node.id);
+            let cure = format!("write '{mode}' into that file, without a line break");
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
+}
+
+/// Returns the host of a node and its first store, if that store has the node's address in it.
+fn own_first_store<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, &'a StoreFacts)> {
+    let host = cx.hosts.host_of(node)?;
+    let store = cx.host_facts(host)?.stores.first()?;
+    let advertised = store.advertised.known()?.as_ref()?;
+    (node.address.known() == Some(advertised)).then_some((host, store))
 }
 
 /// Reports the exports on the hosts of leaving nodes. A decommission moves only replicas.
 pub(super) fn exports(cx: &Context<'_>) -> Vec<Problem> {
-    let hosts = cx.leaving.iter().filter_map(|node| cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known());
+    let hosts = cx.leaving.iter().filter_map(|node| cx.host_facts(cx.hosts.host_of(node)?));
     let mut found = Vec::new();
     for facts in hosts {
         // On a lost machine, report only known exports. Unknown ones are expected.
@@ -97,7 +104,7 @@ fn belongs_to_node(host: &HostName, store: &StoreFacts, node: &Node) -> Problem 
 /// Returns a problem if a node is running on a host's directories. It may be a member, even if the address in
 /// its store matches none.
 fn used_by_running_node(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
-    let users = cx.obs.hosts.get(host)?.known()?.users.known()?;
+    let users = cx.host_facts(host)?.users.known()?;
     let node = users.iter().find(|user| user.lives_on_it())?;
     let problem = Problem::new(format!("{path} of host {host} is in use by {node}")).cure(IN_USE_CURE);
     Some(problem.retry(Retry::WhenFactChanges(format!("store of host {host}"))))
@@ -114,6 +121,7 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     let Some(foreign_entries) = foreign_entries(cx, host, store, names) else {
         return only_foreign_files(host, store, names);
     };
+
     let mut what = vec![format!("found: {}", first_names(names))];
     if !foreign_entries.is_empty() {
         what.push(format!("not KWDB's files: {}", first_names(&foreign_entries)));
@@ -122,20 +130,28 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     if !below.is_empty() {
         what.push(format!("mounted below it: {}", first_names(&below)));
     }
-    // Suggest only an option that would not be refused itself.
-    let clears =
-        |fate| OldDataOf::there(&cx.hosts, host).is_some_and(|old| refusals(cx, host, &old, fate).is_empty());
-    let methods = [(OldData::MoveAside, Choice::MoveOldData), (OldData::Delete, Choice::DeleteOldData)];
-    let choice = methods.into_iter().find(|(fate, _)| clears(*fate)).map(|(_, choice)| choice);
+
+    let choice = allowed_clearing_choice(cx, host);
     let how = match choice {
         Some(choice) => format!("if its data is no longer needed, {choice}"),
-        None => "find out whose data it is; clear the directory yourself if it is no longer needed, or name an empty one".to_owned(),
+        None => "find out whose data it is; clear the directory yourself if it is no longer needed, or name \
+                 an empty one"
+            .to_owned(),
     };
     Problem::new(format!("store {} of host {host} holds a node's files", store.path))
         .evidence(what)
         .cure(format!("a node can only rejoin as a new one: {how}"))
         .choices(choice)
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
+}
+
+/// Returns a way to clear a host's old data that would not be refused. Prefers moving it aside.
+fn allowed_clearing_choice(cx: &Context<'_>, host: &HostName) -> Option<Choice> {
+    let old = OldDataOf::there(&cx.hosts, host)?;
+    if refusals(cx, host, &old, OldData::MoveAside).is_empty() {
+        return Some(Choice::MoveOldData);
+    }
+    refusals(cx, host, &old, OldData::Delete).is_empty().then_some(Choice::DeleteOldData)
 }
 
 /// Returns the entries of a store that are not KWDB's files, or `None` if it has no KWDB files at all.
@@ -227,17 +243,23 @@ fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldDat
     if is_by_hand {
         return found;
     }
+
     found.extend(old.in_use.iter().filter_map(|store| odd_names(host, store)).map(retry));
     found.extend(objections(cx, host, old));
+
     let (other, instead) = match fate {
         OldData::Delete => (OldData::MoveAside, Choice::MoveOldData),
         OldData::MoveAside | OldData::Refuse => (OldData::Delete, Choice::DeleteOldData),
     };
     let is_offered = found.is_empty() && method_obstacles(cx, host, old, other).is_empty();
-    found.extend(method_obstacles(cx, host, old, fate).into_iter().map(|(message, by_hand)| {
-        let cure = if is_offered { format!("{by_hand}, or {instead}") } else { by_hand.to_owned() };
-        retry(Problem::new(message).cure(cure).choices(is_offered.then_some(instead)))
-    }));
+    for (message, by_hand) in method_obstacles(cx, host, old, fate) {
+        let problem = if is_offered {
+            Problem::new(message).cure(format!("{by_hand}, or {instead}")).choices([instead])
+        } else {
+            Problem::new(message).cure(by_hand)
+        };
+        found.push(retry(problem));
+    }
     found
 }
 
@@ -246,32 +268,9 @@ fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldDat
 fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     if old.nodes.is_empty() {
-        let mut paths = Vec::new();
-        for store in &old.in_use {
-            let of_member = node_of(cx.obs, store).map(|node| belongs_to_node(host, store, node));
-            if let Some(problem) = of_member.or_else(|| used_by_running_node(cx, host, &store.path)) {
-                found.push(problem);
-                continue;
-            }
-            match &store.content {
-                Fact::Known(StoreContent::InUse(names))
-                    if foreign_entries(cx, host, store, names).is_none() =>
-                {
-                    found.push(only_foreign_files(host, store, names));
-                }
-                _ => paths.push(store.path.as_str()),
-            }
-        }
-        if !paths.is_empty() {
-            found.push(
-                Problem::new(format!(
-                    "{} of host {host} holds a node's files, but no removed node had its address, so their owner is unknown",
-                    paths.join(", ")
-                ))
-                .cure("find out whose data it is, and clear the directory yourself if it is no longer needed"),
-            );
-        }
+        found.extend(ownership_problems(cx, host, old));
     }
+
     for path in old.in_use.iter().map(|store| &store.path).filter(|path| !may_be_cleared(path)) {
         found.push(
             Problem::new(format!(
@@ -280,7 +279,9 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
             .cure("give the node a directory of its own"),
         );
     }
-    for (path, real) in old.in_use.iter().filter_map(|store| Some((&store.path, store.leads_to.as_ref()?))) {
+
+    for StoreFacts { path, leads_to, .. } in &old.in_use {
+        let Some(real) = leads_to else { continue };
         found.push(
             Problem::new(format!(
                 "{path} of host {host} leads to {real}; the target of a link is never cleared"
@@ -291,19 +292,52 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
     found
 }
 
+/// Reports whose data each store holds, for a host whose address no removed node had.
+fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
+    let mut found = Vec::new();
+    let mut ownerless = Vec::new();
+    for store in &old.in_use {
+        if let Some(node) = node_of(cx.obs, store) {
+            found.push(belongs_to_node(host, store, node));
+        } else if let Some(problem) = used_by_running_node(cx, host, &store.path) {
+            found.push(problem);
+        } else if let Fact::Known(StoreContent::InUse(names)) = &store.content
+            && foreign_entries(cx, host, store, names).is_none()
+        {
+            found.push(only_foreign_files(host, store, names));
+        } else {
+            ownerless.push(store.path.as_str());
+        }
+    }
+
+    if !ownerless.is_empty() {
+        let message = format!(
+            "{} of host {host} holds a node's files, but no removed node had its address, so their owner \
+             is unknown",
+            ownerless.join(", ")
+        );
+        let cure = "find out whose data it is, and clear the directory yourself if it is no longer needed";
+        found.push(Problem::new(message).cure(cure));
+    }
+    found
+}
+
 /// Returns a problem if a store has file names that a plan cannot record exactly.
 fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     let Fact::Known(StoreContent::InUse(names)) = &store.content else { return None };
     let odd: Vec<String> =
         names.iter().filter(|n| n.contains(['\\', char::REPLACEMENT_CHARACTER])).cloned().collect();
-    (!odd.is_empty()).then(|| {
-        Problem::new(format!(
-            "{} of host {host} has file names that are not plain text, so they cannot be compared with your consent: {}",
-            store.path,
-            first_names(&odd)
-        ))
-        .cure("move them away by hand")
-    })
+    if odd.is_empty() {
+        return None;
+    }
+
+    let message = format!(
+        "{} of host {host} has file names that are not plain text, so they cannot be compared with your \
+         consent: {}",
+        store.path,
+        first_names(&odd)
+    );
+    Some(Problem::new(message).cure("move them away by hand"))
 }
 
 /// Converts the objections of [`may_be_wiped`] to problems.
@@ -321,7 +355,7 @@ fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Pro
 /// it.
 fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
     let answer = safe_to_move(cx.obs, &old.ids());
-    match cx.obs.hosts.get(host).and_then(Fact::known) {
+    match cx.host_facts(host) {
         Some(facts) => answer.with_users(cx.obs, facts),
         None => answer,
     }
@@ -334,46 +368,56 @@ fn method_obstacles(
     old: &OldDataOf<'_>,
     fate: OldData,
 ) -> Vec<(String, &'static str)> {
-    let mut found = Vec::new();
     if fate == OldData::Delete {
-        found.extend(
-            last_copies(cx.obs, cx.details, &old.ids()).into_iter().map(|message| (message, KEEP_LAST_COPY)),
-        );
-        let exports = cx.obs.hosts.get(host).and_then(Fact::known).map(HostFacts::exports);
-        for (path, why_unknown) in exports.unwrap_or_default() {
-            if old.in_use.iter().any(|store| Path::new(&path).starts_with(&store.path)) {
-                found.push((exports_message(host, &path, why_unknown), KEEP_EXPORTS));
-            }
+        delete_obstacles(cx, host, old)
+    } else {
+        old.in_use.iter().filter_map(|store| move_obstacle(cx, host, store)).collect()
+    }
+}
+
+fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<(String, &'static str)> {
+    let mut found = Vec::new();
+    for message in last_copies(cx.obs, cx.details, &old.ids()) {
+        found.push((message, KEEP_LAST_COPY));
+    }
+
+    for (path, why_unknown) in cx.host_facts(host).map(HostFacts::exports).unwrap_or_default() {
+        if old.in_use.iter().any(|store| Path::new(&path).starts_with(&store.path)) {
+            found.push((exports_message(host, &path, why_unknown), KEEP_EXPORTS));
         }
     }
-    for store in &old.in_use {
-        let (path, Fact::Known(StoreContent::InUse(names))) = (&store.path, &store.content) else { continue };
-        if fate == OldData::Delete {
-            let foreign: Vec<&str> =
-                names.iter().filter(|n| is_foreign(cx.obs, host, path, n)).map(String::as_str).collect();
-            if !foreign.is_empty() {
-                let message = format!(
-                    "{path} of host {host} has files that are not KWDB's, which would be deleted: {}",
-                    foreign.join(", ")
-                );
-                found.push((message, "move it away by hand"));
-            }
-        } else if is_mounted(cx.obs, host, store) {
-            let message =
-                format!("{path} of host {host} is a mount point, and cannot be moved aside as a whole");
-            found.push((message, "clear it yourself once it is unused"));
-        } else if store.unmovable {
-            let above = match path.trim_end_matches('/').rsplit_once('/') {
-                Some((above, _)) if !above.is_empty() => above,
-                _ => "/",
-            };
+
+    for StoreFacts { path, content, .. } in &old.in_use {
+        let Fact::Known(StoreContent::InUse(names)) = content else { continue };
+        let foreign = Vec::from_iter(names.iter().filter(|name| is_foreign(cx.obs, host, path, name)));
+        if !foreign.is_empty() {
             let message = format!(
-                "{path} of host {host} cannot be moved aside: the login has no write permission in {above}"
+                "{path} of host {host} has files that are not KWDB's, which would be deleted: {}",
+                comma_separated(foreign)
             );
-            found.push((message, "let commands run as root there (sudo), or move it by hand"));
+            found.push((message, "move it away by hand"));
         }
     }
     found
+}
+
+fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Option<(String, &'static str)> {
+    let path = &store.path;
+    if is_mounted(cx.obs, host, store) {
+        let message = format!("{path} of host {host} is a mount point, and cannot be moved aside as a whole");
+        return Some((message, "clear it yourself once it is unused"));
+    }
+    if !store.unmovable {
+        return None;
+    }
+
+    let above = match path.trim_end_matches('/').rsplit_once('/') {
+        Some((above, _)) if !above.is_empty() => above,
+        _ => "/",
+    };
+    let message =
+        format!("{path} of host {host} cannot be moved aside: the login has no write permission in {above}");
+    Some((message, "let commands run as root there (sudo), or move it by hand"))
 }
 
 /// Returns `true` if the entry `name` of a store is not one of KWDB's files. Always `false` in a separate
@@ -405,18 +449,21 @@ fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<P
         return Some(Problem::unknown(&format!("what is mounted below {path} of host {host}"), why));
     }
     let places: Vec<String> = store.mounted_below().map(str::to_owned).collect();
+    if places.is_empty() {
+        return None;
+    }
+
     let why = match fate {
         OldData::Delete => "what is mounted below it cannot be deleted",
         OldData::MoveAside | OldData::Refuse => {
-            "what is mounted below it would be moved along, and be over the new node's files after the next boot"
+            "what is mounted below it would be moved along, and be over the new node's files after the \
+             next boot"
         }
     };
-    (!places.is_empty()).then(|| {
-        Problem::new(format!("{path} of host {host} must not be cleared: {why}: {}", first_names(&places))).cure(
-            "find out whose data that is, then unmount it and remove it from /etc/fstab; put a separate time-series disk outside the \
-             store (ts_store)",
-        )
-    })
+    let message = format!("{path} of host {host} must not be cleared: {why}: {}", first_names(&places));
+    let cure = "find out whose data that is, then unmount it and remove it from /etc/fstab; put a \
+                separate time-series disk outside the store (ts_store)";
+    Some(Problem::new(message).cure(cure))
 }
 
 /// Returns `true` if a directory may ever be cleared. Its path must be absolute, without `.` or `..`, at
@@ -440,16 +487,15 @@ fn may_be_cleared(path: &str) -> bool {
         "/var/lock",
         "/var/empty",
     ];
+
     let path = path.trim_end_matches('/');
     let Some(rest) = path.strip_prefix('/') else { return false };
     let parts: Vec<&str> = rest.split('/').collect();
-    let straight = parts.iter().all(|p| !p.is_empty() && *p != "." && *p != "..");
-    let home = parts.first() == Some(&"home") && parts.len() < 3;
-    straight
-        && parts.len() >= 2
-        && !home
-        && parts.first().is_some_and(|first| !SHARED.contains(first))
-        && !NOT_ITSELF.contains(&path)
+
+    let is_normalized = parts.iter().all(|part| !matches!(*part, "" | "." | ".."));
+    let is_home = parts.first() == Some(&"home") && parts.len() < 3;
+    let is_in_system_tree = parts.first().is_some_and(|first| SHARED.contains(first));
+    is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !NOT_ITSELF.contains(&path)
 }
 
 pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
@@ -460,26 +506,22 @@ pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
         if !refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
             continue;
         }
-        let ids = old.ids();
+
+        let origin = match old.ids().as_slice() {
+            [] => "lies".to_owned(),
+            nodes => format!("{} left", crate::topology::ids(nodes)),
+        };
         let fate = match cx.request.options.old_data {
             OldData::Delete => "is deleted",
             OldData::MoveAside | OldData::Refuse => "is moved aside",
         };
-        let lines = old.in_use.iter().map(|store| match &store.content {
+        let message = format!("what {origin} on host {host} {fate} before the new node starts");
+
+        let contents = old.in_use.iter().map(|store| match &store.content {
             Fact::Known(StoreContent::InUse(names)) => format!("{}: {}", store.path, first_names(names)),
             _ => store.path.clone(),
         });
-        found.push(
-            Problem::new(format!(
-                "what {} on host {host} {fate} before the new node starts",
-                if ids.is_empty() {
-                    "lies".to_owned()
-                } else {
-                    format!("{} left", crate::topology::ids(&ids))
-                }
-            ))
-            .evidence(lines.chain(may_be_wiped(cx, host, &old).evidence)),
-        );
+        found.push(Problem::new(message).evidence(contents).evidence(may_be_wiped(cx, host, &old).evidence));
     }
     found
 }

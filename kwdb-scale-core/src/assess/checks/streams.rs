@@ -18,15 +18,20 @@ fn problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
         Fact::Unknown(why) => Some(Problem::unknown("whether a stream is enabled", why)),
         Fact::Known(streams) => enabled_streams(streams).map(|message| {
             Problem::new(message).evidence([
-                "a stream does not capture rows that are inserted through a new node, and it ends when a node stops".to_owned(),
+                "a stream does not capture rows that are inserted through a new node, and it ends \
+                 when a node stops"
+                    .to_owned(),
             ])
         }),
     }
 }
 
 pub(super) fn refused(cx: &Context<'_>) -> Vec<Problem> {
-    let streams =
-        cx.details.and_then(|d| d.streams.as_ref()).filter(|_| !ignores_streams(&cx.request.operation));
+    if ignores_streams(&cx.request.operation) {
+        return Vec::new();
+    }
+
+    let streams = cx.details.and_then(|details| details.streams.as_ref());
     Vec::from_iter(streams.and_then(problem).map(|problem| problem.cure(refused_stream_cure())))
 }
 

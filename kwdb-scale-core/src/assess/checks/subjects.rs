@@ -9,7 +9,7 @@ use crate::topology::HostName;
 
 /// Returns the facts of the joining hosts that could be inspected.
 pub(super) fn joining<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
-    cx.change.add.iter().filter_map(|host| Some((host, cx.obs.hosts.get(host)?.known()?))).collect()
+    cx.change.add.iter().filter_map(|host| Some((host, cx.host_facts(host)?))).collect()
 }
 
 /// A joining host, with the facts of its machine.
@@ -23,7 +23,7 @@ pub(super) struct Joining<'a> {
 /// Returns the joining hosts whose machines could be inspected.
 pub(super) fn machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     let all = cx.change.add.iter().filter_map(|host| {
-        let facts = cx.obs.hosts.get(host)?.known()?;
+        let facts = cx.host_facts(host)?;
         Some(Joining { host, facts, machine: facts.machine.as_deref()? })
     });
     all.collect()
@@ -51,6 +51,10 @@ pub(super) fn name(node: &Node) -> String {
         Some(address) => format!("{} at {address}", node.id),
         None => node.id.to_string(),
     }
+}
+
+pub(super) fn comma_separated(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the cure for a failed inspection. It is generic, because the finding already contains the error.

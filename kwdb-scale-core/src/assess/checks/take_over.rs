@@ -12,24 +12,8 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.operation.takes_over() {
         return Vec::new();
     }
-    let (mut found, live) = (Vec::new(), cx.adopted_and_up());
-    let members =
-        cx.obs.nodes.values().filter(|node| matches!(node.class, NodeClass::Member | NodeClass::Dead));
-    let down =
-        Vec::from_iter(members.filter(|node| node.is_healthy() == Fact::Known(false)).map(|node| node.id));
-    if !down.is_empty() && !live.is_empty() {
-        let are = if down.len() == 1 { "is" } else { "are" };
-        found.push(
-            Problem::new(format!(
-                "recommission {} first: {} {are} down, and the mark can make KWDB drop live replicas",
-                ids(&live),
-                ids(&down)
-            ))
-            .cure("recommission now, and plan an ordinary scale-in when all members are up")
-            .remedies([Remedy::Recommission(live)])
-            .retry(Retry::WhenFactChanges(format!("liveness of {}", ids(&down)))),
-        );
-    }
+
+    let mut found = Vec::from_iter(members_down_problem(cx));
     for node in &cx.leaving {
         if node.class == NodeClass::Member {
             found.push(
@@ -38,14 +22,42 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
             );
         } else if cx.adopts(node) && is_down(cx.obs, node) {
             found.push(
-                Problem::new(format!("{} is marked and down, and only a live node can be taken over", name(node)))
-                    .cure("restart it with its existing store; if its machine will not come back, remove it with --gone")
-                    .remedies(gone::remedies(cx))
-                    .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
+                Problem::new(format!(
+                    "{} is marked and down, and only a live node can be taken over",
+                    name(node)
+                ))
+                .cure(
+                    "restart it with its existing store; if its machine will not come back, remove it \
+                     with --gone",
+                )
+                .remedies(gone::remedies(cx))
+                .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             );
         }
     }
     found
+}
+
+/// Returns a problem if a live node is marked while a member is down.
+fn members_down_problem(cx: &Context<'_>) -> Option<Problem> {
+    let live = cx.adopted_and_up();
+    let members =
+        cx.obs.nodes.values().filter(|node| matches!(node.class, NodeClass::Member | NodeClass::Dead));
+    let down =
+        Vec::from_iter(members.filter(|node| node.is_healthy() == Fact::Known(false)).map(|node| node.id));
+    if down.is_empty() || live.is_empty() {
+        return None;
+    }
+
+    let are = if down.len() == 1 { "is" } else { "are" };
+    let message = format!(
+        "recommission {} first: {} {are} down, and the mark can make KWDB drop live replicas",
+        ids(&live),
+        ids(&down)
+    );
+    let cure = "recommission now, and plan an ordinary scale-in when all members are up";
+    let retry = Retry::WhenFactChanges(format!("liveness of {}", ids(&down)));
+    Some(Problem::new(message).cure(cure).remedies([Remedy::Recommission(live)]).retry(retry))
 }
 
 /// Takes a `cure` that adds nodes, and for a take-over prefixes it with a recommission, because no node may
@@ -58,15 +70,18 @@ pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
 }
 
 pub(super) fn settings(cx: &Context<'_>) -> Vec<Problem> {
-    let (Fact::Known(settings), true) = (&cx.obs.settings, cx.request.operation.takes_over()) else {
+    if !cx.request.operation.takes_over() {
         return Vec::new();
-    };
+    }
+    let Fact::Known(settings) = &cx.obs.settings else { return Vec::new() };
+
     let version = cx.obs.version().known().copied();
     let changed = settings.iter().filter(|(name, value)| !is_default(name, value, version));
     let changed = Vec::from_iter(changed.map(|(name, value)| format!("{name} = {value}")));
     if changed.is_empty() {
         return Vec::new();
     }
+
     vec![
         Problem::new(format!(
             "an earlier operation may have changed these settings, which differ from their defaults: {}",

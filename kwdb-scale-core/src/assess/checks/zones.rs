@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::subjects::name;
+use super::subjects::{comma_separated, name};
 use super::{Problem, gone, known_or};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
@@ -21,42 +21,47 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
-    let (live, counted) = (cx.live_after(), cx.counted_after());
-    known_or(&cx.zones, "the list of zones", |zones| {
-        let mut found = Vec::new();
-        let mut short = Vec::new();
-        for zone in zones.iter() {
-            match &zone.num_replicas {
-                Fact::Unknown(why) => {
-                    found.push(Problem::unknown(&format!("the factor of {}", zone.target), why));
-                }
-                Fact::Known(factor) => {
-                    let need = needed(*factor, counted);
-                    if usize::try_from(need).unwrap_or(usize::MAX) > live {
-                        short.push(format!("{}: num_replicas = {factor}, needs {need}", zone.target));
-                    }
+    let zones = match &cx.zones {
+        Fact::Known(zones) => zones,
+        Fact::Unknown(why) => return vec![Problem::unknown("the list of zones", why)],
+    };
+
+    let live = cx.live_after();
+    let counted = cx.counted_after();
+    let mut found = Vec::new();
+    let mut short = Vec::new();
+    for zone in zones.iter() {
+        match &zone.num_replicas {
+            Fact::Unknown(why) => {
+                found.push(Problem::unknown(&format!("the factor of {}", zone.target), why));
+            }
+            Fact::Known(factor) => {
+                let need = needed(*factor, counted);
+                if usize::try_from(need).unwrap_or(usize::MAX) > live {
+                    short.push(format!("{}: num_replicas = {factor}, needs {need}", zone.target));
                 }
             }
         }
-        if !short.is_empty() {
-            let message =
-                format!("zones that need more replicas than {live} live members can hold: {}", short.len());
-            found.push(
-                Problem::new(message)
-                    .evidence(short)
-                    .evidence([format!("the allocator would count {counted} members")])
-                    .cure(match cx.is_gone() {
-                        true => gone::replace(cx),
-                        false => {
-                            super::take_over::recommission_first(cx, "scale out first, or replace instead")
-                        }
-                    })
-                    .remedies(gone::too_few(cx))
-                    .retry(Retry::WhenFactChanges("number of live members".to_owned())),
-            );
-        }
-        found
-    })
+    }
+    if short.is_empty() {
+        return found;
+    }
+
+    let message = format!("zones that need more replicas than {live} live members can hold: {}", short.len());
+    let cure = if cx.is_gone() {
+        gone::replace(cx)
+    } else {
+        super::take_over::recommission_first(cx, "scale out first, or replace instead")
+    };
+    found.push(
+        Problem::new(message)
+            .evidence(short)
+            .evidence([format!("the allocator would count {counted} members")])
+            .cure(cure)
+            .remedies(gone::too_few(cx))
+            .retry(Retry::WhenFactChanges("number of live members".to_owned())),
+    );
+    found
 }
 
 /// Lists the zones whose required number of replicas changes, as
@@ -66,22 +71,24 @@ fn changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
     if cx.single_replica() {
         return Vec::new();
     }
-    let (before, after) = (cx.counted_before(), cx.counted_after());
-    zones
-        .iter()
-        .filter_map(|zone| {
-            let factor = *zone.num_replicas.known()?;
-            let (was, will) = (needed(factor, before), needed(factor, after));
-            differs(was, will).then(|| {
-                format!(
-                    "{}: {was} → {will} replicas, tolerates {} → {} failures",
-                    zone.target,
-                    tolerates(was),
-                    tolerates(will)
-                )
-            })
-        })
-        .collect()
+
+    let before = cx.counted_before();
+    let after = cx.counted_after();
+    let mut lines = Vec::new();
+    for zone in zones.iter() {
+        let Fact::Known(factor) = zone.num_replicas else { continue };
+        let was = needed(factor, before);
+        let will = needed(factor, after);
+        if differs(was, will) {
+            lines.push(format!(
+                "{}: {was} → {will} replicas, tolerates {} → {} failures",
+                zone.target,
+                tolerates(was),
+                tolerates(will)
+            ));
+        }
+    }
+    lines
 }
 
 pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
@@ -100,15 +107,20 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
 /// Describes how long ranges take to drop their surplus replicas. The operation must keep running during that
 /// time, to react if a node fails.
 fn guarded_phase(cx: &Context<'_>) -> Option<String> {
-    let (ranges, zones) = (cx.obs.ranges.known().filter(|_| !cx.is_gone())?, cx.zones.known()?);
-    let shrinks = |range: &&RangeRow| {
-        zones
-            .candidates(range)
-            .known()
-            .is_some_and(|zone| range.replicas.len() > needed(zone.max, cx.counted_after()) as usize)
-    };
+    if cx.is_gone() {
+        return None;
+    }
+
+    let ranges = cx.obs.ranges.known()?;
+    let zones = cx.zones.known()?;
+    let counted = cx.counted_after();
+    let shrinking = ranges.iter().filter(|range| {
+        let Fact::Known(zone) = zones.candidates(range) else { return false };
+        range.replicas.len() > needed(zone.max, counted) as usize
+    });
+
     let is_hurried = !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
-    let takes = time_to_shrink(ranges.iter().filter(shrinks).map(|range| range.kind), is_hurried);
+    let takes = time_to_shrink(shrinking.map(|range| range.kind), is_hurried);
     Some(format!("; dropping them takes {takes}"))
 }
 
@@ -131,32 +143,40 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
 /// Such a range drops replicas before it gets any new one. When only the leaseholder's replica is left to
 /// drop, no store may take the lease, and the range is stuck (`removeDecommissioning`, replicate_queue.go).
 pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
-    let (Fact::Known(zones), false) = (&cx.zones, cx.is_gone() || cx.request.operation.is_one_by_one())
-    else {
+    if cx.is_gone() || cx.request.operation.is_one_by_one() {
         return Vec::new();
-    };
+    }
+    let Fact::Known(zones) = &cx.zones else { return Vec::new() };
+
     let factors: BTreeSet<u32> = zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect();
-    let marked: Vec<_> =
-        cx.leaving.iter().filter(|node| node.class == NodeClass::Member || cx.adopts(node)).collect();
-    // If batches of this size can leave a range stuck, returns that range's number of replicas.
-    let stranded = |size: usize| {
-        let mut members = cx.counted_after() + marked.len();
-        marked.chunks(size).find_map(|batch| {
-            let before = members;
-            members -= batch.len();
-            let shrinking =
-                factors.iter().filter(|factor| needed(**factor, members) < needed(**factor, before));
-            shrinking.map(|factor| needed(*factor, before)).find(|had| *had as usize <= batch.len())
-        })
-    };
     let size = cx.request.at_a_time(cx.leaving.len());
-    let Some(replicas) = stranded(size) else { return Vec::new() };
-    let most = (1..size).rev().find(|size| stranded(*size).is_none()).unwrap_or(1);
+    let Some(replicas) = stranded_replicas(cx, &factors, size) else { return Vec::new() };
+
+    let most = (1..size).rev().find(|size| stranded_replicas(cx, &factors, *size).is_none()).unwrap_or(1);
     let message = format!(
-        "with {size} nodes leaving at a time, a range may have all its {replicas} replicas on them, and KWDB cannot move such a range \
-         while it reduces its replicas"
+        "with {size} nodes leaving at a time, a range may have all its {replicas} replicas on them, and \
+         KWDB cannot move such a range while it reduces its replicas"
     );
     vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
+}
+
+/// If batches of this size can leave a range stuck, returns that range's number of replicas.
+fn stranded_replicas(cx: &Context<'_>, factors: &BTreeSet<u32>, batch_size: usize) -> Option<u32> {
+    let marked: Vec<_> =
+        cx.leaving.iter().filter(|node| node.class == NodeClass::Member || cx.adopts(node)).collect();
+
+    let mut members = cx.counted_after() + marked.len();
+    for batch in marked.chunks(batch_size) {
+        for &factor in factors {
+            let before = needed(factor, members);
+            let after = needed(factor, members - batch.len());
+            if after < before && before as usize <= batch.len() {
+                return Some(before);
+            }
+        }
+        members -= batch.len();
+    }
+    None
 }
 
 /// A member or a new host, with the properties that zone constraints test.
@@ -176,14 +196,17 @@ impl<'a> Candidate<'a> {
     }
 
     fn of_host(cx: &Context<'a>, host: &HostName) -> Option<Self> {
-        let Placement { locality, attributes } = cx.obs.hosts.get(host)?.known()?.placement.as_ref()?;
+        let Placement { locality, attributes } = cx.host_facts(host)?.placement.as_ref()?;
         Some(Self { name: format!("host {host}"), locality, attributes })
     }
 
     /// Returns `true` if one of its stores is known to satisfy a group of constraints.
     fn satisfies(&self, group: &ConstraintGroup) -> bool {
-        let allows = |store| group.allows(self.locality, store);
-        allows(None).unwrap_or_else(|| self.attributes.iter().any(|store| allows(Some(store)) == Some(true)))
+        // The locality alone may decide it.
+        if let Some(is_allowed) = group.allows(self.locality, None) {
+            return is_allowed;
+        }
+        self.attributes.iter().any(|store| group.allows(self.locality, Some(store)) == Some(true))
     }
 
     /// Returns `true` if it may hold a replica: it satisfies one of the groups, or fewer replicas are constrained than needed
@@ -196,35 +219,38 @@ impl<'a> Candidate<'a> {
     }
 }
 
+fn list_candidates(candidates: &[&Candidate<'_>]) -> String {
+    if candidates.is_empty() {
+        return "none".to_owned();
+    }
+    comma_separated(candidates.iter().map(|candidate| &candidate.name))
+}
+
+/// Returns the reason, with evidence, why the members after the change cannot meet a zone's constraints.
 fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Option<(String, Vec<String>)> {
     let need = needed(factor, cx.counted_after());
     let members = cx.staying.iter().filter_map(|node| Candidate::of_node(cx, node));
     let after: Vec<Candidate<'_>> =
         members.chain(cx.change.add.iter().filter_map(|host| Candidate::of_host(cx, host))).collect();
-    let those = |fits: &dyn Fn(&Candidate<'_>) -> bool| -> Vec<&str> {
-        after.iter().filter(|candidate| fits(candidate)).map(|candidate| candidate.name.as_str()).collect()
-    };
-    let list = |names: &[&str]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    let able = those(&|candidate| candidate.is_eligible(groups, factor));
-    if able.len() < usize::try_from(need).unwrap_or(usize::MAX) {
-        let why = format!("allows {} of the remaining members, but needs {need} of them", able.len());
-        return Some((why, vec![format!("may hold its replicas: {}", list(&able))]));
+
+    let eligible = Vec::from_iter(after.iter().filter(|candidate| candidate.is_eligible(groups, factor)));
+    if eligible.len() < usize::try_from(need).unwrap_or(usize::MAX) {
+        let why = format!("allows {} of the remaining members, but needs {need} of them", eligible.len());
+        return Some((why, vec![format!("may hold its replicas: {}", list_candidates(&eligible))]));
     }
+
     for group in groups {
         let Some(count) = group.count else { continue };
-        let left = those(&|candidate| candidate.satisfies(group));
-        let gone = cx
-            .leaving
-            .iter()
-            .filter_map(|node| Candidate::of_node(cx, node))
-            .any(|node| node.satisfies(group));
-        if gone && left.len() < usize::try_from(count).unwrap_or(usize::MAX) {
+        let remaining = Vec::from_iter(after.iter().filter(|candidate| candidate.satisfies(group)));
+        let mut leaving = cx.leaving.iter().filter_map(|node| Candidate::of_node(cx, node));
+        let loses_member = leaving.any(|node| node.satisfies(group));
+        if loses_member && remaining.len() < usize::try_from(count).unwrap_or(usize::MAX) {
             let text: Vec<String> = group.constraints.iter().map(ToString::to_string).collect();
             let why = format!(
                 "needs {count} of its replicas at {}, but too few members remain there",
                 text.join(",")
             );
-            return Some((why, vec![format!("remaining there: {}", list(&left))]));
+            return Some((why, vec![format!("remaining there: {}", list_candidates(&remaining))]));
         }
     }
     None
@@ -238,11 +264,12 @@ fn touched(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> bool {
     if cx.leaving.iter().any(|n| n.stores.is_empty()) {
         return true;
     }
-    let here = |z: &&Zone| (z.id, z.subzone) == (zone.id, zone.subzone);
+
+    let is_this_zone = |other: &&Zone| other.id == zone.id && other.subzone == zone.subzone;
     ranges
         .iter()
-        .filter(|r| r.replicas.iter().chain(&r.learners).any(|s| stores.contains(s)))
-        .any(|r| zones.candidates(r).known().is_none_or(|c| c.zones.iter().any(here)))
+        .filter(|range| range.replicas.iter().chain(&range.learners).any(|store| stores.contains(store)))
+        .any(|range| zones.candidates(range).known().is_none_or(|found| found.zones.iter().any(is_this_zone)))
 }
 
 struct Blocked<'a> {
@@ -251,47 +278,44 @@ struct Blocked<'a> {
 }
 
 fn blocked<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
-    let localities = cx.leaving_localities();
     zones
         .iter()
-        .filter_map(|zone| {
-            let groups = match &zone.constraints {
-                Fact::Known(groups) if groups.is_empty() => return None,
-                Fact::Known(groups) => groups,
-                Fact::Unknown(why) => {
-                    let problem = Problem::unknown("the effect of a constraint", why);
-                    return Some(Blocked { zone, problem });
-                }
-            };
-            let factor = match &zone.num_replicas {
-                Fact::Known(factor) => *factor,
-                Fact::Unknown(why) => {
-                    let problem = Problem::unknown("the effect of a constraint", why);
-                    return Some(Blocked { zone, problem });
-                }
-            };
-            let named =
-                groups.iter().flat_map(|g| &g.constraints).any(|c| localities.iter().any(|l| c.names(l)));
-            let (why, lines) = hindrance(cx, groups, factor)?;
-            if !named && !touched(cx, zones, zone) {
-                return None;
-            }
-            let all = hindrance(cx, &zone.kept(&localities), factor).is_some();
-            let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
-                .evidence(lines)
-                .retry(Retry::WhenFactChanges(format!("constraints of {}", zone.target)));
-            let first = match cx.change.add.as_slice() {
-                [] => "",
-                hosts if hosts.iter().all(|host| Candidate::of_host(cx, host).is_some()) => {
-                    "give a new host the locality or attributes that the constraint needs; else "
-                }
-                _ => "new hosts are not counted: if they meet the constraint, scale out first; else ",
-            };
-            problem.cure =
-                zone.constraint_cure(&localities, all).map(|c| format!("{first}{}", cure_text(&c)));
-            Some(Blocked { zone, problem })
-        })
+        .filter_map(|zone| Some(Blocked { zone, problem: constraint_problem(cx, zones, zone)? }))
         .collect()
+}
+
+/// Returns a problem if the constraints of `zone` may keep replicas on the leaving nodes.
+fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<Problem> {
+    let (groups, factor) = match (&zone.constraints, &zone.num_replicas) {
+        (Fact::Known(groups), _) if groups.is_empty() => return None,
+        (Fact::Known(groups), Fact::Known(factor)) => (groups, *factor),
+        (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => {
+            return Some(Problem::unknown("the effect of a constraint", why));
+        }
+    };
+
+    let (why, lines) = hindrance(cx, groups, factor)?;
+    let localities = cx.leaving_localities();
+    if !names(Some(groups), &localities) && !touched(cx, zones, zone) {
+        return None;
+    }
+
+    let alternative = if cx.change.add.is_empty() {
+        ""
+    } else if cx.change.add.iter().all(|host| Candidate::of_host(cx, host).is_some()) {
+        "give a new host the locality or attributes that the constraint needs; else "
+    } else {
+        "new hosts are not counted: if they meet the constraint, scale out first; else "
+    };
+    // Dropping only the constraints that name the leaving nodes may not suffice.
+    let drop_all = hindrance(cx, &zone.kept(&localities), factor).is_some();
+    let cure = zone.constraint_cure(&localities, drop_all);
+
+    let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
+        .evidence(lines)
+        .retry(Retry::WhenFactChanges(format!("constraints of {}", zone.target)));
+    problem.cure = cure.map(|cure| format!("{alternative}{}", cure_text(&cure)));
+    Some(problem)
 }
 
 fn cure_text(cure: &Cure) -> String {
@@ -319,51 +343,62 @@ fn places(cx: &Context<'_>) -> BTreeMap<String, String> {
     cx.leaving.iter().filter_map(|n| Some((name(n), n.locality.known()?.to_string()))).collect()
 }
 
+/// Reports the constraints that do not block the change: those that KWDB gives up, and those that only name a
+/// leaving node.
 pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
+
+    let mut found = Vec::new();
+    let mut unmet = Vec::new();
+    for Blocked { zone, problem } in blocked(cx, zones) {
+        unmet.push(zone);
+        if is_best_effort(cx, zone) {
+            let what = "KWDB ignores such a constraint for time-series data, and places replicas elsewhere";
+            found.push(Problem { message: format!("{}: {what}", problem.message), ..problem });
+        }
+    }
+
     let localities = cx.leaving_localities();
-    let blocked = blocked(cx, zones);
-    let named = zones
-        .iter()
-        .filter(|z| !blocked.iter().any(|b| std::ptr::eq(b.zone, *z)))
-        .filter(|z| names(z.constraints.known(), &localities))
-        .map(|z| {
-            let mut problem = Problem::new(format!(
-                "{} {} names a leaving node, which may affect the operation",
-                z.target,
-                z.constraints_text()
-            ))
-            .evidence(places(cx).into_iter().map(|(node, at)| format!("{node}: {at}")));
-            problem.cure = z.constraint_cure(&localities, false).map(|c| cure_text(&c));
-            problem
-        })
-        .collect::<Vec<_>>();
-    let given_up = blocked.into_iter().filter(|b| is_best_effort(cx, b.zone)).map(|b| {
-        let what = "KWDB ignores such a constraint for time-series data, and places replicas elsewhere";
-        Problem { message: format!("{}: {what}", b.problem.message), ..b.problem }
-    });
-    given_up.chain(named).collect()
+    for zone in zones.iter() {
+        let is_unmet = unmet.iter().any(|other| std::ptr::eq(*other, zone));
+        if is_unmet || !names(zone.constraints.known(), &localities) {
+            continue;
+        }
+
+        let message = format!(
+            "{} {} names a leaving node, which may affect the operation",
+            zone.target,
+            zone.constraints_text()
+        );
+        let evidence = places(cx).into_iter().map(|(node, at)| format!("{node}: {at}"));
+        let mut problem = Problem::new(message).evidence(evidence);
+        problem.cure = zone.constraint_cure(&localities, false).as_ref().map(cure_text);
+        found.push(problem);
+    }
+    found
 }
 
 fn names(groups: Option<&Vec<ConstraintGroup>>, localities: &[&Locality]) -> bool {
-    groups.into_iter().flatten().flat_map(|g| &g.constraints).any(|c| localities.iter().any(|l| c.names(l)))
+    let mut constraints = groups.into_iter().flatten().flat_map(|group| &group.constraints);
+    constraints.any(|constraint| localities.iter().any(|locality| constraint.names(locality)))
 }
 
 pub(super) fn leases(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     let localities = cx.leaving_localities();
-    zones
-        .iter()
-        .filter_map(|z| match &z.lease_preferences {
-            Fact::Unknown(why) => Some(Problem::unknown("the effect of a lease preference", why)),
-            known => names(known.known(), &localities).then(|| {
-                let mut problem = Problem::new(format!(
-                    "a lease preference of {} names a leaving node: its leases will be held elsewhere",
-                    z.target
-                ));
-                problem.cure = z.lease_cure(&localities).map(|c| cure_text(&c));
-                problem
-            }),
-        })
-        .collect()
+
+    let mut found = Vec::new();
+    for zone in zones.iter() {
+        if let Fact::Unknown(why) = &zone.lease_preferences {
+            found.push(Problem::unknown("the effect of a lease preference", why));
+        } else if names(zone.lease_preferences.known(), &localities) {
+            let mut problem = Problem::new(format!(
+                "a lease preference of {} names a leaving node: its leases will be held elsewhere",
+                zone.target
+            ));
+            problem.cure = zone.lease_cure(&localities).as_ref().map(cure_text);
+            found.push(problem);
+        }
+    }
+    found
 }
