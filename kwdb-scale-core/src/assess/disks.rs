@@ -99,7 +99,7 @@ impl<'a> Disks<'a> {
     /// Returns each store of a node with its disk, which is `None` if a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
         // KWDB's figures need a correction only if they may include a separate time-series disk.
-        let inspected = if self.has_own_series_disk(node) { self.host(node).ok() } else { None };
+        let inspected = if self.has_own_series_disk(node) { self.inspected_host(node).ok() } else { None };
         let mut file_systems =
             inspected.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
 
@@ -123,7 +123,7 @@ impl<'a> Disks<'a> {
     /// # Errors
     /// Returns the reason if the disk is unknown.
     pub(crate) fn of_series(self, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
-        let (host, facts, all) = self.host(node)?;
+        let (host, facts, all) = self.inspected_host(node)?;
         let first = facts.stores.first();
 
         // If the configured store is not this node's, the host's figures are for the wrong disk.
@@ -220,11 +220,11 @@ impl<'a> Disks<'a> {
 
     /// Returns the host of a node and the path of its first store, if the host was inspected.
     pub(crate) fn first_store(self, node: &Node) -> Option<(&'a HostName, &'a str)> {
-        let (host, facts, _) = self.host(node).ok()?;
+        let (host, facts, _) = self.inspected_host(node).ok()?;
         Some((host, &facts.stores.first()?.path))
     }
 
-    fn host(self, node: &Node) -> Result<(&'a HostName, &'a HostFacts, &'a [FileSystem]), String> {
+    fn inspected_host(self, node: &Node) -> Result<(&'a HostName, &'a HostFacts, &'a [FileSystem]), String> {
         let host =
             self.hosts.host_of(node).ok_or_else(|| format!("no host is configured for {}", node.id))?;
         let (facts, all) = self.file_systems(host)?;

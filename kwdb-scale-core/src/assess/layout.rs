@@ -18,7 +18,7 @@ const MOST_DIVERSE: u64 = 720_720;
 /// Number of range placements that are simulated for each group to estimate the balanced distribution.
 const SAMPLES: usize = 128;
 /// Maximum number of placement sequences that are explored if a range gets several replicas at once.
-const PATHS: usize = 64;
+const MAX_PATHS: usize = 64;
 
 /// The number of ranges with each replication factor.
 pub(crate) type Factors = BTreeMap<u32, u64>;
@@ -215,29 +215,29 @@ impl Layout {
         Some(Class { group: *self.members.get(member)?, is_new: member.is_new() })
     }
 
-    fn size(&self, group: usize) -> usize {
+    fn group_size(&self, group: usize) -> usize {
         self.groups.get(group).map_or(0, |group| group.size)
     }
 
     /// Counts the members of a group that have no replica of a range yet. `holders` lists the group of each
     /// existing replica.
-    fn free(&self, group: usize, holders: &[usize]) -> usize {
-        self.size(group).saturating_sub(holders.iter().filter(|holder| **holder == group).count())
+    fn count_free_members(&self, group: usize, holders: &[usize]) -> usize {
+        self.group_size(group).saturating_sub(holders.iter().filter(|holder| **holder == group).count())
     }
 
-    fn score(&self, group: usize, holders: &[usize]) -> u64 {
+    fn added_diversity(&self, group: usize, holders: &[usize]) -> u64 {
         holders.iter().filter_map(|holder| self.diversity.get(group)?.get(*holder)).sum()
     }
 
     /// Returns the groups in which another replica would give a range the best diversity.
-    fn best(&self, holders: &[usize]) -> Vec<usize> {
-        let open = (0..self.groups.len()).filter(|group| self.free(*group, holders) > 0);
-        let best = open.clone().map(|group| self.score(group, holders)).max();
-        open.filter(|group| Some(self.score(*group, holders)) == best).collect()
+    fn most_diverse_groups(&self, holders: &[usize]) -> Vec<usize> {
+        let open = (0..self.groups.len()).filter(|group| self.count_free_members(*group, holders) > 0);
+        let best = open.clone().map(|group| self.added_diversity(group, holders)).max();
+        open.filter(|group| Some(self.added_diversity(*group, holders)) == best).collect()
     }
 
     /// Counts the members of a class that have no replica of a range yet.
-    fn candidates(&self, class: Class, holders: &[Class]) -> usize {
+    fn count_candidates(&self, class: Class, holders: &[Class]) -> usize {
         let Some(group) = self.groups.get(class.group) else { return 0 };
         let size = if class.is_new { group.new } else { group.size - group.new };
         size.saturating_sub(holders.iter().filter(|holder| **holder == class).count())
@@ -247,28 +247,28 @@ impl Layout {
     /// range gets `count` more.
     pub(super) fn chances(&self, holders: &[Class], count: usize) -> Vec<f64> {
         let mut replicas = vec![0.0; self.classes().count()];
-        self.distribute(&mut holders.to_vec(), count, 1.0, PATHS, &mut replicas);
+        self.distribute(&mut holders.to_vec(), count, 1.0, MAX_PATHS, &mut replicas);
         self.classes()
             .zip(replicas)
-            .map(|(class, all)| all / self.candidates(class, holders).max(1) as f64)
+            .map(|(class, all)| all / self.count_candidates(class, holders).max(1) as f64)
             .collect()
     }
 
     /// Returns the classes that may receive the next replica of a range, each with its probability.
     fn next_receivers(&self, holders: &[Class]) -> Vec<(Class, f64)> {
         let groups: Vec<usize> = holders.iter().map(|holder| holder.group).collect();
-        let best = self.best(&groups);
+        let best = self.most_diverse_groups(&groups);
 
         let old = best.iter().map(|&group| Class { group, is_new: false });
         let new = best.iter().map(|&group| Class { group, is_new: true });
-        let old_count = old.clone().map(|class| self.candidates(class, holders)).sum();
-        let new_count = new.clone().map(|class| self.candidates(class, holders)).sum();
+        let old_count = old.clone().map(|class| self.count_candidates(class, holders)).sum();
+        let new_count = new.clone().map(|class| self.count_candidates(class, holders)).sum();
         let to_new = chance_of_new(old_count, new_count);
 
         let mut receivers = Vec::new();
         for class in old.chain(new) {
             let (chance, among) = if class.is_new { (to_new, new_count) } else { (1.0 - to_new, old_count) };
-            let candidates = self.candidates(class, holders);
+            let candidates = self.count_candidates(class, holders);
             if candidates > 0 && chance > 0.0 {
                 receivers.push((class, chance * candidates as f64 / among as f64));
             }
@@ -315,11 +315,12 @@ impl Layout {
 
     /// Places the replicas of a new range, and returns their groups. `loads` is the number of replicas that
     /// each group already has.
-    fn place(&self, replicas: u32, loads: &[f64]) -> Vec<usize> {
-        let load = |group: &usize| (loads.get(*group).unwrap_or(&0.0) + 0.5) / self.size(*group) as f64;
+    fn place_new_range(&self, replicas: u32, loads: &[f64]) -> Vec<usize> {
+        let load = |group: &usize| (loads.get(*group).unwrap_or(&0.0) + 0.5) / self.group_size(*group) as f64;
         let mut holders = Vec::new();
         for _ in 0..(replicas as usize).min(self.len()) {
-            let emptiest = self.best(&holders).into_iter().min_by(|a, b| load(a).total_cmp(&load(b)));
+            let emptiest =
+                self.most_diverse_groups(&holders).into_iter().min_by(|a, b| load(a).total_cmp(&load(b)));
             holders.extend(emptiest);
         }
         holders
@@ -327,7 +328,7 @@ impl Layout {
 
     /// Returns the highest diversity that a range with this many replicas can have, or `None` if there are fewer members.
     pub(super) fn best_diversity(&self, replicas: u32) -> Option<u64> {
-        let holders = self.place(replicas, &[]);
+        let holders = self.place_new_range(replicas, &[]);
         if holders.len() != replicas as usize {
             return None;
         }
@@ -335,7 +336,7 @@ impl Layout {
         // Score each replica against the earlier ones, so that each pair counts once.
         let mut total = 0;
         for (at, group) in holders.iter().enumerate() {
-            total += self.score(*group, holders.get(..at).unwrap_or_default());
+            total += self.added_diversity(*group, holders.get(..at).unwrap_or_default());
         }
         Some(total)
     }
@@ -343,7 +344,8 @@ impl Layout {
     /// Returns the largest number of leading tiers that a majority of a range's replicas share, if `replicas`
     /// are placed optimally.
     pub(super) fn majority_tiers(&self, replicas: u32) -> usize {
-        let groups = self.place(replicas, &[]).into_iter().filter_map(|group| self.groups.get(group));
+        let groups =
+            self.place_new_range(replicas, &[]).into_iter().filter_map(|group| self.groups.get(group));
         majority_tiers(&groups.map(|group| group.shared.as_slice()).collect::<Vec<_>>())
     }
 
@@ -354,7 +356,7 @@ impl Layout {
         let mut loads = vec![0.0; self.groups.len()];
         for _ in 0..samples {
             for (factor, ranges) in factors {
-                for group in self.place(needed(*factor, counted), &loads) {
+                for group in self.place_new_range(needed(*factor, counted), &loads) {
                     if let Some(load) = loads.get_mut(group) {
                         *load += *ranges as f64;
                     }
@@ -363,7 +365,7 @@ impl Layout {
         }
 
         let per_member =
-            |group: usize| loads.get(group).unwrap_or(&0.0) / (samples * self.size(group)) as f64;
+            |group: usize| loads.get(group).unwrap_or(&0.0) / (samples * self.group_size(group)) as f64;
         self.members.iter().map(|(member, group)| (member.clone(), per_member(*group))).collect()
     }
 }

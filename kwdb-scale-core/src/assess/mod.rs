@@ -186,7 +186,7 @@ pub(crate) fn run_checks(
         // Skip resolving the request: the host may have the address of a dead node that the operation
         // replaces.
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
-        _ => resolve::with_remedies(obs, request),
+        _ => resolve::resolve_with_remedies(obs, request),
     };
     let due = catalogue().iter().filter(|check| check.runs(when));
     all.retain(|(finding, _)| due.clone().any(|check| check.name == finding.check));

@@ -24,7 +24,7 @@ pub(super) const ALREADY: &str = "already-so";
 /// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
 /// (information). If there is a refusal, the change must not be carried out.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
-    let (change, findings) = with_remedies(obs, &for_observation(request, obs));
+    let (change, findings) = resolve_with_remedies(obs, &for_observation(request, obs));
     (change, findings.into_iter().map(|(finding, _)| finding).collect())
 }
 
@@ -55,8 +55,11 @@ pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, R
     Cow::Owned(Request { operation: goal.with(options), ..request.clone() })
 }
 
-pub(super) fn with_remedies(obs: &Observation, request: &Request) -> (Change, Vec<(Finding, Vec<Remedy>)>) {
-    let mut r = Resolver {
+pub(super) fn resolve_with_remedies(
+    obs: &Observation,
+    request: &Request,
+) -> (Change, Vec<(Finding, Vec<Remedy>)>) {
+    let mut resolver = Resolver {
         obs,
         inventory: &request.inventory,
         hosts: HostMap::new(obs, &request.inventory),
@@ -69,35 +72,40 @@ pub(super) fn with_remedies(obs: &Observation, request: &Request) -> (Change, Ve
     };
 
     if let Fact::Unknown(why) = &obs.membership {
-        r.refuse(TARGETS, format!("the members of the cluster are unknown: {why}"), None, Retry::NeedsPerson);
-        return (Change::new(Vec::new(), Vec::new()), r.findings);
+        resolver.refuse(
+            TARGETS,
+            format!("the members of the cluster are unknown: {why}"),
+            None,
+            Retry::NeedsPerson,
+        );
+        return (Change::new(Vec::new(), Vec::new()), resolver.findings);
     }
 
-    let change = change_of(&mut r, &request.operation);
-    (change, r.findings)
+    let change = resolve_goal(&mut resolver, &request.operation);
+    (change, resolver.findings)
 }
 
-fn change_of(r: &mut Resolver<'_>, goal: &Goal) -> Change {
+fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
     match goal {
-        Goal::ScaleOut { hosts } => Change::new(r.joining(hosts, false), Vec::new()),
-        Goal::ScaleIn { nodes } => Change::new(Vec::new(), r.leaving(nodes)),
+        Goal::ScaleOut { hosts } => Change::new(resolver.hosts_to_add(hosts, false), Vec::new()),
+        Goal::ScaleIn { nodes } => Change::new(Vec::new(), resolver.nodes_to_remove(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
-            let change = Change::new(r.joining(hosts, false), r.leaving(nodes));
-            r.require_nodes_and_hosts(nodes, hosts);
-            r.refuse_self_replacement(hosts, &change.remove);
+            let change = Change::new(resolver.hosts_to_add(hosts, false), resolver.nodes_to_remove(nodes));
+            resolver.require_nodes_and_hosts(nodes, hosts);
+            resolver.refuse_self_replacement(hosts, &change.remove);
             change
         }
-        Goal::ScaleInGone { nodes } => Change::new(Vec::new(), r.leaving(nodes)),
+        Goal::ScaleInGone { nodes } => Change::new(Vec::new(), resolver.nodes_to_remove(nodes)),
         Goal::ReplaceGone { nodes, hosts } => {
-            let remove = r.leaving(nodes);
+            let remove = resolver.nodes_to_remove(nodes);
             // The new machine may have the address of a dead one.
-            r.gone.clone_from(&remove);
-            let change = Change::new(r.joining(hosts, false), remove);
-            r.require_nodes_and_hosts(nodes, hosts);
+            resolver.gone.clone_from(&remove);
+            let change = Change::new(resolver.hosts_to_add(hosts, false), remove);
+            resolver.require_nodes_and_hosts(nodes, hosts);
             change
         }
-        Goal::Reach { members } | Goal::ReachOneByOne { members } => r.reach(members),
-        Goal::WithOptions { goal, .. } => change_of(r, goal),
+        Goal::Reach { members } | Goal::ReachOneByOne { members } => resolver.change_to_reach(members),
+        Goal::WithOptions { goal, .. } => resolve_goal(resolver, goal),
     }
 }
 
@@ -137,12 +145,12 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    fn inform(&mut self, message: String) {
+    fn report_already_done(&mut self, message: String) {
         self.findings.push((Finding::new(ALREADY, Severity::Info, message), Vec::new()));
     }
 
     /// Returns the configured address of a host. Records a refusal if it has none, or shares it.
-    fn address(&mut self, host: &HostName) -> Option<&'a Address> {
+    fn look_up_address(&mut self, host: &HostName) -> Option<&'a Address> {
         let inventory = self.inventory;
         let Some(entry) = inventory.hosts.get(host) else {
             self.refuse_unknown_host(host);
@@ -156,7 +164,7 @@ impl<'a> Resolver<'a> {
             .map(|(name, _)| name.as_str())
             .collect();
         if sharing.len() > 1 {
-            let message = format!("hosts {} have one address, {}", list(&sharing), entry.address);
+            let message = format!("hosts {} have one address, {}", list_or_none(&sharing), entry.address);
             let cure = "give each host its own address in the configuration".to_owned();
             self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
             return None;
@@ -173,9 +181,9 @@ impl<'a> Resolver<'a> {
         }
 
         let known: Vec<_> = self.inventory.hosts.keys().map(HostName::as_str).collect();
-        let hint = near(host.as_str(), &known).map(|near| format!("; did you mean {near}?"));
+        let hint = similar_name(host.as_str(), &known).map(|near| format!("; did you mean {near}?"));
         let message = format!("{host} is not in the configuration{}", hint.unwrap_or_default());
-        let cure = format!("{}, or name one of: {}", Choice::DescribeHost, list(&known));
+        let cure = format!("{}, or name one of: {}", Choice::DescribeHost, list_or_none(&known));
         self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
         self.suggest(vec![Remedy::Choose(Choice::DescribeHost)]);
     }
@@ -188,7 +196,7 @@ impl<'a> Resolver<'a> {
 
     /// Returns the `hosts` that have no member yet. With `dead_too`, a member that is down is accepted
     /// instead of causing a refusal.
-    fn joining(&mut self, hosts: &[HostName], dead_too: bool) -> Vec<HostName> {
+    fn hosts_to_add(&mut self, hosts: &[HostName], dead_too: bool) -> Vec<HostName> {
         let mut seen = BTreeSet::new();
         let mut add = Vec::new();
         for host in hosts {
@@ -198,11 +206,14 @@ impl<'a> Resolver<'a> {
                 continue;
             }
 
-            let Some(address) = self.address(host) else { continue };
+            let Some(address) = self.look_up_address(host) else { continue };
             match self.occupant(host, address, dead_too) {
                 Occupant::Free => add.push(host.clone()),
                 Occupant::Member(node) => {
-                    self.inform(format!("host {host} is already a member: {} at {address}", node.id));
+                    self.report_already_done(format!(
+                        "host {host} is already a member: {} at {address}",
+                        node.id
+                    ));
                 }
                 Occupant::Refused => {}
             }
@@ -218,7 +229,7 @@ impl<'a> Resolver<'a> {
             return Occupant::Free;
         };
         if !rest.is_empty() {
-            self.ambiguous(HOSTS, host, address, &there);
+            self.refuse_ambiguous(HOSTS, host, address, &there);
             return Occupant::Refused;
         }
 
@@ -252,29 +263,30 @@ impl<'a> Resolver<'a> {
         Occupant::Refused
     }
 
-    fn ambiguous(&mut self, check: &str, host: &HostName, address: &Address, nodes: &[&Node]) {
+    fn refuse_ambiguous(&mut self, check: &str, host: &HostName, address: &Address, nodes: &[&Node]) {
         let names: Vec<String> = nodes.iter().map(|n| format!("{} ({})", n.id, n.class)).collect();
-        let message = format!("host {host}: {address} is advertised by several nodes: {}", list(&names));
+        let message =
+            format!("host {host}: {address} is advertised by several nodes: {}", list_or_none(&names));
         let cure = "name the node by its id".to_owned();
         self.refuse(check, message, Some(cure), Retry::NeedsPerson);
     }
 
     /// Returns the named nodes that still have to be removed, and reports the others.
-    fn leaving(&mut self, refs: &[NodeRef]) -> Vec<NodeId> {
+    fn nodes_to_remove(&mut self, refs: &[NodeRef]) -> Vec<NodeId> {
         let mut remove = Vec::new();
         for id in self.distinct_nodes(refs) {
             match self.obs.nodes.get(&id) {
                 Some(node) if node.class == NodeClass::Removed => {
                     let hooks = if self.has_hooks { ", so no hook runs for it" } else { "" };
-                    self.inform(format!("{id} is already removed{hooks}"));
+                    self.report_already_done(format!("{id} is already removed{hooks}"));
                 }
                 // The check `gone-down` refuses the node if it is still running.
                 Some(_) if self.is_gone => remove.push(id),
                 Some(node) if node.is_drained() && self.finish == Finish::LeaveDrained => {
-                    self.inform(format!("{id} is already empty, and was left running"));
+                    self.report_already_done(format!("{id} is already empty, and was left running"));
                 }
                 Some(node) if node.is_drained() => {
-                    self.inform(format!(
+                    self.report_already_done(format!(
                         "{id} is already decommissioned and empty; that is checked again before it is \
                          stopped"
                     ));
@@ -290,7 +302,7 @@ impl<'a> Resolver<'a> {
     fn distinct_nodes(&mut self, refs: &[NodeRef]) -> Vec<NodeId> {
         let mut named: Vec<(NodeId, &NodeRef)> = Vec::new();
         for reference in refs {
-            let Some(node) = self.node(reference) else { continue };
+            let Some(node) = self.look_up_node(reference) else { continue };
             if let Some((_, first)) = named.iter().find(|(id, _)| *id == node.id) {
                 let message = format!("{} is named twice: {first} and {reference}", node.id);
                 self.refuse(TARGETS, message, Some("name each node once".to_owned()), Retry::NeedsPerson);
@@ -301,20 +313,20 @@ impl<'a> Resolver<'a> {
         named.into_iter().map(|(id, _)| id).collect()
     }
 
-    fn node(&mut self, reference: &NodeRef) -> Option<&'a Node> {
+    fn look_up_node(&mut self, reference: &NodeRef) -> Option<&'a Node> {
         let obs = self.obs;
         match reference {
             NodeRef::Id(id) => {
                 let node = obs.nodes.get(id);
                 if node.is_none() {
                     let message = format!("there is no node {}", id.0);
-                    let cure = format!("name one of: {}", self.known_nodes());
+                    let cure = format!("name one of: {}", self.list_known_nodes());
                     self.refuse(TARGETS, message, Some(cure), Retry::NeedsPerson);
                 }
                 node
             }
             NodeRef::Host(host) => {
-                let address = self.address(host)?;
+                let address = self.look_up_address(host)?;
                 let mut there = self.hosts.nodes_on(host);
                 if self.is_gone && there.iter().any(|n| is_down(obs, n)) {
                     // A new machine may have taken over the address, so consider only the dead nodes.
@@ -325,7 +337,7 @@ impl<'a> Resolver<'a> {
                     [one] => Some(*one),
                     [] => self.former_node(host, address),
                     several => {
-                        self.ambiguous(TARGETS, host, address, several);
+                        self.refuse_ambiguous(TARGETS, host, address, several);
                         None
                     }
                 }
@@ -352,17 +364,17 @@ impl<'a> Resolver<'a> {
 
         let mut message = format!("no node advertises {address}, the address of host {host}");
         if !unnamed.is_empty() {
-            message.push_str(&format!("; the address of {} is unknown", list(&unnamed)));
+            message.push_str(&format!("; the address of {} is unknown", list_or_none(&unnamed)));
         }
         let cure = format!(
             "configure the host with the address that its node advertises, or name the node by its id: {}",
-            self.known_nodes()
+            self.list_known_nodes()
         );
         self.refuse(TARGETS, message, Some(cure), Retry::NeedsPerson);
         None
     }
 
-    fn known_nodes(&self) -> String {
+    fn list_known_nodes(&self) -> String {
         let all: Vec<String> = self
             .obs
             .nodes
@@ -373,7 +385,7 @@ impl<'a> Resolver<'a> {
                 None => n.id.0.to_string(),
             })
             .collect();
-        list(&all)
+        list_or_none(&all)
     }
 
     fn require_nodes_and_hosts(&mut self, nodes: &[NodeRef], hosts: &[HostName]) {
@@ -406,8 +418,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    fn reach(&mut self, members: &[HostName]) -> Change {
-        let add = self.joining(members, true);
+    fn change_to_reach(&mut self, members: &[HostName]) -> Change {
+        let add = self.hosts_to_add(members, true);
         // A member list is expected to name existing members, so do not report them.
         self.findings.retain(|(f, _)| f.check != ALREADY);
 
@@ -439,7 +451,7 @@ impl<'a> Resolver<'a> {
 }
 
 /// Returns the one known name that differs from `name` in the case of its letters or in one character. `None` if several do.
-fn near<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
+fn similar_name<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     if let Some(same) = known.iter().find(|other| other.to_lowercase() == name.to_lowercase()) {
         return Some(same);
     }
@@ -460,7 +472,7 @@ fn differs_by_one(one: &str, other: &str) -> bool {
     is_replaced || is_deleted || is_inserted
 }
 
-fn list<S: AsRef<str>>(items: &[S]) -> String {
+fn list_or_none<S: AsRef<str>>(items: &[S]) -> String {
     if items.is_empty() {
         return "none".to_owned();
     }
@@ -469,17 +481,17 @@ fn list<S: AsRef<str>>(items: &[S]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::near;
+    use super::similar_name;
 
     #[test]
     fn suggests_a_similar_host_name_only_if_it_is_unambiguous() {
         let known = ["n1", "n2", "n10", "db-west"];
-        assert_eq!(near("N1", &known), Some("n1"));
-        assert_eq!(near("db-wst", &known), Some("db-west"));
-        assert_eq!(near("db_west", &known), Some("db-west"));
-        assert_eq!(near("n100", &known), Some("n10"));
-        assert_eq!(near("n7", &known), None, "n1 and n2 are as near");
-        assert_eq!(near("elsewhere", &known), None);
-        assert_eq!(near("", &known), None);
+        assert_eq!(similar_name("N1", &known), Some("n1"));
+        assert_eq!(similar_name("db-wst", &known), Some("db-west"));
+        assert_eq!(similar_name("db_west", &known), Some("db-west"));
+        assert_eq!(similar_name("n100", &known), Some("n10"));
+        assert_eq!(similar_name("n7", &known), None, "n1 and n2 are as near");
+        assert_eq!(similar_name("elsewhere", &known), None);
+        assert_eq!(similar_name("", &known), None);
     }
 }

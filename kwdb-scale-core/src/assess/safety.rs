@@ -63,13 +63,13 @@ impl Answer {
     pub fn with_process(mut self, node: NodeId, host: &HostName, process: ProcessState) -> Self {
         let fact = format!("process of {node}");
         match process {
-            ProcessState::Running => self.object(
+            ProcessState::Running => self.add_objection(
                 format!("{node} is still running on host {host}"),
                 "stop its process permanently, and try again",
                 Retry::WhenFactChanges(fact),
             ),
             ProcessState::Stopped => self.evidence.push(format!("{node} is not running on host {host}")),
-            ProcessState::Unknown => self.object(
+            ProcessState::Unknown => self.add_objection(
                 format!("cannot determine if {node} is still running: host {host} does not report it"),
                 "make the host reachable; if it is gone for good, remove it from the configuration and \
                  try again",
@@ -86,7 +86,7 @@ impl Answer {
         let mut answer = self.with_users(observation, host);
         for (path, why_unknown) in host.exports() {
             let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
-            answer.object(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
+            answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
         }
         answer
     }
@@ -98,7 +98,7 @@ impl Answer {
             self.evidence.push(format!("no process uses the directories of host {}", host.host));
         }
         for (message, cure) in objections {
-            self.object(message, cure, Retry::WhenFactChanges(format!("store of host {}", host.host)));
+            self.add_objection(message, cure, Retry::WhenFactChanges(format!("store of host {}", host.host)));
         }
         self
     }
@@ -108,13 +108,13 @@ impl Answer {
         Self { question, nodes: unique.into_iter().collect(), objections: Vec::new(), evidence: Vec::new() }
     }
 
-    fn object(&mut self, message: impl Into<String>, cure: &str, retry: Retry) {
+    fn add_objection(&mut self, message: impl Into<String>, cure: &str, retry: Retry) {
         let name = self.question.name();
         self.objections.push(Finding::new(name, Severity::Refuse, message).cure(cure).retry(retry));
     }
 
-    fn unknown(&mut self, what: &str, why: &str) {
-        self.object(
+    fn object_to_unknown(&mut self, what: &str, why: &str) {
+        self.add_objection(
             format!("{what} is unknown: {why}"),
             "try again when that can be read",
             Retry::WhenFactChanges(what.to_owned()),
@@ -122,13 +122,13 @@ impl Answer {
     }
 
     /// Looks up the nodes of the question. Adds an objection for each id that the cluster does not have.
-    fn known<'a>(&mut self, obs: &'a Observation) -> Vec<&'a Node> {
+    fn look_up_nodes<'a>(&mut self, obs: &'a Observation) -> Vec<&'a Node> {
         if let Fact::Unknown(why) = &obs.membership {
-            self.unknown("membership", why);
+            self.object_to_unknown("membership", why);
             return Vec::new();
         }
         if self.nodes.is_empty() {
-            self.object("no node was named", "name at least one node id", Retry::Never);
+            self.add_objection("no node was named", "name at least one node id", Retry::Never);
         }
 
         let mut found = Vec::new();
@@ -138,7 +138,7 @@ impl Answer {
                 None => {
                     let valid: Vec<String> = obs.nodes.keys().map(|id| id.0.to_string()).collect();
                     let cure = format!("name one of {}", valid.join(", "));
-                    self.object(format!("{id} was never in this cluster"), &cure, Retry::Never);
+                    self.add_objection(format!("{id} was never in this cluster"), &cure, Retry::Never);
                 }
             }
         }
@@ -192,17 +192,17 @@ impl fmt::Display for Answer {
 /// ```
 pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let mut answer = Answer::new(Question::OkToStop, nodes);
-    for node in answer.known(obs) {
+    for node in answer.look_up_nodes(obs) {
         if matches!(node.class, NodeClass::Removed | NodeClass::Dead) {
-            answer.evidence.push(format!("{} is {}: it sends no heartbeats", node.id, class(node)));
+            answer.evidence.push(format!("{} is {}: it sends no heartbeats", node.id, describe_class(node)));
         }
     }
 
     match (&obs.ranges, &obs.server_time) {
-        (Fact::Unknown(why), _) => answer.unknown("the table of ranges", why),
-        (_, Fact::Unknown(why)) => answer.unknown("the server's time", why),
+        (Fact::Unknown(why), _) => answer.object_to_unknown("the table of ranges", why),
+        (_, Fact::Unknown(why)) => answer.object_to_unknown("the server's time", why),
         (Fact::Known(ranges), _) if ranges.is_empty() => {
-            answer.unknown("the table of ranges", "the server returned no ranges");
+            answer.object_to_unknown("the table of ranges", "the server returned no ranges");
         }
         (Fact::Known(ranges), Fact::Known(now)) => check_quorums(&mut answer, obs, ranges, *now),
     }
@@ -243,7 +243,7 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
     if !lost.is_empty() {
         let list: Vec<String> = lost.iter().take(MAX_LISTED_RANGES).map(ToString::to_string).collect();
         let more = if lost.len() > MAX_LISTED_RANGES { ", …" } else { "" };
-        answer.object(
+        answer.add_objection(
             format!(
                 "{} of {} ranges would have no quorum among the nodes that are up and not draining: \
                  {}{more}",
@@ -281,10 +281,10 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
         None => {
             answer.evidence.push("streams were not checked: the FactSource does not report them".to_owned())
         }
-        Some(Fact::Unknown(why)) => answer.unknown("whether a stream is enabled", why),
+        Some(Fact::Unknown(why)) => answer.object_to_unknown("whether a stream is enabled", why),
         Some(Fact::Known(streams)) => {
             if let Some(message) = enabled_streams(streams) {
-                answer.object(message, &refused_stream_cure(), Retry::NeedsPerson);
+                answer.add_objection(message, &refused_stream_cure(), Retry::NeedsPerson);
             }
         }
     }
@@ -308,7 +308,7 @@ pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
 pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = safe_to_move(obs, nodes);
     for message in last_copies(obs, Some(details), &answer.nodes.clone()) {
-        answer.object(message, KEEP_LAST_COPY, Retry::NeedsPerson);
+        answer.add_objection(message, KEEP_LAST_COPY, Retry::NeedsPerson);
     }
     answer
 }
@@ -351,22 +351,22 @@ fn stopped_gracefully(node: &Node, details: Option<&Details>) -> bool {
 /// The part of [`safe_to_wipe_with`] that must hold even if the data is only moved aside.
 pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let mut answer = Answer::new(Question::SafeToWipe, nodes);
-    for node in answer.known(obs) {
-        removed(&mut answer, obs, node);
+    for node in answer.look_up_nodes(obs) {
+        require_removed(&mut answer, obs, node);
     }
 
     let members = obs.of_class(NodeClass::Member).count();
     let views = obs.other_views.iter().filter(|v| v.liveness.known().is_some()).count();
     if members > 1 && views == 0 {
-        answer.unknown("what a second member sees", "only one gateway answered");
+        answer.object_to_unknown("what a second member sees", "only one gateway answered");
     }
 
     // If any range has lost its quorum, recovery may need any of the old disks.
     match range_health(obs, obs.counted_members(), &BTreeSet::new()) {
-        Fact::Unknown(why) => answer.unknown("range health", &why),
+        Fact::Unknown(why) => answer.object_to_unknown("range health", &why),
         Fact::Known(health) => {
             if !health.unavailable.is_empty() || !health.unmapped.is_empty() {
-                answer.object(
+                answer.add_objection(
                     format!(
                         "{} ranges have no live quorum and {} have replicas on unknown stores: an old \
                          disk may be the last copy",
@@ -388,7 +388,7 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
 }
 
 /// Objects unless a node is removed, has no replica, and the other gateways agree.
-fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
+fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.class != NodeClass::Removed {
         let cure = match node.class {
@@ -400,8 +400,8 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
             NodeClass::Dead => "start it again and scale it in; a dead node's data may be needed",
             NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
         };
-        answer.object(
-            format!("{id} is {}, not removed", class(node)),
+        answer.add_objection(
+            format!("{id} is {}, not removed", describe_class(node)),
             cure,
             Retry::WhenFactChanges(format!("class of {id}")),
         );
@@ -415,11 +415,13 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     if node.decommissioning == Fact::Known(true) && expired {
         answer.evidence.push(format!("{id} is marked, and its liveness has expired, by {}", obs.gateway));
     } else {
-        answer
-            .unknown(&format!("whether {id} is removed"), "its class and its liveness contradict each other");
+        answer.object_to_unknown(
+            &format!("whether {id} is removed"),
+            "its class and its liveness contradict each other",
+        );
     }
 
-    no_replica(answer, obs, node);
+    require_no_replica(answer, obs, node);
     require_gateways_agree(answer, obs, id);
 }
 
@@ -435,7 +437,7 @@ fn require_gateways_agree(answer: &mut Answer, obs: &Observation, id: NodeId) {
         if agrees {
             answer.evidence.push(format!("{} confirms that for {id}", view.gateway));
         } else {
-            answer.object(
+            answer.add_objection(
                 format!("{} does not consider {id} removed", view.gateway),
                 "try again when all members agree",
                 Retry::WhenFactChanges(format!("liveness of {id}")),
@@ -532,7 +534,8 @@ fn other_owner_objection(
     // `nodes` are excluded here, because `safe_to_move` asks the members whether those are removed.
     let owner = at_address.iter().find(|node| !nodes.contains(&node.id) && node.class != NodeClass::Removed);
     if let Some(node) = owner {
-        let message = format!("{path} of host {name} belongs to {}, which is {}", node.id, class(node));
+        let message =
+            format!("{path} of host {name} belongs to {}, which is {}", node.id, describe_class(node));
         return Some((message, IN_USE_CURE));
     }
     if at_address.iter().any(|node| nodes.contains(&node.id)) {
@@ -547,10 +550,10 @@ fn other_owner_objection(
 }
 
 /// Objects unless both the node's replica count and the list of ranges show no replica on its stores.
-fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
+fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.stores.is_empty() {
-        answer.unknown(&format!("which stores {id} had"), "no status row of it is left");
+        answer.object_to_unknown(&format!("which stores {id} had"), "no status row of it is left");
         return;
     }
 
@@ -564,9 +567,9 @@ fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
                 .evidence
                 .push(format!("no range has a replica on a store of {id} ({})", stores.join(", ")));
         }
-        (Fact::Unknown(why), _) => answer.unknown(&format!("how many replicas {id} holds"), why),
-        (_, Fact::Unknown(why)) => answer.unknown(&format!("how many replicas {id} holds"), &why),
-        (Fact::Known(counted), Fact::Known(named)) => answer.object(
+        (Fact::Unknown(why), _) => answer.object_to_unknown(&format!("how many replicas {id} holds"), why),
+        (_, Fact::Unknown(why)) => answer.object_to_unknown(&format!("how many replicas {id} holds"), &why),
+        (Fact::Known(counted), Fact::Known(named)) => answer.add_objection(
             format!("{} ranges have a replica on {id}", named.max(*counted)),
             "wait until it holds no data",
             Retry::WhenFactChanges(format!("replicas of {id}")),
@@ -574,7 +577,7 @@ fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     }
 }
 
-fn class(node: &Node) -> &'static str {
+fn describe_class(node: &Node) -> &'static str {
     match node.class {
         NodeClass::Member => "a live member",
         NodeClass::Leaving => "leaving",

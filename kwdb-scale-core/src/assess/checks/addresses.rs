@@ -25,13 +25,13 @@ pub(super) enum Alias<'a> {
     Hidden(Vec<&'a Node>),
 }
 
-fn ip(address: &Address) -> Option<IpAddr> {
+fn literal_ip(address: &Address) -> Option<IpAddr> {
     address.host().parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
 }
 
 /// Returns the IP addresses of an address. Empty if its name was not resolved.
-fn resolved(config: &Configuration, address: &Address) -> BTreeSet<IpAddr> {
-    match ip(address) {
+fn resolved_ips(config: &Configuration, address: &Address) -> BTreeSet<IpAddr> {
+    match literal_ip(address) {
         Some(ip) => BTreeSet::from([ip]),
         None => config.resolved.get(address.host()).cloned().unwrap_or_default(),
     }
@@ -64,12 +64,16 @@ fn aliases_of_host<'a>(
         .collect();
 
     let is_local = config.hosts.get(host).is_some_and(|host| host.is_local);
-    let own = resolved(config, address);
+    let own = resolved_ips(config, address);
     let mut found = Vec::new();
     for &(node, advertised) in &candidates {
-        let theirs = resolved(config, advertised);
+        let theirs = resolved_ips(config, advertised);
         if !own.is_disjoint(&theirs) {
-            found.push(Alias::Of { node, advertised, doubt: doubt(&(&own | &theirs), is_local) });
+            found.push(Alias::Of {
+                node,
+                advertised,
+                doubt: why_machines_may_differ(&(&own | &theirs), is_local),
+            });
         }
     }
     if !found.is_empty() {
@@ -87,18 +91,18 @@ fn aliases_of_host<'a>(
 
 fn may_be_alias(a: &Address, b: &Address) -> bool {
     // If both are IP addresses, `HostMap` has already compared them.
-    a.port() == b.port() && (ip(a).is_none() || ip(b).is_none())
+    a.port() == b.port() && (literal_ip(a).is_none() || literal_ip(b).is_none())
 }
 
 /// Returns `true` for a name that resolves to a loopback address. Debian resolves a machine's own name to
 /// 127.0.1.1, which hides the address by which other machines know it.
 fn is_loopback_name(config: &Configuration, address: &Address) -> bool {
-    ip(address).is_none() && resolved(config, address).iter().any(IpAddr::is_loopback)
+    literal_ip(address).is_none() && resolved_ips(config, address).iter().any(IpAddr::is_loopback)
 }
 
 /// Returns a reason why a host and a node that share an IP address may still be different machines. `all`
 /// contains the IP addresses of both.
-fn doubt(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
+fn why_machines_may_differ(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
     if all.iter().any(IpAddr::is_loopback) && !is_local {
         return Some(LOOPBACK);
     }
@@ -108,7 +112,7 @@ fn doubt(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
 
 /// Reports hosts that may be an alias of a node. Refuses if that node leaves, or if the request names a host
 /// that shares an IP address with a node. Warns otherwise.
-pub(super) fn alias(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
 }
 
@@ -144,7 +148,7 @@ fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Al
 
 /// Finds seeds that are not a member's address or cannot be resolved. A DNS name may belong to a load
 /// balancer, so it is reported as stale only if it resolves to a former member or to a configured host.
-pub(super) fn seeds(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     if cx.obs.membership.known().is_none()
         || cx.present_nodes().any(|node| node.sql_address.known().is_none())
@@ -155,7 +159,7 @@ pub(super) fn seeds(cx: &Context<'_>) -> Vec<Problem> {
     let mut stale = Vec::new();
     let mut unresolved = Vec::new();
     for seed in config.seeds.iter().filter(|seed| !leads_to_member(cx, config, seed)) {
-        if resolved(config, seed).is_empty() {
+        if resolved_ips(config, seed).is_empty() {
             unresolved.push(seed.to_string());
         } else {
             stale.extend(describe_stale_seed(cx, config, seed));
@@ -173,7 +177,8 @@ pub(super) fn seeds(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 fn leads_to(config: &Configuration, seed: &Address, at: &Address) -> bool {
-    seed == at || (seed.port() == at.port() && !resolved(config, seed).is_disjoint(&resolved(config, at)))
+    seed == at
+        || (seed.port() == at.port() && !resolved_ips(config, seed).is_disjoint(&resolved_ips(config, at)))
 }
 
 fn leads_to_member(cx: &Context<'_>, config: &Configuration, seed: &Address) -> bool {
@@ -200,7 +205,7 @@ fn describe_stale_seed(cx: &Context<'_>, config: &Configuration, seed: &Address)
     }
 
     let mut former = cx.obs.of_class(NodeClass::Removed).filter_map(|node| node.address.known());
-    let is_stale =
-        ip(seed).is_some_and(|ip| !ip.is_unspecified()) || former.any(|at| leads_to(config, seed, at));
+    let is_stale = literal_ip(seed).is_some_and(|ip| !ip.is_unspecified())
+        || former.any(|at| leads_to(config, seed, at));
     is_stale.then(|| seed.to_string())
 }

@@ -20,7 +20,7 @@ pub(super) const KEY_LOST: &str =
 pub(super) const CA: &str = "ca.crt";
 
 /// Returns `true` if the request creates certificates for joining hosts.
-pub(super) fn wanted(cx: &Context<'_>) -> bool {
+pub(super) fn creates_certificates(cx: &Context<'_>) -> bool {
     !cx.request.options.certificates.is_present() && !cx.change.add.is_empty()
 }
 
@@ -29,8 +29,8 @@ pub(super) fn method_for(host: &HostFacts) -> Choice {
     if host.archive_only { Choice::ArchiveCertificates } else { Choice::IssueCertificates }
 }
 
-pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
-    if !wanted(cx) {
+pub(super) fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
+    if !creates_certificates(cx) {
         return Vec::new();
     }
     if let Some(problem) = insecure_hosts_problem(cx).or_else(|| archive_only_problem(cx)) {
@@ -53,9 +53,9 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
                 [] => cure,
                 hosts => format!("set ca_host to a host that has a ca.key too: {}", comma_separated(hosts)),
             };
-            vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry())]
+            vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry_when_changed())]
         }
-        Some(Fact::Known(facts)) => of_authority(cx, facts),
+        Some(Fact::Known(facts)) => issuing_problems(cx, facts),
     }
 }
 
@@ -104,7 +104,7 @@ fn other_key_holders<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
 }
 
 /// Returns the `ca.crt` of each host that is not joining, if it could be read.
-pub(super) fn authorities<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certificate)> {
+pub(super) fn existing_ca_certificates<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certificate)> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host));
     others
         .filter_map(|(host, facts)| match facts.known()?.certificates()?.certificate(CA) {
@@ -116,8 +116,8 @@ pub(super) fn authorities<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certif
 
 /// Checks the CA `fingerprint` against the hosts that are not joining. If none of them has that CA, returns
 /// one of them and the fingerprint of its CA. Returns `None` if one has it, or if no CA is known.
-pub(super) fn foreign<'a>(cx: &Context<'a>, fingerprint: &str) -> Option<(&'a HostName, &'a str)> {
-    let known = authorities(cx);
+pub(super) fn conflicting_ca<'a>(cx: &Context<'a>, fingerprint: &str) -> Option<(&'a HostName, &'a str)> {
+    let known = existing_ca_certificates(cx);
     if known.iter().any(|(_, other)| other.is_or_has(fingerprint)) {
         return None;
     }
@@ -155,7 +155,7 @@ fn trust_problem(facts: &AuthorityFacts) -> Option<Problem> {
             brief(&facts.fingerprint)
         );
         let cure = "configure the location of the key of the cluster's own CA";
-        return Some(Problem::new(message).evidence(others).cure(cure).retry(retry()));
+        return Some(Problem::new(message).evidence(others).cure(cure).retry(retry_when_changed()));
     }
     if is_trusted {
         return None;
@@ -163,12 +163,12 @@ fn trust_problem(facts: &AuthorityFacts) -> Option<Problem> {
 
     let message = format!("whether the CA on {place} is the cluster's is unknown");
     let cure = "configure the host of a member, or your own ca.crt, so that the two can be compared";
-    Some(Problem::new(message).evidence(unknown).cure(cure).retry(retry()))
+    Some(Problem::new(message).evidence(unknown).cure(cure).retry(retry_when_changed()))
 }
 
 /// Returns the problems that prevent confirming that this is the cluster's CA and that its private key is
 /// usable.
-fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
+fn trust_and_key_problems(facts: &AuthorityFacts) -> Vec<Problem> {
     let place = &facts.place;
     let mut found = Vec::from_iter(trust_problem(facts));
 
@@ -176,7 +176,7 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
         found.push(
             Problem::new(format!("the CA on {place} cannot sign certificates: {damage}"))
                 .cure("name the file that holds the private key of the cluster's ca.crt")
-                .retry(retry()),
+                .retry(retry_when_changed()),
         );
     }
 
@@ -188,7 +188,7 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
                     "name the file that holds ca.key, and set sudo = true for its host if the login may \
                      not read it",
                 )
-                .retry(retry()),
+                .retry(retry_when_changed()),
         ),
         Fact::Unknown(why) => {
             found.push(Problem::unknown(&format!("whether {place} can sign certificates"), why));
@@ -197,15 +197,15 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
     found
 }
 
-fn retry() -> Retry {
+fn retry_when_changed() -> Retry {
     Retry::WhenFactChanges(RETRY.to_owned())
 }
 
-/// Like [`doubts`], as lines of text, and also reports a key that could not be compared with the certificate.
+/// Like [`trust_and_key_problems`], as lines of text, and also reports a key that could not be compared with the certificate.
 /// Empty if the CA and its key are verified.
-pub(super) fn unproven(facts: &AuthorityFacts) -> Vec<String> {
+pub(super) fn why_unverified(facts: &AuthorityFacts) -> Vec<String> {
     let place = &facts.place;
-    let mut lines: Vec<String> = doubts(facts)
+    let mut lines: Vec<String> = trust_and_key_problems(facts)
         .into_iter()
         .flat_map(|doubt| [doubt.message].into_iter().chain(doubt.evidence))
         .collect();
@@ -215,8 +215,8 @@ pub(super) fn unproven(facts: &AuthorityFacts) -> Vec<String> {
     lines
 }
 
-fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
-    let mut found = doubts(facts);
+fn issuing_problems(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
+    let mut found = trust_and_key_problems(facts);
     let place = &facts.place;
 
     if let (Some(Fact::Unknown(why)), Certificates::Issue) = (&facts.build, cx.request.options.certificates) {
@@ -228,7 +228,7 @@ fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
                     Choice::ArchiveCertificates
                 ))
                 .choices([Choice::IssuingProgram, Choice::ArchiveCertificates])
-                .retry(retry()),
+                .retry(retry_when_changed()),
         );
     }
 
@@ -243,8 +243,8 @@ fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
     found
 }
 
-pub(super) fn key_travels(cx: &Context<'_>) -> Vec<Problem> {
-    if !wanted(cx) || cx.request.options.certificates != Certificates::Archive {
+pub(super) fn warn_key_is_copied(cx: &Context<'_>) -> Vec<Problem> {
+    if !creates_certificates(cx) || cx.request.options.certificates != Certificates::Archive {
         return Vec::new();
     }
 

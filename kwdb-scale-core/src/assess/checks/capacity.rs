@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::machine::amount;
+use super::machine::format_bytes;
 use super::stores::OldDataOf;
 use super::take_over::recommission_first;
 use crate::assess::disks::{Disk, is_never_measured};
@@ -23,7 +23,7 @@ pub(crate) const PROJECTED: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
 /// Returns the stores of the remaining members.
-fn staying<'a>(cx: &Context<'a>) -> Vec<(&'a Node, StoreId, Option<Disk>)> {
+fn staying_stores<'a>(cx: &Context<'a>) -> Vec<(&'a Node, StoreId, Option<Disk>)> {
     let mut stores = Vec::new();
     for &node in &cx.staying {
         for (store, disk) in cx.disks().of_stores(node) {
@@ -37,8 +37,8 @@ pub(super) fn percent(fraction: f64) -> String {
     format!("{:.1} %", fraction * 100.0)
 }
 
-pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
-    staying(cx)
+pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
+    staying_stores(cx)
         .into_iter()
         .filter_map(|(node, store, disk)| Some((node, store, disk?.fraction())))
         .filter(|(_, _, fraction)| *fraction >= FULL)
@@ -58,7 +58,7 @@ pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns the bytes that move off a leaving store. KWDB reports `used` as 0 in the first minute after a
 /// start, so 0 means unknown unless the store has no replicas.
-fn moving(row: &StoreRow, replicas: &Fact<u64>) -> Option<u64> {
+fn bytes_to_move(row: &StoreRow, replicas: &Fact<u64>) -> Option<u64> {
     match (row.used?, replicas) {
         (0, Fact::Known(0)) => Some(0),
         (0, _) => None,
@@ -66,19 +66,21 @@ fn moving(row: &StoreRow, replicas: &Fact<u64>) -> Option<u64> {
     }
 }
 
-fn leaving<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, StoreId, Option<u64>)> {
-    cx.leaving.iter().flat_map(|n| n.stores.values().map(|s| (*n, s.id, moving(&s.status, &s.replicas))))
+fn leaving_stores<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, StoreId, Option<u64>)> {
+    cx.leaving
+        .iter()
+        .flat_map(|n| n.stores.values().map(|s| (*n, s.id, bytes_to_move(&s.status, &s.replicas))))
 }
 
 /// Returns the bytes in a node's stores. Missing figures are skipped, and the check `disk-unknown` reports
 /// them.
-pub(super) fn stored(node: &Node) -> u64 {
+pub(super) fn stored_bytes(node: &Node) -> u64 {
     node.stores.values().filter_map(|store| store.status.used).fold(0, u64::saturating_add)
 }
 
 /// Reduces the `bytes` of a dead node in proportion to the replicas that KWDB has replaced since the node's
 /// last status.
-pub(super) fn still_there(node: &Node, bytes: u64) -> u64 {
+pub(super) fn unreplaced_bytes(node: &Node, bytes: u64) -> u64 {
     let reported: u64 = node.stores.values().filter_map(|store| store.status.range_count).sum();
     match (&node.is_live, &node.replicas) {
         (Fact::Known(false), Fact::Known(left)) if *left < reported => bytes / reported * left,
@@ -91,7 +93,7 @@ pub(super) fn store_load(cx: &Context<'_>, node: &Node) -> Load {
         Ok(Some(_)) => &[Data::Relational],
         Ok(None) | Err(_) => &[Data::Relational, Data::Series],
     };
-    Load { node: node.id, bytes: still_there(node, stored(node)), data }
+    Load { node: node.id, bytes: unreplaced_bytes(node, stored_bytes(node)), data }
 }
 
 /// A remaining or a new node that can take some of the data.
@@ -103,7 +105,7 @@ struct Receiver {
 }
 
 /// Returns the sum of the file systems on which a new node has its stores.
-fn new_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
+fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     let machine = cx.host_facts(host)?.machine.as_deref()?;
     let is_freed = cx.request.options.old_data == OldData::Delete
         && OldDataOf::on(&cx.hosts, cx.request, host).is_some();
@@ -119,7 +121,7 @@ fn new_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
 
 /// Checks that the data of the leaving nodes fits on the other nodes. KWDB places no replica on a full store,
 /// so the decommission would hang otherwise.
-pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let receivers = receivers(cx, &inflow);
 
@@ -131,9 +133,9 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
         let message = format!(
             "about {} must move, but the nodes that can take it ({}) have room for {} until they are {} \
              full",
-            amount(inflow.total()),
+            format_bytes(inflow.total()),
             super::some(names, cx.policy.list_ranges).join(", "),
-            amount(total_room),
+            format_bytes(total_room),
             percent(FULL)
         );
         return vec![space_problem(cx, message).warn_if(cx.is_gone())];
@@ -153,7 +155,7 @@ fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
 
     for host in &cx.change.add {
         let Some(share) = inflow.onto(&Member::Host(host.clone())) else { continue };
-        receivers.push(Receiver { name: format!("host {host}"), disk: new_disk(cx, host), share });
+        receivers.push(Receiver { name: format!("host {host}"), disk: new_host_disk(cx, host), share });
     }
     receivers
 }
@@ -176,9 +178,9 @@ fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
         let message = format!(
             "{name} is {now} full and has room for {} until it is {} full, but about {} can move to no \
              other node",
-            amount(room),
+            format_bytes(room),
             percent(FULL),
-            amount(share.forced)
+            format_bytes(share.forced)
         );
         return Some(space_problem(cx, message).warn_if(cx.is_gone()));
     }
@@ -204,22 +206,22 @@ fn space_problem(cx: &Context<'_>, message: String) -> Problem {
 
 /// Checks that each new host has room for its share in a cluster with locality zones. That share can be far
 /// above average: a node that is alone in one of three zones gets a replica of every range.
-pub(super) fn new_stores(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !cx.layout_after().has_zones() {
         return Vec::new();
     }
 
-    let bytes = cx.staying.iter().map(|node| stored(node)).fold(0, u64::saturating_add);
+    let bytes = cx.staying.iter().map(|node| stored_bytes(node)).fold(0, u64::saturating_add);
     let mut found = Vec::new();
     for host in &cx.change.add {
-        if let Some(disk) = new_disk(cx, host)
+        if let Some(disk) = new_host_disk(cx, host)
             && let Some(share) = cx.bytes_on_new_host(host, &cx.staying, bytes)
             && disk.with(share).fraction() > PROJECTED
         {
             let message = format!(
                 "host {host} gets about {} because of its locality, but its stores have room for {}",
-                amount(share),
-                amount((disk.room as f64 * PROJECTED) as u64)
+                format_bytes(share),
+                format_bytes((disk.room as f64 * PROJECTED) as u64)
             );
             let cure = "add disk space there, or add more hosts with that locality";
             found.push(Problem::new(message).cure(cure));
@@ -228,14 +230,14 @@ pub(super) fn new_stores(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let mut missing = Vec::new();
-    for (node, store, disk) in staying(cx) {
+    for (node, store, disk) in staying_stores(cx) {
         if disk.is_none() {
             missing.push(format!("{store} of {}", node.id));
         }
     }
-    for (node, store, bytes) in leaving(cx) {
+    for (node, store, bytes) in leaving_stores(cx) {
         if bytes.is_none() {
             missing.push(format!("{store} of {}", node.id));
         }

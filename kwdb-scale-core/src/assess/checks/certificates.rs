@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 
-use super::authority::{CA, authorities, foreign};
+use super::authority::{CA, conflicting_ca, existing_ca_certificates};
 use super::subjects::{Joining, machines};
 use super::{Problem, authority, script};
 use crate::assess::{Choice, Context, Retry};
@@ -21,9 +21,9 @@ const OWN_SOON: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The certificates that a node needs to start. kwbase ignores a damaged client certificate (observed on
 /// V3.2.1).
-const OF_NODE: [&str; 2] = ["ca", "node"];
-/// `OF_NODE` plus root's client certificate, which commands need to log in.
-const ALL: [&str; 3] = ["ca", "node", "client.root"];
+const NODE_STEMS: [&str; 2] = ["ca", "node"];
+/// `NODE_STEMS` plus root's client certificate, which commands need to log in.
+const ALL_STEMS: [&str; 3] = ["ca", "node", "client.root"];
 
 const CLIENT_CA: &str = "ca-client.crt";
 const NODE: &str = "node.crt";
@@ -31,9 +31,9 @@ const NODE: &str = "node.crt";
 const NODE_CLIENT: &str = "client.node.crt";
 
 /// Returns the secure joining hosts that will use their existing certificates.
-fn secure<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
+fn hosts_keeping_certificates<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     // If the plan installs certificates on the new hosts, the existing ones do not matter.
-    if authority::wanted(cx) {
+    if authority::creates_certificates(cx) {
         return Vec::new();
     }
     machines(cx)
@@ -49,7 +49,7 @@ fn retry_when_changed(host: &HostName) -> Retry {
 /// Finds hosts on which the plan cannot install certificates, because the path of the certificate directory
 /// is not a directory.
 fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
-    if !authority::wanted(cx) {
+    if !authority::creates_certificates(cx) {
         return Vec::new();
     }
 
@@ -67,14 +67,14 @@ fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_usable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = blocked_directories(cx);
-    for new in secure(cx) {
+    for new in hosts_keeping_certificates(cx) {
         let lines = match &new.machine.certificates {
             Fact::Unknown(_) => continue,
             Fact::Known(None) => vec!["the certificate directory does not exist".to_owned()],
             Fact::Known(Some(dir)) if dir.fault.is_some() => dir.damage(&[]),
-            Fact::Known(Some(dir)) => faults(cx, new, dir),
+            Fact::Known(Some(dir)) => node_certificate_faults(cx, new, dir),
         };
         if !lines.is_empty() {
             let message = format!("a node cannot start or join with the certificates of host {}", new.host);
@@ -87,7 +87,7 @@ pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
             );
         }
 
-        found.extend(unreadable_key(new));
+        found.extend(unreadable_key_problem(new));
     }
     found
 }
@@ -109,7 +109,7 @@ fn new_certificates_cure(facts: &HostFacts) -> String {
 }
 
 /// Returns a problem if the user of the unit cannot read `node.key`.
-fn unreadable_key(new: Joining<'_>) -> Option<Problem> {
+fn unreadable_key_problem(new: Joining<'_>) -> Option<Problem> {
     let dir = new.facts.certificates()?;
     let user = new.machine.service_user()?;
     let key = dir.file("node.key")?;
@@ -129,14 +129,14 @@ fn unreadable_key(new: Joining<'_>) -> Option<Problem> {
     Some(Problem::new(message).evidence([evidence]).cure(cure).retry(retry_when_changed(new.host)))
 }
 
-fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec<String> {
+fn node_certificate_faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec<String> {
     let mut lines = Vec::new();
     for name in [CA, NODE, "node.key"] {
         if dir.file(name).is_none() {
             lines.push(format!("there is no {}/{name}", dir.path));
         }
     }
-    lines.extend(dir.damage(&OF_NODE));
+    lines.extend(dir.damage(&NODE_STEMS));
 
     lines.extend(issuer_faults(cx, dir));
     lines.extend(address_faults(cx, new.host, dir));
@@ -144,7 +144,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
 
     for name in [CA, NODE] {
         if let Fact::Known(certificate) = dir.certificate(name) {
-            lines.extend(out_of_date(cx, name, certificate));
+            lines.extend(validity_fault(cx, name, certificate));
         }
     }
     lines.extend(key_mode_faults(dir));
@@ -156,7 +156,7 @@ fn issuer_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
     let Fact::Known(ca) = dir.certificate(CA) else { return Vec::new() };
 
     let mut lines = Vec::new();
-    if let Some((host, other)) = foreign(cx, &ca.fingerprint)
+    if let Some((host, other)) = conflicting_ca(cx, &ca.fingerprint)
         && !ca.is_or_has(other)
     {
         lines.push(format!(
@@ -234,7 +234,7 @@ fn name_fault(file: &str, certificate: &Certificate) -> Option<String> {
 }
 
 /// Returns a message if a certificate has expired or is not valid yet.
-fn out_of_date(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Option<String> {
+fn validity_fault(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Option<String> {
     let now = cx.obs.server_time.known()?;
     if certificate.not_after <= *now {
         return Some(format!("{name} expired at {}", certificate.not_after));
@@ -267,15 +267,15 @@ fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Ve
     }
 
     lines.extend(purpose_fault(&file, client));
-    lines.extend(out_of_date(cx, &file, client));
+    lines.extend(validity_fault(cx, &file, client));
     lines
 }
 
-pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
 
     let mut found = Vec::new();
-    for new in secure(cx) {
+    for new in hosts_keeping_certificates(cx) {
         let files = new.facts.certificates().map_or(&[][..], |dir| dir.files.as_slice());
         let lines: Vec<String> = files
             .iter()
@@ -300,7 +300,7 @@ pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn own_ending(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
 
@@ -318,7 +318,7 @@ pub(super) fn own_ending(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_world_readable_keys(cx: &Context<'_>) -> Vec<Problem> {
     // A set, because the configured key may also be in the certificate directory.
     let mut lines = BTreeSet::new();
     for (host, facts) in &cx.obs.hosts {
@@ -398,15 +398,15 @@ fn is_authority_key(name: &str) -> bool {
 }
 
 /// Reports damaged certificates on joining hosts that the plan will replace.
-pub(super) fn replaced(cx: &Context<'_>) -> Vec<Problem> {
-    if !authority::wanted(cx) {
+pub(super) fn report_replaced(cx: &Context<'_>) -> Vec<Problem> {
+    if !authority::creates_certificates(cx) {
         return Vec::new();
     }
 
     // Skip hosts whose certificate path is not a directory. The plan does not replace that.
     let replaceable =
         machines(cx).into_iter().filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
-    damaged(replaceable.map(|new| (new.host, new.facts)))
+    damage_by_host(replaceable.map(|new| (new.host, new.facts)))
         .map(|(host, lines)| {
             Problem::new(format!("the certificates of host {host} are damaged, and will be replaced"))
                 .evidence(lines)
@@ -414,9 +414,9 @@ pub(super) fn replaced(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn of_members(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_damaged_on_members(cx: &Context<'_>) -> Vec<Problem> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host));
-    damaged(others.filter_map(|(host, facts)| Some((host, facts.known()?))))
+    damage_by_host(others.filter_map(|(host, facts)| Some((host, facts.known()?))))
         .map(|(host, lines)| {
             Problem::new(format!("certificates of host {host} are damaged")).evidence(lines).cure(
                 "restore the correct files; otherwise the node cannot restart, commands cannot log \
@@ -426,12 +426,12 @@ pub(super) fn of_members(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-fn damaged<'a>(
+fn damage_by_host<'a>(
     hosts: impl Iterator<Item = (&'a HostName, &'a HostFacts)>,
 ) -> impl Iterator<Item = (&'a HostName, Vec<String>)> {
     hosts.filter(|(_, facts)| facts.secure).filter_map(|(host, facts)| {
         let directory = facts.certificates()?;
-        let mut lines = directory.damage(&ALL);
+        let mut lines = directory.damage(&ALL_STEMS);
 
         // Only the first certificate is compared, and after a rotation the key may be that of a later one.
         let is_rotated = directory.certificate("ca.crt").known().is_some_and(|ca| ca.is_of_a_bundle());
@@ -461,7 +461,7 @@ pub(super) fn unknown_facts(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> 
         lines.push(format!("whether node.key is the key of {NODE}: {why}"));
     }
 
-    if authorities(cx).is_empty() {
+    if existing_ca_certificates(cx).is_empty() {
         lines.push(
             "the cluster's CA: ca.crt of no member's host could be read, nor of the control host's"
                 .to_owned(),

@@ -8,7 +8,7 @@ use crate::fact::Fact;
 use crate::observation::View;
 use crate::topology::{NodeClass, NodeId};
 
-pub(super) fn readable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     let mut found = known_or(&obs.membership, "the table of members", |()| Vec::new());
     found.extend(known_or(&obs.cluster_id, "the cluster's id", |_| Vec::new()));
@@ -22,7 +22,7 @@ pub(super) fn readable(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn admin(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_admin_role(cx: &Context<'_>) -> Vec<Problem> {
     let problem = match &cx.obs.is_admin {
         Fact::Known(true) => return Vec::new(),
         Fact::Known(false) => {
@@ -33,7 +33,7 @@ pub(super) fn admin(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.cure("run as root: GRANT admin TO <user>")]
 }
 
-pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for view in &cx.obs.other_views {
         if let (Fact::Known(ours), Fact::Known(theirs)) = (&cx.obs.cluster_id, &view.cluster_id)
@@ -49,7 +49,7 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
 
-        let lines = differences(cx, view);
+        let lines = liveness_differences(cx, view);
         if !lines.is_empty() {
             found.push(
                 Problem::new(format!("{} and {} do not see the same members", cx.obs.gateway, view.gateway))
@@ -66,7 +66,7 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Lists the differences between another gateway's liveness records and the first gateway's. Ignores removed
 /// nodes.
-fn differences(cx: &Context<'_>, view: &View) -> Vec<String> {
+fn liveness_differences(cx: &Context<'_>, view: &View) -> Vec<String> {
     let Fact::Known(rows) = &view.liveness else { return Vec::new() };
     let Fact::Known(their_now) = &view.server_time else { return Vec::new() };
     let us = &cx.obs.gateway;
@@ -92,8 +92,8 @@ fn differences(cx: &Context<'_>, view: &View) -> Vec<String> {
                 lines.push(format!(
                     "{}: {what} is {} by {us}, {} by {them}",
                     node.id,
-                    say(ours),
-                    say(theirs)
+                    describe_bool(ours),
+                    describe_bool(theirs)
                 ));
             }
         }
@@ -105,7 +105,7 @@ fn differences(cx: &Context<'_>, view: &View) -> Vec<String> {
     lines
 }
 
-fn say(fact: Option<bool>) -> &'static str {
+fn describe_bool(fact: Option<bool>) -> &'static str {
     match fact {
         Some(true) => "true",
         Some(false) => "false",
@@ -113,7 +113,7 @@ fn say(fact: Option<bool>) -> &'static str {
     }
 }
 
-pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     let first = (&obs.gateway, &obs.gateway_node, obs.membership.why_unknown());
     let others = obs.other_views.iter().map(|view| (&view.gateway, &view.node, view.liveness.why_unknown()));
@@ -158,7 +158,7 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn skew(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
     let most = cx.policy.max_clock_skew;
     cx.obs
         .other_views

@@ -14,12 +14,12 @@ use crate::rows::StartFlagsRow;
 use crate::start_command::{Mapping, store_field};
 use crate::topology::{HostName, Locality, NodeClass};
 
-fn joining<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a HostName, &'a ConfiguredHost)> {
+fn joining_hosts<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a HostName, &'a ConfiguredHost)> {
     let config = cx.configuration();
     cx.change.add.iter().filter_map(move |name| Some((name, config?.hosts.get(name)?)))
 }
 
-pub(super) fn missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
     let problem = |hook| {
         Problem::new(format!("the program of the {hook} hook is not an executable file"))
             .cure("correct it in [hooks]: the first word is the program alone, and no shell expands it")
@@ -28,7 +28,7 @@ pub(super) fn missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds leaving nodes that have no configured host.
-pub(super) fn missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     if cx.details.is_none() || cx.is_gone() || cx.request.inventory.hosts.is_empty() {
         return Vec::new();
     }
@@ -56,9 +56,9 @@ pub(super) fn missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn series_stores(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_series_store_count(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (name, host) in joining(cx) {
+    for (name, host) in joining_hosts(cx) {
         let series = host.ts_stores.len();
         let stores = host.stores.len();
         if series > 0 && series != stores {
@@ -74,7 +74,7 @@ pub(super) fn series_stores(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds members whose time-series data is not in the configured directory, so that no check has measured its
 /// disk.
-pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unconfigured_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let rows = match cx.details.and_then(|details| details.start_flags.as_ref()) {
         Some(Fact::Known(rows)) => rows,
@@ -92,7 +92,7 @@ pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
             && let Some(host) = config.hosts.get(name)
         {
             let mapping = container_mapping(cx, name).unwrap_or_default();
-            if let Some(flag) = other_series_flag(host, row, &mapping) {
+            if let Some(flag) = differing_series_flag(host, row, &mapping) {
                 lines.push(format!("host {name} runs with {flag}"));
             }
         }
@@ -114,7 +114,7 @@ fn container_mapping(cx: &Context<'_>, host: &HostName) -> Option<Mapping> {
 
 /// Returns the node's start flag if it puts time-series data in a different place than the host's
 /// configuration says.
-fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
+fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
     // A relative path cannot be compared.
     let differs = |runs: &str, configured: &str| {
         runs.starts_with('/') && Path::new(&mapping.outside("ts-store", runs)) != Path::new(configured)
@@ -132,7 +132,7 @@ fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mappi
 
 /// Finds new hosts whose locality keys differ from those of most members. KWDB compares localities tier by
 /// tier, in order, when it spreads replicas.
-pub(super) fn other_tiers(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_locality_tiers(cx: &Context<'_>) -> Vec<Problem> {
     let mut members: BTreeMap<String, usize> = BTreeMap::new();
     for node in cx.obs.of_class(NodeClass::Member) {
         let Some(locality) = node.locality.known() else { continue };
@@ -145,7 +145,7 @@ pub(super) fn other_tiers(cx: &Context<'_>) -> Vec<Problem> {
     let whose = if members.len() == 1 { "the members" } else { "most members" };
 
     let mut found = Vec::new();
-    for (name, host) in joining(cx) {
+    for (name, host) in joining_hosts(cx) {
         let own = host.locality.as_ref().map(tier_keys).unwrap_or_default();
         let is_usual = own == *usual || (usual.is_empty() && own == "region");
         if !is_usual && !host.uses_deploy_script {
@@ -171,9 +171,9 @@ fn describe_tiers(tiers: &str) -> String {
 
 /// Finds new nodes that would listen on a different port than they advertise. Such a node joins, but is then
 /// unreachable.
-pub(super) fn other_port(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_listen_port(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (name, host) in joining(cx) {
+    for (name, host) in joining_hosts(cx) {
         if let Some(entry) = cx.request.inventory.hosts.get(name)
             && let Some(advertised) = entry.address.port()
             && let Some(listens) = host.listen_address.as_ref().and_then(|address| address.port())

@@ -25,7 +25,7 @@ pub(crate) enum FlagConflict {
 ///
 /// A node that has just joined has no row yet. It could not have joined with conflicting flags, so the other
 /// rows are sufficient.
-fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(NodeId, &'a SharedFlags)>>> {
+fn member_flags<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(NodeId, &'a SharedFlags)>>> {
     let rows = match details.start_flags.as_ref()? {
         Fact::Known(rows) => rows,
         Fact::Unknown(why) => return Some(Fact::Unknown(why.clone())),
@@ -45,8 +45,8 @@ fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(N
 }
 
 /// Returns the `--cluster-name` that the members require from clients of the admin RPC, if any.
-pub(super) fn required_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
-    let members = of_members(cx.obs, cx.details?)?;
+pub(super) fn required_cluster_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
+    let members = member_flags(cx.obs, cx.details?)?;
     let strict = members
         .known()?
         .iter()
@@ -59,7 +59,7 @@ pub(super) fn required_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
 /// report start flags.
 pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFacts) -> Vec<FlagConflict> {
     let name = &host.host;
-    let (own, members) = match (&host.start_flags, of_members(obs, details)) {
+    let (own, members) = match (&host.start_flags, member_flags(obs, details)) {
         (Some(Fact::Unknown(why)), _) => {
             let message = format!("the start flags of host {name} are unknown: {why}");
             let cure = if host.by_service {
@@ -95,7 +95,7 @@ fn max_offset_conflict(
     own: &SharedFlags,
     members: &[(NodeId, &SharedFlags)],
 ) -> Option<FlagConflict> {
-    let (nodes, theirs) = differing(members, |theirs| theirs.max_offset != own.max_offset)?;
+    let (nodes, theirs) = differing_members(members, |theirs| theirs.max_offset != own.max_offset)?;
 
     let name = &host.host;
     let message = format!(
@@ -116,7 +116,7 @@ fn cluster_name_conflict(
     own: &SharedFlags,
     members: &[(NodeId, &SharedFlags)],
 ) -> Option<FlagConflict> {
-    let (nodes, theirs) = differing(members, |theirs| theirs.has_other_name(own))?;
+    let (nodes, theirs) = differing_members(members, |theirs| theirs.has_other_name(own))?;
 
     let name = &host.host;
     let show =
@@ -146,7 +146,7 @@ fn where_to_set(host: &HostFacts, key: &str) -> String {
 }
 
 /// Returns a phrase such as `nodes 1, 2 run with` for the members that differ, and the flags of the first one.
-fn differing<'a>(
+fn differing_members<'a>(
     members: &[(NodeId, &'a SharedFlags)],
     differs: impl Fn(&SharedFlags) -> bool,
 ) -> Option<(String, &'a SharedFlags)> {
@@ -156,7 +156,7 @@ fn differing<'a>(
     Some((format!("{} {verb} with", ids(&nodes)), flags.first()?))
 }
 
-pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
     let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, details, facts));
@@ -175,7 +175,7 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_unreported(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
 
     let mut found = Vec::new();
@@ -193,15 +193,15 @@ pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn raft_store(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
-    let Some(Fact::Known(members)) = of_members(cx.obs, details) else { return Vec::new() };
+    let Some(Fact::Known(members)) = member_flags(cx.obs, details) else { return Vec::new() };
 
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         let Some(Fact::Known(flags)) = &facts.start_flags else { continue };
         let own = flags.use_raft_store;
-        if let Some((nodes, _)) = differing(&members, |theirs| theirs.use_raft_store != own) {
+        if let Some((nodes, _)) = differing_members(&members, |theirs| theirs.use_raft_store != own) {
             let message = format!(
                 "host {host} would start with --use-raft-store={own}, but {nodes} --use-raft-store={}",
                 !own

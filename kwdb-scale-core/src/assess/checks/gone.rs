@@ -13,7 +13,7 @@ use crate::topology::{NodeClass, NodeId, ids};
 
 /// Returns the dead nodes, including those that are already marked if the request removes lost machines or
 /// takes over their mark. They must be removed together.
-fn dead(cx: &Context<'_>) -> Vec<NodeId> {
+fn dead_nodes(cx: &Context<'_>) -> Vec<NodeId> {
     let is_marked =
         |n: &Node| (cx.is_gone() || cx.adopts(n)) && n.class == NodeClass::Leaving && is_down(cx.obs, n);
     cx.obs.nodes.values().filter(|n| n.class == NodeClass::Dead || is_marked(n)).map(|n| n.id).collect()
@@ -26,17 +26,17 @@ pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
         return Vec::new();
     }
 
-    let mut remedies = vec![Remedy::ReplaceDead(dead(cx))];
+    let mut remedies = vec![Remedy::ReplaceDead(dead_nodes(cx))];
     if cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS {
-        remedies.push(Remedy::RemoveDead(dead(cx)));
+        remedies.push(Remedy::RemoveDead(dead_nodes(cx)));
     }
     remedies
 }
 
 /// Returns the remedy for a change that leaves too few members.
-pub(super) fn too_few(cx: &Context<'_>) -> Option<Remedy> {
+pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
     if cx.is_gone() {
-        return Some(Remedy::ReplaceDead(dead(cx)));
+        return Some(Remedy::ReplaceDead(dead_nodes(cx)));
     }
     if cx.request.operation.takes_over() {
         let live = cx.adopted_and_up();
@@ -48,17 +48,17 @@ pub(super) fn too_few(cx: &Context<'_>) -> Option<Remedy> {
 }
 
 /// Returns the cure for dead nodes whose machines are lost: replace them, and state that they are gone.
-pub(super) fn replace(cx: &Context<'_>) -> String {
+pub(super) fn replace_cure(cx: &Context<'_>) -> String {
     cure_for_dead(cx, false)
 }
 
-/// Like [`replace`], but also offers a scale-in if enough members would remain.
-pub(super) fn replace_or_remove(cx: &Context<'_>) -> String {
+/// Like [`replace_cure`], but also offers a scale-in if enough members would remain.
+pub(super) fn replace_or_remove_cure(cx: &Context<'_>) -> String {
     cure_for_dead(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
 }
 
 fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
-    let dead = dead(cx);
+    let dead = dead_nodes(cx);
     let (by, it, gone) = if dead.len() > 1 {
         ("new hosts", "them", "their machines are gone")
     } else {
@@ -69,7 +69,7 @@ fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
 }
 
 /// Finds nodes that the caller declared gone, but that are still running or not known to be down.
-pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() {
         return Vec::new();
     }
@@ -80,7 +80,7 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
         let sightings = alive.iter().filter(|(id, _)| *id == node.id);
         let mut signs_of_life: Vec<String> =
             sightings.map(|(_, gateway)| format!("alive according to {gateway}")).collect();
-        signs_of_life.extend(process(cx, node));
+        signs_of_life.extend(running_process_evidence(cx, node));
 
         if !signs_of_life.is_empty() {
             let message =
@@ -99,7 +99,7 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns evidence from the node's host that its process still runs. Empty if the host could not be
 /// inspected, in which case the caller's statement is trusted.
-fn process(cx: &Context<'_>, node: &Node) -> Vec<String> {
+fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
     let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
     // The host is a new machine that takes over the dead node's address.
     if cx.change.add.contains(host) {
@@ -118,7 +118,7 @@ fn process(cx: &Context<'_>, node: &Node) -> Vec<String> {
 }
 
 /// Finds remaining members that did not answer the liveness query.
-pub(super) fn unheard(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() {
         return Vec::new();
     }
@@ -140,7 +140,7 @@ pub(super) fn unheard(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Reports the members that do not know the dead nodes' stores, and the time until which that delays the
 /// repair.
-pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() || cx.leaving.is_empty() {
         return Vec::new();
     }
@@ -178,7 +178,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Warns that the dead nodes may hold the only copy of time-series rows, which KWDB acknowledged before
 /// replicating them.
-pub(super) fn last_copy(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_last_copy(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() || cx.leaving.is_empty() {
         return Vec::new();
     }

@@ -41,7 +41,7 @@ fn authority_keys(facts: &HostFacts) -> Vec<Key<'_>> {
 
 /// Returns the configured path of the CA's key if the key is neither there nor in the host's certificate
 /// directory.
-fn missing_key(facts: &HostFacts) -> Option<&str> {
+fn missing_key_path(facts: &HostFacts) -> Option<&str> {
     let configured = facts.machine.as_deref()?.authority_key.as_ref()?;
     let is_missing = configured.sha256 == Fact::Known(None) && authority_keys(facts).is_empty();
     is_missing.then_some(configured.path.as_str())
@@ -54,7 +54,7 @@ fn missing_copy_evidence(
     key: &Key<'_>,
     others: &[(&HostName, &HostFacts)],
 ) -> Option<Vec<String>> {
-    let Err(mut lines) = issuer_keeps(cx, Some(&key.path)) else { return None };
+    let Err(mut lines) = verify_issuer_keeps_key(cx, Some(&key.path)) else { return None };
     if let Fact::Unknown(why) = &key.sum {
         lines.push(format!("{} there: {why}", key.path));
     }
@@ -89,21 +89,21 @@ fn is_configured_holder(cx: &Context<'_>, host: &HostName) -> bool {
 }
 
 /// Returns the hosts of the leaving nodes, except a new machine that takes over the address of a lost one.
-fn leaving<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
+fn leaving_hosts<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
     let hosts = cx.leaving.iter().filter_map(|n| cx.hosts.host_of(n));
     hosts.filter(|host| !cx.change.add.contains(host)).collect()
 }
 
 /// Returns the facts of the inspected hosts that are not leaving.
-fn staying<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
-    let leaving = leaving(cx);
+fn staying_hosts<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
+    let leaving = leaving_hosts(cx);
     let stay = cx.obs.hosts.iter().filter(|(host, _)| !leaving.contains(host));
     stay.filter_map(|(host, facts)| Some((host, facts.known()?))).collect()
 }
 
 /// Succeeds if the inspected CA has the cluster's key on a machine that is not leaving, in a file other than
 /// `path`. Otherwise returns the reasons.
-fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>> {
+fn verify_issuer_keeps_key(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>> {
     let facts = match &cx.obs.authority {
         None => return Err(Vec::new()),
         Some(Fact::Unknown(why)) => {
@@ -112,11 +112,11 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
         Some(Fact::Known(facts)) => facts,
     };
 
-    let mut lines = authority::unproven(facts);
+    let mut lines = authority::why_unverified(facts);
     if let Some(file) = &facts.key_file {
         // The key is on the caller's own machine, which may also be the machine of the leaving node.
         let own = !cx.request.inventory.hosts.contains_key(&file.host);
-        if leaving(cx).contains(&&file.host) {
+        if leaving_hosts(cx).contains(&&file.host) {
             lines.push(format!("the CA's key is on host {}, which leaves", file.host));
         } else if own && path == Some(file.path.as_str()) {
             lines.push(format!("the CA on {}: {} may be the same file", facts.place, file.path));
@@ -127,25 +127,25 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
 
 /// Succeeds if the CA's key is known to survive, whatever the leaving hosts hold, or if the cluster is
 /// insecure. Otherwise returns the reasons.
-fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
+fn verify_key_survives(cx: &Context<'_>) -> Result<(), Vec<String>> {
     let inventory = &cx.request.inventory;
     let mut known = cx.obs.hosts.values().filter_map(Fact::known).peekable();
     // Without the facts of any host, it is unknown whether the cluster is secure and so has a CA.
     let insecure = known.peek().is_some() && !known.any(|facts| facts.secure);
-    let others = staying(cx);
+    let others = staying_hosts(cx);
     if insecure || others.iter().any(|(_, facts)| has_intact_key(facts)) {
         return Ok(());
     }
 
     let mut lines = vec!["no remaining host is known to have it".to_owned()];
     if cx.obs.authority.is_some() {
-        return issuer_keeps(cx, None).map_err(|why| lines.into_iter().chain(why).collect());
+        return verify_issuer_keeps_key(cx, None).map_err(|why| lines.into_iter().chain(why).collect());
     }
 
     // Trust the configured location of the key, unless that host is leaving, or was inspected and has no key.
     let declared = inventory.authority.as_ref().is_some_and(|host| {
         let seen = others.iter().find(|(other, _)| *other == host);
-        !leaving(cx).contains(&host) && seen.is_none_or(|(_, facts)| !authority_keys(facts).is_empty())
+        !leaving_hosts(cx).contains(&host) && seen.is_none_or(|(_, facts)| !authority_keys(facts).is_empty())
     });
     if inventory.authority_elsewhere || declared {
         return Ok(());
@@ -157,8 +157,8 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
 
 /// Returns a problem, without a cure, for each leaving host that could not be inspected and may hold the only
 /// copy of the CA's key. `down` selects either the nodes that are down or the others.
-fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
-    let Err(lines) = is_kept(cx) else { return Vec::new() };
+fn uninspected_host_problems<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
+    let Err(lines) = verify_key_survives(cx) else { return Vec::new() };
     let is_down = |n: &Node| cx.is_gone() || n.is_live == Fact::Known(false);
     let nodes = cx.leaving.iter().filter(|n| is_down(n) == down);
 
@@ -181,20 +181,20 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
 
 /// Warns about hosts of dead nodes that may hold the only copy of the CA's key. It does not refuse, because
 /// the node of a lost machine must stay removable.
-pub(super) fn unseen_dead(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_key_on_dead_hosts(cx: &Context<'_>) -> Vec<Problem> {
     let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
-    unseen(cx, true).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
+    uninspected_host_problems(cx, true).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
 }
 
-pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (host, problem) in unseen(cx, false) {
+    for (host, problem) in uninspected_host_problems(cx, false) {
         let cure = format!("make the host reachable, or {}", Choice::AuthorityKey);
         found.push(problem.cure(cure).choices([Choice::AuthorityKey]).inspect(host));
     }
 
-    let others = staying(cx);
-    for host in leaving(cx) {
+    let others = staying_hosts(cx);
+    for host in leaving_hosts(cx) {
         let Some(facts) = cx.host_facts(host) else {
             found.extend(unseen_holder_problem(cx, host));
             continue;
@@ -219,7 +219,7 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns a problem if a leaving host that could not be inspected is configured to have the CA's key.
 fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
-    // If the machine is gone, the key is lost whether or not its node is removed, and `unseen_dead`
+    // If the machine is gone, the key is lost whether or not its node is removed, and `warn_key_on_dead_hosts`
     // only warns.
     if !is_configured_holder(cx, host) || cx.is_gone() {
         return None;
@@ -236,8 +236,8 @@ fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
 
 /// Returns a problem if the key is not at its configured path on a leaving host, nor known to survive.
 fn missing_key_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
-    let path = missing_key(facts)?;
-    let Err(lines) = is_kept(cx) else { return None };
+    let path = missing_key_path(facts)?;
+    let Err(lines) = verify_key_survives(cx) else { return None };
 
     let message = format!(
         "host {host} leaves, and is configured to have the private key of the cluster's CA at {path}; \

@@ -9,7 +9,7 @@ use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::topology::{HostName, NodeClass, is_any};
 
-pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let why = match cx.obs.hosts.get(host) {
@@ -24,7 +24,7 @@ pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
-pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_others_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let gone = |host: &HostName| cx.is_gone() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !gone(host));
     others
@@ -35,7 +35,7 @@ pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn version(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_version(cx: &Context<'_>) -> Vec<Problem> {
     let cluster_builds: Vec<&String> = cx.present_nodes().filter_map(|node| node.build.known()).collect();
 
     let mut found = Vec::new();
@@ -54,7 +54,7 @@ pub(super) fn version(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_ports_free(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         if let Some(machine) = &facts.machine
@@ -90,7 +90,7 @@ fn used_ports_cure(facts: &HostFacts) -> &'static str {
     }
 }
 
-pub(super) fn secure(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
     let mut modes: BTreeMap<bool, Vec<String>> = BTreeMap::new();
     for (host, facts) in &cx.obs.hosts {
         let Fact::Known(facts) = facts else { continue };
@@ -113,8 +113,8 @@ pub(super) fn secure(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
-    if super::authority::wanted(cx) {
+pub(super) fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
+    if super::authority::creates_certificates(cx) {
         // The plan creates the certificates before the node starts.
         return Vec::new();
     }
@@ -157,7 +157,7 @@ fn root_login_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> O
 
 /// Finds new nodes that would advertise a wildcard address such as `0.0.0.0`. Such a node still joins, but
 /// then its join cannot be verified and it cannot be removed.
-pub(super) fn advertised(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };
@@ -179,7 +179,7 @@ pub(super) fn advertised(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
     let remote_member = cx
         .obs
         .of_class(NodeClass::Member)
@@ -209,7 +209,7 @@ pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds listen addresses of a new node that its machine does not have. Usually this means that the commands
 /// reach a different machine than intended.
-pub(super) fn listen_address(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // A node that deploy.sh starts listens on all addresses.
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
@@ -234,7 +234,7 @@ pub(super) fn listen_address(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn reused(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_reused_addresses(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };

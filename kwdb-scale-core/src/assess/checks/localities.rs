@@ -22,7 +22,7 @@ fn zone_name(locality: Option<&Locality>, tiers: usize) -> String {
 
 /// Reports the number of members in each zone before and after the change. Zones are formed by the widest
 /// tier that gives several zones, one of which has several members.
-pub(super) fn members(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
     let members = Member::list(cx.obs, cx.members_before(), &cx.change.add);
     let known: Vec<&Locality> = members.iter().filter_map(|(_, locality)| *locality).collect();
     let deepest = known.iter().map(|locality| locality.tiers().len()).max().unwrap_or(0);
@@ -51,7 +51,7 @@ fn forms_zones(localities: &[&Locality], tiers: usize) -> bool {
     zones.len() > 1 && zones.len() + without_locality.saturating_sub(1) < localities.len()
 }
 
-fn factors(cx: &Context<'_>) -> BTreeSet<u32> {
+fn replication_factors(cx: &Context<'_>) -> BTreeSet<u32> {
     if cx.single_replica() {
         return BTreeSet::new();
     }
@@ -60,7 +60,7 @@ fn factors(cx: &Context<'_>) -> BTreeSet<u32> {
 }
 
 /// Finds ranges that survive the failure of any zone now, but not after the change.
-pub(super) fn majority(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(ranges) = &cx.obs.ranges else { return Vec::new() };
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     let after = majority_tiers_after(cx);
@@ -103,7 +103,7 @@ fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
 
     let layout = cx.layout_after();
     let counted = cx.counted_after();
-    factors(cx)
+    replication_factors(cx)
         .into_iter()
         .map(|factor| (factor, layout.majority_tiers(needed(factor, counted))))
         .filter(|(_, tiers)| *tiers > shared_by_all)
@@ -122,11 +122,11 @@ fn store_localities<'a>(cx: &Context<'a>) -> BTreeMap<StoreId, &'a Locality> {
 
 /// Reports replica moves that improve locality diversity. KWDB makes them even while balancing is off
 /// (`rebalanceCandidates`, allocator_scorer.go).
-pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     let all = Layout::new(cx.obs, cx.members_before(), &cx.change.add);
     let counted = cx.counted_before().min(cx.counted_after());
     let is_less_diverse = |layout: Layout| {
-        factors(cx).into_iter().map(|factor| needed(factor, counted)).any(|replicas| {
+        replication_factors(cx).into_iter().map(|factor| needed(factor, counted)).any(|replicas| {
             layout.best_diversity(replicas).is_some_and(|own| Some(own) < all.best_diversity(replicas))
         })
     };

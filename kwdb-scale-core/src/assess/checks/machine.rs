@@ -13,13 +13,13 @@ use crate::start_command::compose;
 use crate::topology::{HostName, NodeClass};
 
 /// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not check the disk itself.
-const LEAST_FREE: u64 = 640 << 20;
-/// The number of open files that kwbase requires, as (per store, for connections). `FILES_GOOD` is what it
+const MIN_STORE_BYTES: u64 = 640 << 20;
+/// The number of open files that kwbase requires, as (per store, for connections). `FILES_RECOMMENDED` is what it
 /// recommends (server/config_unix.go, storage/rocksdb.go).
-const FILES_LEAST: (u64, u64) = (1_700, 256);
-const FILES_GOOD: (u64, u64) = (10_000, 5_000);
+const FILES_REQUIRED: (u64, u64) = (1_700, 256);
+const FILES_RECOMMENDED: (u64, u64) = (10_000, 5_000);
 /// The value of `vm.max_map_count` that KWDB's service sets (kaiwudb_install/utils/kaiwudb_install.sh).
-const MAPS: u64 = 10_000_000;
+const MAX_MAP_COUNT: u64 = 10_000_000;
 
 impl Joining<'_> {
     /// Returns `true` if the installer's record describes the new node, and not another node on the same
@@ -31,17 +31,17 @@ impl Joining<'_> {
         program || self.facts.has_store(&installed.data_root) || self.machine.inside
     }
 
-    fn installed(&self) -> Option<&Installed> {
+    fn own_installation(&self) -> Option<&Installed> {
         self.machine.installed.known()?.as_ref().filter(|i| self.is_installed_as(i))
     }
 
-    fn changes(&self, what: &str) -> Retry {
+    fn retry_when_changed(&self, what: &str) -> Retry {
         Retry::WhenFactChanges(format!("{what} of host {}", self.host))
     }
 }
 
 /// Returns the inspected machines of the live members.
-pub(super) fn members<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> {
+pub(super) fn member_machines<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> {
     let mut found: Vec<(&HostName, &Machine)> = Vec::new();
     for node in cx.obs.of_class(NodeClass::Member) {
         if let Some(host) = cx.hosts.host_of(node)
@@ -54,11 +54,11 @@ pub(super) fn members<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> 
     found
 }
 
-pub(super) fn installed(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // For deploy.sh hosts, the inspection already compares the installation with the configuration.
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
-        let Some(installed) = new.installed() else { continue };
+        let Some(installed) = new.own_installation() else { continue };
         let (is, runs) = match (installed.method, new.machine.inside) {
             (InstallMethod::Container, false) if new.machine.program != compose::PROGRAM => {
                 ("in a container", "outside of it")
@@ -75,7 +75,7 @@ pub(super) fn installed(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
         let host = new.host;
@@ -83,10 +83,10 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
             && new.machine.program == PROGRAM
         {
             let what = format!("how KWDB was installed on host {host} ({MODE_FILE})");
-            found.push(Problem::unknown(&what, why).retry(new.changes("MODE file")));
+            found.push(Problem::unknown(&what, why).retry(new.retry_when_changed("MODE file")));
         }
 
-        let Some(installed) = new.installed() else { continue };
+        let Some(installed) = new.own_installation() else { continue };
         if let Fact::Known(mode) = &cx.mode
             && installed.start_mode != *mode
         {
@@ -97,7 +97,7 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
                     .cure(format!(
                         "install KWDB on host {host} with the cluster's method, and start nothing there"
                     ))
-                    .retry(new.changes("MODE file")),
+                    .retry(new.retry_when_changed("MODE file")),
             );
         }
 
@@ -111,14 +111,14 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
                 ))
                 .evidence([format!("{MODE_FILE}, line 8: {}", installed.security)])
                 .cure("install the host as the cluster runs: a node with the other security mode never joins")
-                .retry(new.changes("MODE file")),
+                .retry(new.retry_when_changed("MODE file")),
             );
         }
     }
     found
 }
 
-pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
         let mut lines = describe_node_processes(new);
@@ -137,7 +137,9 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
                      another host"
                 .to_owned(),
         };
-        found.push(Problem::new(message).evidence(lines).cure(cure).retry(new.changes("processes")));
+        found.push(
+            Problem::new(message).evidence(lines).cure(cure).retry(new.retry_when_changed("processes")),
+        );
     }
     found
 }
@@ -202,13 +204,15 @@ fn describe_running_container(new: Joining<'_>) -> Option<String> {
     Some(format!("the container of {} is {}", container.image, container.state))
 }
 
-pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
         if let Some(fault) = &new.machine.output_fault {
             let message = format!("the output of the start on host {} cannot be written: {fault}", new.host);
             let cure = "create the directory for the login, or give the host another output_file";
-            found.push(Problem::new(message).cure(cure).retry(new.changes("directory of output_file")));
+            found.push(
+                Problem::new(message).cure(cure).retry(new.retry_when_changed("directory of output_file")),
+            );
         }
         found.extend(unwritable_stores_problem(new));
     }
@@ -241,31 +245,31 @@ fn unwritable_stores_problem(new: Joining<'_>) -> Option<Problem> {
     };
     let message = format!("the store directories of host {} are not writable by {who}", new.host);
     let cure = "make the directory and give it to the user that runs kwbase, or run as another user";
-    Some(Problem::new(message).evidence(lines).cure(cure).retry(new.changes("writable")))
+    Some(Problem::new(message).evidence(lines).cure(cure).retry(new.retry_when_changed("writable")))
 }
 
-pub(super) fn amount(bytes: u64) -> String {
+pub(super) fn format_bytes(bytes: u64) -> String {
     let (unit, power) = if bytes >> 30 > 0 { ("GiB", 30) } else { ("MiB", 20) };
     format!("{:.1} {unit}", bytes as f64 / f64::from(1 << power))
 }
 
-pub(super) fn disk_full(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
         for file_system in new.machine.file_systems.iter().filter(|f| f.purpose != DirectoryUse::External) {
             let Fact::Known(space) = &file_system.space else { continue };
-            if space.free < LEAST_FREE {
+            if space.free < MIN_STORE_BYTES {
                 found.push(
                     Problem::new(format!(
                         "{} of host {} has {} free, less than KWDB's smallest store ({})",
                         file_system.directory,
                         new.host,
-                        amount(space.free),
-                        amount(LEAST_FREE)
+                        format_bytes(space.free),
+                        format_bytes(MIN_STORE_BYTES)
                     ))
-                    .evidence([format!("{} on {}, {}", space.source, space.mount, amount(space.size))])
+                    .evidence([format!("{} on {}, {}", space.source, space.mount, format_bytes(space.size))])
                     .cure("free disk space, or name a directory of another file system")
-                    .retry(new.changes("disk")),
+                    .retry(new.retry_when_changed("disk")),
                 );
             }
         }
@@ -273,7 +277,7 @@ pub(super) fn disk_full(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn disk_small(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_small_disks(cx: &Context<'_>) -> Vec<Problem> {
     let members = cx.obs.of_class(NodeClass::Member);
     let mut sizes: Vec<u64> =
         members.flat_map(|n| cx.disks().of_stores(n)).filter_map(|(_, disk)| Some(disk?.size)).collect();
@@ -292,9 +296,9 @@ pub(super) fn disk_small(cx: &Context<'_>) -> Vec<Problem> {
                          members ({})",
                         file_system.directory,
                         new.host,
-                        amount(space.size),
+                        format_bytes(space.size),
                         cx.policy.min_disk_percent,
-                        amount(median)
+                        format_bytes(median)
                     ))
                     .cure(
                         "give the node a disk like those of the others: it gets as many replicas as they \
@@ -308,12 +312,12 @@ pub(super) fn disk_small(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Returns the number of open files that a host needs: `each` for every store, plus `more`.
-fn files(new: &Joining<'_>, (each, more): (u64, u64)) -> u64 {
+fn open_files_needed(new: &Joining<'_>, (each, more): (u64, u64)) -> u64 {
     let stores = u64::try_from(new.facts.stores.len()).unwrap_or(u64::MAX);
     stores.saturating_mul(each).saturating_add(more)
 }
 
-fn too_few(new: &Joining<'_>, wanted: u64) -> Option<u64> {
+fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     let limit = if new.facts.by_service {
         new.facts.setup.open_files.as_ref()
     } else {
@@ -324,11 +328,11 @@ fn too_few(new: &Joining<'_>, wanted: u64) -> Option<u64> {
 
 /// Checks only the hard limit of open files, because kwbase raises its soft limit up to the hard one
 /// (observed on V3.2.1).
-pub(super) fn open_files(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx).into_iter().filter(|new| !new.facts.by_service) {
-        let least = files(&new, FILES_LEAST);
-        let Some(hard) = too_few(&new, least) else { continue };
+        let least = open_files_needed(&new, FILES_REQUIRED);
+        let Some(hard) = open_files_limit_below(&new, least) else { continue };
 
         let host = new.host;
         let message = format!(
@@ -338,12 +342,12 @@ pub(super) fn open_files(cx: &Context<'_>) -> Vec<Problem> {
             "raise the hard limit of open files (nofile) for the user that runs kwbase, or start the node \
              with {UNIT}, which sets it"
         );
-        found.push(Problem::new(message).cure(cure).retry(new.changes("limit of open files")));
+        found.push(Problem::new(message).cure(cure).retry(new.retry_when_changed("limit of open files")));
     }
     found
 }
 
-pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts often have the same limits, so report those together.
     let mut groups: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
     // Skip deploy.sh hosts: the installed service sets all three limits at every start.
@@ -378,10 +382,10 @@ fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
     let by_service = new.facts.by_service;
     let mut lines = Vec::new();
 
-    let good = files(new, FILES_GOOD);
+    let good = open_files_needed(new, FILES_RECOMMENDED);
     // The check `host-open-files` reports a session's limit that is below the minimum.
-    if let Some(hard) = too_few(new, good)
-        && (by_service || hard >= files(new, FILES_LEAST))
+    if let Some(hard) = open_files_limit_below(new, good)
+        && (by_service || hard >= open_files_needed(new, FILES_REQUIRED))
     {
         lines.push(format!("open files: {hard}; kwbase recommends {good}"));
     }
@@ -392,10 +396,10 @@ fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
     }
 
     if let Fact::Known(maps) = &limits.max_map_count
-        && *maps < MAPS
+        && *maps < MAX_MAP_COUNT
         && !(by_service && setup.sets_map_count)
     {
-        lines.push(format!("vm.max_map_count: {maps}; KWDB's service sets {MAPS}"));
+        lines.push(format!("vm.max_map_count: {maps}; KWDB's service sets {MAX_MAP_COUNT}"));
     }
     lines
 }
@@ -416,9 +420,9 @@ struct Skewed<'a> {
     ends_itself: bool,
 }
 
-fn skewed<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
+fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
     let most = cx.policy.max_clock_skew;
-    let peers: Vec<(String, ClockOffset)> = members(cx)
+    let peers: Vec<(String, ClockOffset)> = member_machines(cx)
         .into_iter()
         .filter_map(|(host, machine)| Some((format!("host {host}"), *machine.clock.known()?)))
         .collect();
@@ -461,16 +465,16 @@ fn clock_problem(cx: &Context<'_>, skewed: Skewed<'_>) -> Problem {
         .retry(Retry::WhenFactChanges(format!("the clock of host {}", skewed.host)))
 }
 
-pub(super) fn clock(cx: &Context<'_>) -> Vec<Problem> {
-    skewed(cx).into_iter().filter(|s| !s.ends_itself).map(|s| clock_problem(cx, s)).collect()
+pub(super) fn find_mild_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
+    skewed_hosts(cx).into_iter().filter(|s| !s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }
 
 /// Finds new hosts whose clock is so far off that their node would shut down.
-pub(super) fn clock_far(cx: &Context<'_>) -> Vec<Problem> {
-    skewed(cx).into_iter().filter(|s| s.ends_itself).map(|s| clock_problem(cx, s)).collect()
+pub(super) fn find_fatal_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
+    skewed_hosts(cx).into_iter().filter(|s| s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }
 
-pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_leftovers(cx: &Context<'_>) -> Vec<Problem> {
     let mut lines = Vec::new();
     for (host, facts) in &cx.obs.hosts {
         let machine = facts.known().and_then(|f| f.machine.as_deref());
@@ -502,7 +506,7 @@ pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(Fact::Known(facts)) = cx.obs.hosts.get(host) else { continue };

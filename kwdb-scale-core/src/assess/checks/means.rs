@@ -40,7 +40,7 @@ pub(super) fn report(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Lists the nodes that `deploy.sh` or a service manager handles, and a pace that `means` cannot keep.
 fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
-    let uses_script = |host: &HostName| script::of(cx, host).is_some();
+    let uses_script = |host: &HostName| script::facts_for(cx, host).is_some();
     let mut lines = Vec::new();
     for host in cx.change.add.iter().filter(|host| uses_script(host)) {
         lines.push(format!("a node is added on host {host} by deploy.sh join"));
@@ -69,7 +69,7 @@ fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
 }
 
 /// Returns the reason why a host cannot run kwbase commands against the cluster as root, or `None` if it can.
-fn why_not(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
+fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
     if let Some(Means::CommandLine { refused: Some(refused), .. }) = &cx.obs.means
         && let Some(dir) = facts.certificates()
         && let Fact::Known(certificate) = dir.certificate("client.root.crt")
@@ -94,7 +94,7 @@ fn why_not(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
 
 /// Checks that the host of each node in [`owned`] can query the cluster, because its stop command does that
 /// first.
-pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop || cx.is_gone() {
         return Vec::new();
     }
@@ -105,7 +105,9 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
             Some(Fact::Known(facts)) => {
                 let cure =
                     "install kwbase there, and on a secure cluster also client.root.crt and client.root.key";
-                found.extend(why_not(cx, facts).map(|why| stop_problem(node.id, host, &why, cure)));
+                found.extend(
+                    why_cannot_run_kwbase(cx, facts).map(|why| stop_problem(node.id, host, &why, cure)),
+                );
             }
             // A node that is down does not need to be stopped, and its host may be lost.
             _ if node.is_live == Fact::Known(false) => {}
@@ -129,7 +131,7 @@ fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem
         .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
 }
 
-pub(super) fn stop_errors(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
 
     let mut found = Vec::new();
@@ -152,15 +154,15 @@ fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
         None => Some("it was not inspected".to_owned()),
         Some(Fact::Unknown(why)) => Some(why.clone()),
         // Requested certificates are installed before any node is marked, so only kwbase matters here.
-        Some(Fact::Known(facts)) if authority::wanted(cx) && cx.change.add.contains(host) => {
+        Some(Fact::Known(facts)) if authority::creates_certificates(cx) && cx.change.add.contains(host) => {
             facts.build.why_unknown().map(|why| format!("no kwbase: {why}"))
         }
-        Some(Fact::Known(facts)) => why_not(cx, facts),
+        Some(Fact::Known(facts)) => why_cannot_run_kwbase(cx, facts),
     };
     all.filter_map(|host| Some(format!("{host}: {}", why(host)?))).collect()
 }
 
-pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) {
         return Vec::new();
     }
@@ -179,7 +181,7 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
         match cx.obs.hosts.get(host) {
             None => lines.push(format!("{host}: it was not inspected")),
             Some(Fact::Unknown(why)) => lines.push(format!("{host}: {why}")),
-            Some(Fact::Known(facts)) => match why_not(cx, facts) {
+            Some(Fact::Known(facts)) => match why_cannot_run_kwbase(cx, facts) {
                 Some(why) => lines.push(format!("{host}: {why}")),
                 None => return Vec::new(),
             },

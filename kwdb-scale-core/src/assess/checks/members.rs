@@ -12,7 +12,7 @@ use crate::policy::MIN_MEMBERS;
 use crate::topology::{NodeClass, NodeId, StartMode};
 use crate::version::Version;
 
-pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.obs.of_class(NodeClass::Unknown) {
         let why = node
@@ -29,7 +29,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn described(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.present_nodes() {
         let is_dead =
@@ -54,7 +54,7 @@ pub(super) fn described(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.present_nodes() {
         match node.class {
@@ -62,8 +62,8 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
             NodeClass::Dead if cx.change.remove.contains(&node.id) => {}
             NodeClass::Dead => found.push(
                 Problem::new(format!("{} is down", name(node)))
-                    .evidence(liveness(node))
-                    .cure(format!("restart it with its existing store{}", if_gone(cx)))
+                    .evidence(liveness_evidence(node))
+                    .cure(format!("restart it with its existing store{}", cure_if_gone(cx)))
                     .remedies(gone::remedies(cx))
                     .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             ),
@@ -71,7 +71,7 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
                 Fact::Known(true) => {}
                 Fact::Known(false) => found.push(
                     Problem::new(format!("{} is not alive", name(node)))
-                        .evidence(liveness(node))
+                        .evidence(liveness_evidence(node))
                         .cure("check its process and its network; a brief outage clears within seconds")
                         .after_secs(10),
                 ),
@@ -88,19 +88,19 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
     found.into_iter().map(|problem| problem.warn_if(is_fulfilled)).collect()
 }
 
-fn liveness(node: &Node) -> Vec<String> {
+fn liveness_evidence(node: &Node) -> Vec<String> {
     vec![format!("is_available {}, is_live {}", node.is_available, node.is_live)]
 }
 
 /// Returns the part of a cure that says what to do if the machine does not come back.
-fn if_gone(cx: &Context<'_>) -> String {
+fn cure_if_gone(cx: &Context<'_>) -> String {
     if cx.single_replica() {
         return "; if its machine will not come back, its data must be restored from a backup".to_owned();
     }
-    format!("; if its machine will not come back: {}", gone::replace_or_remove(cx))
+    format!("; if its machine will not come back: {}", gone::replace_or_remove_cure(cx))
 }
 
-pub(super) fn target_alive(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     cx.leaving
         .iter()
         .filter(|n| n.class == NodeClass::Dead && !cx.is_gone())
@@ -109,15 +109,15 @@ pub(super) fn target_alive(cx: &Context<'_>) -> Vec<Problem> {
                 "{} is down, and a dead node is removed only if you state that its machine is gone",
                 name(n)
             ))
-            .evidence(liveness(n))
-            .cure(format!("restart it with its existing store, then scale in{}", if_gone(cx)))
+            .evidence(liveness_evidence(n))
+            .cure(format!("restart it with its existing store, then scale in{}", cure_if_gone(cx)))
             .remedies(gone::remedies(cx))
             .retry(Retry::WhenFactChanges(format!("liveness of {}", n.id)))
         })
         .collect()
 }
 
-pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
     cx.present_nodes()
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
         .filter_map(|n| match &n.draining {
@@ -136,7 +136,7 @@ pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn upgrading(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
     cx.present_nodes()
         .filter_map(|n| match &n.upgrading {
             Fact::Known(false) => None,
@@ -153,11 +153,11 @@ pub(super) fn upgrading(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Returns the marked nodes that are drained if `is_empty`, and the other marked nodes if not.
-fn marked(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
+fn marked_nodes(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
     cx.obs.of_class(NodeClass::Leaving).filter(|n| n.is_drained() == is_empty).map(|n| n.id).collect()
 }
 
-pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     let cure = if cx.obs.counted_members() < MIN_MEMBERS {
         format!(
             "recommission it first: its removal cannot finish with fewer than {MIN_MEMBERS} other members"
@@ -179,14 +179,14 @@ pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
             Problem::new(format!("{} is already being decommissioned", name(node)))
                 .evidence([format!("replicas left: {}", node.replicas)])
                 .cure(&cure)
-                .remedies([Remedy::Recommission(marked(cx, false))])
+                .remedies([Remedy::Recommission(marked_nodes(cx, false))])
                 .retry(Retry::WhenFactChanges(format!("class of {}", node.id))),
         );
     }
     found
 }
 
-pub(super) fn drained(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
     cx.obs
         .of_class(NodeClass::Leaving)
         .filter(|n| n.is_drained() && !cx.change.remove.contains(&n.id))
@@ -197,12 +197,12 @@ pub(super) fn drained(cx: &Context<'_>) -> Vec<Problem> {
                 name(n)
             ))
             .cure(format!("stop it with a scale-in of {}, or recommission it", n.id))
-            .remedies(Remedy::for_empty(cx.obs, marked(cx, true)))
+            .remedies(Remedy::for_empty(cx.obs, marked_nodes(cx, true)))
         })
         .collect()
 }
 
-pub(super) fn start_mode(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_start_mode(cx: &Context<'_>) -> Vec<Problem> {
     let problem = match &cx.mode {
         Fact::Known(StartMode::MultiReplica | StartMode::SingleReplica) => return Vec::new(),
         Fact::Known(StartMode::SingleNode) => {
@@ -215,27 +215,27 @@ pub(super) fn start_mode(cx: &Context<'_>) -> Vec<Problem> {
         }
         Fact::Unknown(why) => Problem::unknown("the start mode of the cluster", why),
     };
-    vec![problem.evidence(modes(cx))]
+    vec![problem.evidence(list_start_modes(cx))]
 }
 
-fn modes(cx: &Context<'_>) -> Vec<String> {
+fn list_start_modes(cx: &Context<'_>) -> Vec<String> {
     cx.present_nodes().map(|n| format!("{}: {}", n.id, n.start_mode)).collect()
 }
 
-pub(super) fn single_replica(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.single_replica() {
         return Vec::new();
     }
     vec![
         Problem::new("Single-replica clusters do not currently support scale-in operations (KWDB page)")
-            .evidence(modes(cx))
+            .evidence(list_start_modes(cx))
             .evidence(["the server refuses: node cannot be decommissioned in mpp mode".to_owned()])
             .cure("keep its nodes; to run on fewer, restore a backup into a new, smaller cluster")
             .retry(Retry::Never),
     ]
 }
 
-pub(super) fn version_supported(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
     cx.present_nodes()
         .filter_map(|n| Some((n, *n.version().known()?)))
         .filter(|(_, v)| *v < Version::OLDEST)
@@ -251,7 +251,7 @@ pub(super) fn version_supported(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn version_uniform(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     let mut builds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in cx.present_nodes() {
         if let Some(build) = node.build.known() {
@@ -283,7 +283,7 @@ fn is_known_release(version: Version, build: &str) -> bool {
     version < Version::NEWEST || (version == Version::NEWEST && !is_after_tag(build))
 }
 
-pub(super) fn version_known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in cx.present_nodes() {
         let Some(build) = node.build.known() else { continue };
@@ -304,7 +304,7 @@ pub(super) fn version_known(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn remain(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
     let after = cx.live_after();
     if after >= MIN_MEMBERS {
         return Vec::new();
@@ -326,11 +326,17 @@ pub(super) fn remain(cx: &Context<'_>) -> Vec<Problem> {
         if after == 1 { "" } else { "s" }
     );
     let cure = if cx.is_gone() {
-        gone::replace(cx)
+        gone::replace_cure(cx)
     } else {
         let add_nodes = format!("scale out by {} first, or replace instead", MIN_MEMBERS - after);
         take_over::recommission_first(cx, &add_nodes)
     };
     let retry = Retry::WhenFactChanges("number of live members".to_owned());
-    vec![Problem::new(message).evidence(lines).cure(cure).remedies(gone::too_few(cx)).retry(retry)]
+    vec![
+        Problem::new(message)
+            .evidence(lines)
+            .cure(cure)
+            .remedies(gone::too_few_members_remedy(cx))
+            .retry(retry),
+    ]
 }

@@ -1,7 +1,7 @@
 //! Checks that the directories of a new node are on the intended file systems.
 
 use super::Problem;
-use super::machine::members;
+use super::machine::member_machines;
 use super::subjects::machines;
 use crate::assess::Context;
 use crate::host_facts::{DirectoryUse, Machine};
@@ -19,8 +19,9 @@ fn store_on_root(machine: &Machine) -> Option<Option<&str>> {
     Some(on_root)
 }
 
-pub(super) fn mounted(cx: &Context<'_>) -> Vec<Problem> {
-    let members = Vec::from_iter(members(cx).into_iter().filter_map(|(_, machine)| store_on_root(machine)));
+pub(super) fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
+    let members =
+        Vec::from_iter(member_machines(cx).into_iter().filter_map(|(_, machine)| store_on_root(machine)));
     let have_own_disks = !members.is_empty() && members.iter().all(Option::is_none);
 
     let mut found = Vec::new();

@@ -13,7 +13,7 @@ use crate::observation::{Node, Reach, Service};
 use crate::topology::Address;
 
 /// Finds hosts that do not know the name of a node that theirs has to connect to.
-pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
     let unknown: Vec<_> = cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
     if unknown.is_empty() {
         return Vec::new();
@@ -51,7 +51,7 @@ fn unknown_name<'a>(cx: &Context<'a>, connection: &Reach) -> Option<(&'a HostFac
 
 /// Finds new nodes that would listen on loopback although the members do not. Debian and Ubuntu resolve a
 /// machine's own name to 127.0.1.1.
-pub(super) fn loopback(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_loopback_listeners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in subjects::machines(cx) {
         // A node that deploy.sh starts listens on all addresses.

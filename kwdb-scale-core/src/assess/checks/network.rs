@@ -16,7 +16,7 @@ fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
 }
 
 /// Describes a connection test that failed. Returns `None` if it passed or its result is unknown.
-fn fault(cx: &Context<'_>, connection: &Reach) -> Option<String> {
+fn describe_failure(cx: &Context<'_>, connection: &Reach) -> Option<String> {
     let outcome = match (connection.state.known()?, is_new(cx, &connection.from)) {
         (PortState::Open, _) | (PortState::Closed, false) => return None,
         (PortState::Closed, true) => "refused",
@@ -25,10 +25,10 @@ fn fault(cx: &Context<'_>, connection: &Reach) -> Option<String> {
     Some(format!("from host {} to {} ({}): {outcome}", connection.from, connection.to, connection.service))
 }
 
-fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
+fn connection_problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
     let tested: Vec<&Reach> = cx.obs.reach.iter().filter(|connection| wanted(connection)).collect();
     let (failed, lines): (Vec<&Reach>, Vec<String>) =
-        tested.iter().filter_map(|&connection| Some((connection, fault(cx, connection)?))).unzip();
+        tested.iter().filter_map(|&connection| Some((connection, describe_failure(cx, connection)?))).unzip();
     if failed.is_empty() {
         return Vec::new();
     }
@@ -59,11 +59,11 @@ fn goes_to_machine_of(connection: &Reach, node: &Node) -> bool {
     addresses.any(|address| with_port(address).0 == machine)
 }
 
-pub(super) fn reach(cx: &Context<'_>) -> Vec<Problem> {
-    problems(cx, |connection| connection.service != Service::Brpc)
+pub(super) fn check_reachable(cx: &Context<'_>) -> Vec<Problem> {
+    connection_problems(cx, |connection| connection.service != Service::Brpc)
 }
 
-pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_untested(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in super::subjects::joining(cx) {
         let mut outgoing = cx.obs.reach.iter().filter(|connection| connection.from == *host);
@@ -80,12 +80,12 @@ pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Checks the brpc port, because time-series queries hang if a firewall drops its packets. A refused
 /// connection only warns, since the configured address may just be wrong.
-pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_brpc(cx: &Context<'_>) -> Vec<Problem> {
     let is_dropped = |connection: &Reach| {
         connection.service == Service::Brpc && connection.state == Fact::Known(PortState::NoAnswer)
     };
     let is_mild = cx.is_gone() || !cx.obs.reach.iter().any(is_dropped);
-    problems(cx, |connection| connection.service == Service::Brpc)
+    connection_problems(cx, |connection| connection.service == Service::Brpc)
         .into_iter()
         .map(|problem| problem.warn_if(is_mild))
         .collect()

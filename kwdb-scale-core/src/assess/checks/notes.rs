@@ -11,7 +11,7 @@ fn note(text: impl Into<String>) -> Vec<Problem> {
     vec![Problem::new(text)]
 }
 
-pub(super) fn queries(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_queries(cx: &Context<'_>) -> Vec<Problem> {
     if Capabilities::of(cx.obs.version().known().copied()).queries_may_be_incomplete {
         note("queries may be temporarily incomplete during the operation; afterwards the data is complete")
     } else {
@@ -19,29 +19,29 @@ pub(super) fn queries(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-pub(super) fn ts_ddl(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_ts_ddl(_: &Context<'_>) -> Vec<Problem> {
     note(
         "CREATE INDEX and DROP INDEX on time-series tables may return timeout errors during the \
          operation: retry them afterwards",
     )
 }
 
-pub(super) fn disk(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_disk(_: &Context<'_>) -> Vec<Problem> {
     note("disk usage may temporarily rise while data moves")
 }
 
-pub(super) fn off_peak(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_off_peak(_: &Context<'_>) -> Vec<Problem> {
     note("scale during off-peak hours to keep the effect on business small")
 }
 
-pub(super) fn alter(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_alter(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
     note("avoid frequent ALTER statements during redistribution: they may prolong it")
 }
 
-pub(super) fn redistribution(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_redistribution(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
@@ -60,7 +60,7 @@ pub(super) fn redistribution(cx: &Context<'_>) -> Vec<Problem> {
     })
 }
 
-pub(super) fn single_replica(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.single_replica() {
         return Vec::new();
     }
@@ -70,7 +70,7 @@ pub(super) fn single_replica(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
-pub(super) fn clients(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_clients(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() {
         return Vec::new();
     }
@@ -104,7 +104,7 @@ fn expected_moves(counts: &[u64], at_a_time: usize, mut members: usize) -> u64 {
     moves
 }
 
-pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn estimate_moves(cx: &Context<'_>) -> Vec<Problem> {
     let mut counts = Vec::new();
     for node in &cx.leaving {
         match &node.replicas {
@@ -151,7 +151,7 @@ fn percent_more(value: u64, base: u64) -> u64 {
     value.saturating_sub(base).saturating_mul(100) / base.max(1)
 }
 
-pub(super) fn schedules(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     let options = &cx.request.options;
     if cx.is_gone() || !options.drain || options.finish != Finish::LeaveDrained {
         return Vec::new();
@@ -161,7 +161,7 @@ pub(super) fn schedules(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("stop the node soon, or leave it running without draining it")]
 }
 
-pub(super) fn rebalance(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() || cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
@@ -176,7 +176,7 @@ pub(super) fn rebalance(cx: &Context<'_>) -> Vec<Problem> {
     ))
 }
 
-pub(super) fn rejoin(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_rejoin(_: &Context<'_>) -> Vec<Problem> {
     note("to add a decommissioned node back, clear its data directory first and join it as a new node")
 }
 

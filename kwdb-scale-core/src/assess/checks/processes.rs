@@ -8,7 +8,9 @@ use crate::observation::Node;
 use crate::request::Finish;
 
 /// Returns each leaving node that is alive and whose machine was inspected, with its process if that was found.
-fn leaving<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {
+fn leaving_processes<'a>(
+    cx: &Context<'a>,
+) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {
     let live = cx.leaving.iter().filter(|node| node.is_live == Fact::Known(true) && !cx.states_gone(node));
     live.filter_map(|&node| {
         let facts = cx.host_facts(cx.hosts.host_of(node)?)?;
@@ -18,9 +20,9 @@ fn leaving<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a Node, &'a HostFact
 }
 
 /// Finds leaving nodes whose process is not on their host, or does not use the configured stores.
-pub(super) fn unseen(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unmatched_processes(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (node, facts, process) in leaving(cx) {
+    for (node, facts, process) in leaving_processes(cx) {
         let id = node.id;
         let host = &facts.host;
 
@@ -52,12 +54,12 @@ pub(super) fn unseen(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds leaving nodes that run in a service which their stop leaves alone.
-pub(super) fn other_services(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_restarting_services(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
 
-    let unowned = leaving(cx).filter(|(_, facts, _)| !facts.by_service);
+    let unowned = leaving_processes(cx).filter(|(_, facts, _)| !facts.by_service);
     let problems = unowned.filter_map(|(node, facts, process)| {
         let service = facts.surroundings(process?).service?;
         let message = format!(

@@ -12,10 +12,10 @@ use crate::rows::RangeRow;
 use crate::topology::{NodeId, RangeId, StoreId};
 
 /// An index of ranges by id, used to describe them in messages.
-struct Names<'a>(BTreeMap<RangeId, &'a RangeRow>);
+struct RangeIndex<'a>(BTreeMap<RangeId, &'a RangeRow>);
 
-impl<'a> Names<'a> {
-    fn of(cx: &Context<'a>) -> Self {
+impl<'a> RangeIndex<'a> {
+    fn new(cx: &Context<'a>) -> Self {
         let rows = cx.obs.ranges.known();
         Self(rows.into_iter().flatten().map(|r| (r.range_id, r)).collect())
     }
@@ -38,7 +38,7 @@ impl<'a> Names<'a> {
     }
 }
 
-pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     let health = match &cx.health {
         Fact::Known(health) => health,
         Fact::Unknown(why) => return vec![Problem::unknown("the health of ranges", why).after_secs(10)],
@@ -47,7 +47,7 @@ pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let names = Names::of(cx);
+    let names = RangeIndex::new(cx);
     let down: BTreeSet<NodeId> = health
         .unavailable
         .iter()
@@ -72,22 +72,22 @@ pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).evidence(evidence).cure(cure).retry(retry)]
 }
 
-fn short(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Vec<String> {
-    let names = Names::of(cx);
+fn describe_under_replicated(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Vec<String> {
+    let names = RangeIndex::new(cx);
     some(
         ranges.iter().map(|u| format!("{}: {} live, needs {}", names.describe(u.range), u.have, u.need)),
         cx.policy.list_ranges,
     )
 }
 
-pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     // Removing dead nodes is what repairs these ranges, and it needs only a live quorum.
     if health.under_replicated.is_empty() || cx.is_gone() {
         return Vec::new();
     }
 
-    let names = Names::of(cx);
+    let names = RangeIndex::new(cx);
     let stores = health.under_replicated.iter().flat_map(|short| names.stores(short.range));
     let lost = lost_stores(cx.obs, stores.copied().collect());
     let cure = if lost.is_empty() {
@@ -104,7 +104,7 @@ pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new(message)
             .evidence(lost)
-            .evidence(short(cx, &health.under_replicated))
+            .evidence(describe_under_replicated(cx, &health.under_replicated))
             .cure(cure)
             .after_secs(60),
     ]
@@ -113,7 +113,7 @@ pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
 /// Reports ranges that may be under-replicated, but whose replication factor is unclear. For example, the
 /// ranges of a dropped or truncated table remain until garbage collection (25 hours by default), but
 /// `kwdb_internal.zones` no longer has their zone.
-pub(super) fn unclear(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_unclear_factors(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     if health.unclear.is_empty() {
         return Vec::new();
@@ -125,7 +125,7 @@ pub(super) fn unclear(cx: &Context<'_>) -> Vec<Problem> {
         health.unclear.len(),
         health.total
     );
-    let mut lines = short(cx, &health.unclear);
+    let mut lines = describe_under_replicated(cx, &health.unclear);
     lines.push(match page_health(cx.obs, cx.policy.max_status_age) {
         Fact::Known(page) => {
             format!("the query in KWDB's manual counts {} under-replicated", page.under_replicated)
@@ -135,13 +135,13 @@ pub(super) fn unclear(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).evidence(lines)]
 }
 
-pub(super) fn mapped(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_stores_known(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     if health.unmapped.is_empty() {
         return Vec::new();
     }
 
-    let names = Names::of(cx);
+    let names = RangeIndex::new(cx);
     vec![
         Problem::new(format!(
             "ranges with a replica on a store whose node, or whose node's liveness, is unknown: {} of {}",
@@ -154,7 +154,7 @@ pub(super) fn mapped(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn learners(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_moving_replicas(cx: &Context<'_>) -> Vec<Problem> {
     match &cx.health {
         Fact::Known(health) if health.with_learners > 0 => {
             vec![
@@ -166,7 +166,7 @@ pub(super) fn learners(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
     // The check `status-fresh` reports missing and stale status rows.
     if !stale_status(cx.obs, cx.policy.max_status_age).is_empty() {
         return Vec::new();
@@ -194,7 +194,7 @@ pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure).after_secs(15)]
 }
 
-pub(super) fn fresh(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_status_fresh(cx: &Context<'_>) -> Vec<Problem> {
     let stale = stale_status(cx.obs, cx.policy.max_status_age);
     if stale.is_empty() {
         return Vec::new();
@@ -212,7 +212,7 @@ pub(super) fn fresh(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn purgatory(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_purgatory(cx: &Context<'_>) -> Vec<Problem> {
     live_nodes(cx.obs)
         .flat_map(|n| n.stores.values().map(move |s| (n, s)))
         .filter_map(|(node, store)| match store.status.replicate_purgatory {

@@ -13,7 +13,7 @@ const FULL_RANGE: u64 = 512 << 20;
 /// (`permittedRangeScanSlowdown`, queue.go).
 const SLOWDOWN: u64 = 10;
 
-pub(super) fn lowered(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_repair_not_slowed(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rate) = cx.request.operation.extra_options().rate else { return Vec::new() };
     let current = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
     if !cx.is_gone() || rate.bytes_per_second() >= current {
@@ -37,19 +37,19 @@ fn restored_values<'a>(cx: &Context<'a>) -> Vec<(&'static str, &'a str)> {
     names.filter_map(|name| Some((name, cx.obs.setting(name).known().copied()??))).collect()
 }
 
-fn list(values: &[(&str, &str)]) -> String {
+fn list_settings(values: &[(&str, &str)]) -> String {
     values.iter().map(|(name, value)| format!("{name} = {value}")).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn restored(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_restored(cx: &Context<'_>) -> Vec<Problem> {
     let values = restored_values(cx);
     if values.is_empty() {
         return Vec::new();
     }
-    vec![Problem::new(format!("the operation restores {} at its end", list(&values)))]
+    vec![Problem::new(format!("the operation restores {} at its end", list_settings(&values)))]
 }
 
-pub(super) fn not_default(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
     let mut values = restored_values(cx);
     values.retain(|(name, value)| !is_default(name, value, cx.obs.version().known().copied()));
     if values.is_empty() {
@@ -58,7 +58,7 @@ pub(super) fn not_default(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new(format!(
             "the operation will restore values that are not KWDB's defaults: {}",
-            list(&values)
+            list_settings(&values)
         ))
         .cure("if another operation has set them, let it end first; otherwise they would stay for good"),
     ]

@@ -9,27 +9,31 @@ use crate::host_facts::ScriptFacts;
 use crate::topology::HostName;
 
 /// Returns the facts about `deploy.sh` on a host, if the host uses it.
-pub(super) fn of<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<ScriptFacts>> {
+pub(super) fn facts_for<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<ScriptFacts>> {
     cx.host_facts(host)?.script.as_ref()
 }
 
-fn problem(message: String, evidence: impl IntoIterator<Item = String>, host: &HostName) -> Problem {
+fn host_problem(message: String, evidence: impl IntoIterator<Item = String>, host: &HostName) -> Problem {
     Problem::new(message).evidence(evidence).inspect(host)
 }
 
 /// Returns `true` if `deploy.sh join` will create a new host's certificates from an archive of the cluster's
 /// CA that is already on the host. The script deletes any existing certificates.
 pub(super) fn makes_certificates(cx: &Context<'_>, host: &HostName) -> bool {
-    let Some(Fact::Known(script)) = of(cx, host) else { return false };
+    let Some(Fact::Known(script)) = facts_for(cx, host) else { return false };
     let Some(Fact::Known(fingerprint)) = &script.archive_authority else { return false };
     script.archive == Some(true)
         && script.archive_fault.is_none()
-        && authority::foreign(cx, fingerprint).is_none()
+        && authority::conflicting_ca(cx, fingerprint).is_none()
 }
 
-/// Like [`of`], but adds a problem to `found` and returns `None` if the facts are unknown.
-fn known<'a>(cx: &Context<'a>, host: &HostName, found: &mut Vec<Problem>) -> Option<&'a ScriptFacts> {
-    match of(cx, host)? {
+/// Like [`facts_for`], but adds a problem to `found` and returns `None` if the facts are unknown.
+fn facts_or_report<'a>(
+    cx: &Context<'a>,
+    host: &HostName,
+    found: &mut Vec<Problem>,
+) -> Option<&'a ScriptFacts> {
+    match facts_for(cx, host)? {
         Fact::Known(script) => Some(script),
         Fact::Unknown(why) => {
             let what = format!("whether deploy.sh can be run on host {host}");
@@ -40,17 +44,17 @@ fn known<'a>(cx: &Context<'a>, host: &HostName, found: &mut Vec<Problem>) -> Opt
 }
 
 /// Finds the reasons why `deploy.sh join` cannot add a node on a new host.
-pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
-        let Some(script) = known(cx, host, &mut found) else { continue };
+        let Some(script) = facts_or_report(cx, host, &mut found) else { continue };
         let hindered: Vec<String> = script.unusable.iter().chain(&script.unfit).cloned().collect();
         if !hindered.is_empty() {
             let message = format!("deploy.sh join cannot add a node on host {host}");
-            found.push(problem(message, hindered, host).cure("fix these problems"));
+            found.push(host_problem(message, hindered, host).cure("fix these problems"));
         }
 
-        if script.archive == Some(false) && !authority::wanted(cx) {
+        if script.archive == Some(false) && !authority::creates_certificates(cx) {
             let message =
                 format!("host {host} does not have kaiwudb_certs.tar.gz, which deploy.sh join needs");
             let cure = format!(
@@ -58,17 +62,17 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
                  for it",
                 Choice::ArchiveCertificates
             );
-            found.push(problem(message, [], host).cure(cure).choices([Choice::ArchiveCertificates]));
+            found.push(host_problem(message, [], host).cure(cure).choices([Choice::ArchiveCertificates]));
         }
-        found.extend(archive(cx, host, script));
+        found.extend(archive_problem(cx, host, script));
     }
     found
 }
 
 /// Returns a problem if the archive that is already on a host cannot produce certificates for this cluster.
 /// An existing archive is always used and never replaced, even if the request asks for certificates.
-fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Problem> {
-    let cure = if authority::wanted(cx) {
+fn archive_problem(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Problem> {
+    let cure = if authority::creates_certificates(cx) {
         "move it away (installers before V3.1.0 leave one with the host's own CA there); the cluster's \
          archive is then copied there"
             .to_owned()
@@ -78,11 +82,11 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
             Choice::ArchiveCertificates
         )
     };
-    let choice = (!authority::wanted(cx)).then_some(Choice::ArchiveCertificates);
+    let choice = (!authority::creates_certificates(cx)).then_some(Choice::ArchiveCertificates);
 
     if let Some(fault) = &script.archive_fault {
         let message = format!("deploy.sh join cannot make certificates from the archive on host {host}");
-        return Some(problem(message, [fault.clone()], host).cure(cure).choices(choice));
+        return Some(host_problem(message, [fault.clone()], host).cure(cure).choices(choice));
     }
 
     match script.archive_authority.as_ref()? {
@@ -92,10 +96,10 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
                 "the archive of certificates on host {host} belongs to another CA ({}) than {other}",
                 brief(fingerprint)
             );
-            Some(problem(message, [], host).cure(cure).choices(choice))
+            Some(host_problem(message, [], host).cure(cure).choices(choice))
         }
         // The existing archive would be used without having been verified.
-        Fact::Unknown(why) if authority::wanted(cx) => {
+        Fact::Unknown(why) if authority::creates_certificates(cx) => {
             let what = format!("whether the archive of certificates on host {host} is the cluster's");
             Some(Problem::unknown(&what, why).cure(cure))
         }
@@ -105,20 +109,20 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
 
 /// Describes the cluster's CA, if it is known and does not have this fingerprint.
 fn describe_differing_ca(cx: &Context<'_>, fingerprint: &str) -> Option<String> {
-    if authority::wanted(cx)
+    if authority::creates_certificates(cx)
         && let Some(Fact::Known(ca)) = &cx.obs.authority
     {
         return (ca.fingerprint != fingerprint)
             .then(|| format!("the cluster's ({})", brief(&ca.fingerprint)));
     }
 
-    let (member, other) = authority::foreign(cx, fingerprint)?;
+    let (member, other) = authority::conflicting_ca(cx, fingerprint)?;
     Some(format!("on host {member} ({})", brief(other)))
 }
 
 /// Returns the reason why the certificate archive on a new host could not be read, if there is one.
 pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String> {
-    let why = of(cx, host)?.known()?.archive_authority.as_ref()?.why_unknown()?;
+    let why = facts_for(cx, host)?.known()?.archive_authority.as_ref()?.why_unknown()?;
     Some(format!("what the archive of certificates holds: {why}"))
 }
 
@@ -128,7 +132,7 @@ const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without in
                          keys of deploy.sh, and with owner = \"systemd\"";
 
 /// Finds the reasons why `deploy.sh decommission` cannot mark exactly the leaving nodes.
-pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     // No command runs on a lost machine.
     if !marks_on_hosts(cx) || cx.is_gone() {
         return Vec::new();
@@ -137,20 +141,20 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.leaving.iter().filter(|node| node.decommissioning != Fact::Known(true)) {
         let Some(host) = cx.hosts.host_of(node) else { continue };
-        let Some(script) = known(cx, host, &mut found) else { continue };
+        let Some(script) = facts_or_report(cx, host, &mut found) else { continue };
         if !script.unusable.is_empty() {
             let message =
                 format!("deploy.sh decommission cannot be run on host {host} of node {}", node.id.0);
             let cure = format!("fix these problems, or {BY_KWBASE}");
-            found.push(problem(message, script.unusable.iter().cloned(), host).cure(cure));
+            found.push(host_problem(message, script.unusable.iter().cloned(), host).cure(cure));
         }
 
-        if let Some(name) = super::flags::required_name(cx) {
+        if let Some(name) = super::flags::required_cluster_name(cx) {
             let message = format!(
                 "deploy.sh decommission on host {host} cannot pass --cluster-name={name}, which the \
                  members require"
             );
-            found.push(problem(message, [], host).cure(BY_KWBASE));
+            found.push(host_problem(message, [], host).cure(BY_KWBASE));
         }
 
         let Some(address) = &script.address else { continue };
@@ -165,7 +169,7 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
                 "deploy.sh decommission on host {host} would also mark {}: it marks every node at {address}",
                 others.join(", ")
             );
-            found.push(problem(message, [], host).cure(BY_KWBASE));
+            found.push(host_problem(message, [], host).cure(BY_KWBASE));
         }
     }
     found

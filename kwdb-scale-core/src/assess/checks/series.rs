@@ -8,7 +8,7 @@ use crate::version::Capabilities;
 
 /// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
 /// snapshot, and from the log (replica_raftstorage.go).
-pub(super) fn duplicates(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_duplicates(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(rule)) = cx.obs.setting(DEDUP_RULE) else { return Vec::new() };
     if !rule.starts_with("keep") || !cx.moves_series() {
         return Vec::new();
@@ -21,7 +21,7 @@ pub(super) fn duplicates(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("stop the writers of time-series tables until no range moves any more")]
 }
 
-pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(release) = cx.obs.version() else { return Vec::new() };
     if Capabilities::of(Some(release)).reliable_series_moves || !cx.moves_series() {
         return Vec::new();
@@ -34,7 +34,7 @@ pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
 }
 
-pub(super) fn dropped_database(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     let dropped = cx.obs.ranges.known().into_iter().flatten().filter(|range| range.is_dropped_series());
     let count = dropped.filter(|range| cx.leaving.iter().any(|node| node.holds(range))).count();
     if count == 0 {
@@ -52,7 +52,7 @@ pub(super) fn dropped_database(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Warns that a scale-out frees no space by itself. The hourly vacuum skips the newest partition, and those that
 /// changed in the last 24 hours (ts_version.cpp, ts_vgroup.cpp).
-pub(super) fn kept_files(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_kept_files(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
     if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {
         return Vec::new();

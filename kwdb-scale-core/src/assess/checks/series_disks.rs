@@ -2,8 +2,8 @@
 //! such data.
 
 use super::Problem;
-use super::capacity::{PROJECTED, PROJECTED_PERMILLE, percent, still_there, store_load, stored};
-use super::machine::amount;
+use super::capacity::{PROJECTED, PROJECTED_PERMILLE, percent, store_load, stored_bytes, unreplaced_bytes};
+use super::machine::format_bytes;
 use super::stores::OldDataOf;
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Inflow, Load, series_replicas};
@@ -14,7 +14,7 @@ use crate::request::{OldData, Redistribution};
 use crate::topology::HostName;
 
 /// Returns the bytes on a node's separate time-series disk, if it is known to have one.
-fn separate_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
+fn separate_disk_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
     let own = cx.disks().of_series(node).ok()?.filter(|disk| disk.is_own)?;
     Some(cx.disks().series_bytes(node, &own))
 }
@@ -22,18 +22,18 @@ fn separate_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
 /// Returns an upper bound of a node's time-series data: all bytes on its separate disk, or else all bytes in
 /// its stores.
 fn series_bytes(cx: &Context<'_>, node: &Node) -> u64 {
-    separate_bytes(cx, node).unwrap_or_else(|| if cx.has_series { stored(node) } else { 0 })
+    separate_disk_bytes(cx, node).unwrap_or_else(|| if cx.has_series { stored_bytes(node) } else { 0 })
 }
 
 /// Estimates the time-series data of a node whose host cannot be inspected, from the bytes per replica on the
 /// separate disks of the remaining members.
-fn like_its_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
+fn estimate_bytes_from_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
     if cx.disks().of_series(node).is_ok() {
         return None;
     }
 
     let (peers, bytes): (Vec<&Node>, Vec<u64>) =
-        cx.staying.iter().filter_map(|peer| Some((*peer, separate_bytes(cx, peer)?))).unzip();
+        cx.staying.iter().filter_map(|peer| Some((*peer, separate_disk_bytes(cx, peer)?))).unzip();
     if peers.is_empty() {
         return None;
     }
@@ -45,14 +45,15 @@ fn like_its_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
 }
 
 fn series_load(cx: &Context<'_>, node: &Node) -> Load {
-    let bytes = like_its_peers(cx, node).unwrap_or_else(|| still_there(node, series_bytes(cx, node)));
+    let bytes =
+        estimate_bytes_from_peers(cx, node).unwrap_or_else(|| unreplaced_bytes(node, series_bytes(cx, node)));
     // If no range is listed as time-series, assume that the data on a time-series disk moves like relational
     // data.
     Load { node: node.id, bytes, data: if cx.has_series { &[Data::Series] } else { &[Data::Relational] } }
 }
 
 /// The disk to which a node writes time-series data.
-struct Target {
+struct ReceivingDisk {
     disk: Disk,
     /// Its host and directory for messages, or the node id if those are unknown.
     place: String,
@@ -62,8 +63,8 @@ struct Target {
     is_shared: bool,
 }
 
-impl Target {
-    fn of(series: &SeriesDisk<'_>) -> Self {
+impl ReceivingDisk {
+    fn new(series: &SeriesDisk<'_>) -> Self {
         Self {
             disk: series.disk(),
             place: format!("host {}, {}", series.host, series.directory),
@@ -78,7 +79,7 @@ impl Target {
     }
 
     /// Returns a problem if the disk has no room for `share` more bytes, which are a share of `what`.
-    fn lacks_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
+    fn check_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
         let Self { disk, place, source, .. } = self;
         let missing = disk.with(share).used.saturating_sub(self.limit());
         if missing == 0 {
@@ -88,13 +89,13 @@ impl Target {
         let message = format!(
             "the time-series disk of {owner} ({place}) has too little room for its share of {what}: \
              {missing} bytes ({}) are missing",
-            amount(missing),
+            format_bytes(missing),
         );
         let evidence = format!(
             "{source}: {} of {} used, and up to {} would be added; the limit is {}",
-            amount(disk.used),
-            amount(disk.room),
-            amount(share),
+            format_bytes(disk.used),
+            format_bytes(disk.room),
+            format_bytes(share),
             percent(PROJECTED)
         );
         Some(Problem::new(message).evidence([evidence]))
@@ -103,10 +104,10 @@ impl Target {
 
 /// Returns the disk that receives a remaining node's time-series data, or `None` if it needs no check or is
 /// unknown.
-fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
+fn receiving_disk(cx: &Context<'_>, node: &Node) -> Option<ReceivingDisk> {
     let disks = cx.disks();
     if let Ok(Some(series)) = disks.of_series(node) {
-        return (series.is_own || cx.has_series).then(|| Target::of(&series));
+        return (series.is_own || cx.has_series).then(|| ReceivingDisk::new(&series));
     }
 
     // KWDB stops placing replicas on a full store, so new nodes take the data that does not fit.
@@ -116,7 +117,7 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
 
     let (_, disk) = disks.of_stores(node).into_iter().next()?;
     let place = disks.first_store(node).map(|(host, directory)| format!("host {host}, {directory}"));
-    Some(Target {
+    Some(ReceivingDisk {
         disk: disk?,
         place: place.unwrap_or_else(|| node.id.to_string()),
         source: "as reported by KWDB".to_owned(),
@@ -127,21 +128,21 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
 /// Checks that the time-series disks have room for the data that moves. A node shuts down if its separate
 /// time-series disk fills up. If the disk is a store's, KWDB stops using it and the decommission hangs
 /// instead.
-pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = if cx.leaving.is_empty() { Vec::new() } else { full_on_members(cx) };
-    found.extend(cx.change.add.iter().filter_map(|host| full_on_new_host(cx, host)));
+pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = if cx.leaving.is_empty() { Vec::new() } else { check_members_have_room(cx) };
+    found.extend(cx.change.add.iter().filter_map(|host| check_new_host_room(cx, host)));
     found
 }
 
-fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
+fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     let series = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
-    let separate = cx.leaving.iter().filter(|node| separate_bytes(cx, node).is_some());
+    let separate = cx.leaving.iter().filter(|node| separate_disk_bytes(cx, node).is_some());
     let stores = cx.leaving.iter().map(|node| store_load(cx, node));
     let all = cx.flow().inflow(stores.chain(separate.map(|node| series_load(cx, node))));
 
     let mut found = Vec::new();
     for node in &cx.staying {
-        let Some(target) = target(cx, node) else { continue };
+        let Some(target) = receiving_disk(cx, node) else { continue };
         // A disk that also has a store receives every kind of data.
         let inflow = if target.is_shared { &all } else { &series };
         found.extend(check_member_room(cx, node, &target, inflow));
@@ -149,7 +150,12 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-fn check_member_room(cx: &Context<'_>, node: &Node, target: &Target, inflow: &Inflow<'_>) -> Option<Problem> {
+fn check_member_room(
+    cx: &Context<'_>,
+    node: &Node,
+    target: &ReceivingDisk,
+    inflow: &Inflow<'_>,
+) -> Option<Problem> {
     let per_node = match inflow.onto(&Member::Node(node.id)).and_then(|share| share.expected) {
         Some(bytes) => bytes,
         // Without time-series ranges, it is unknown where such data would go.
@@ -158,7 +164,7 @@ fn check_member_room(cx: &Context<'_>, node: &Node, target: &Target, inflow: &In
     };
     let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
     let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
-    let problem = target.lacks_room(&store, share, "the moved data")?;
+    let problem = target.check_room(&store, share, "the moved data")?;
 
     // If the disk is already over the limit, adding nodes to reduce its share does not help.
     let cure = if target.disk.used > target.limit() || !cx.change.add.is_empty() {
@@ -175,13 +181,13 @@ fn check_member_room(cx: &Context<'_>, node: &Node, target: &Target, inflow: &In
 
 /// Finds members that could receive a time-series range although their disk is over the limit already. They need
 /// not be expected to receive one.
-pub(super) fn full_receivers(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     let all = ranges.iter().filter(|range| Data::of(range) == Data::Series).count() as u64;
 
     let mut problems = Vec::new();
     for node in &cx.staying {
-        if let Some(target) = target(cx, node)
+        if let Some(target) = receiving_disk(cx, node)
             && target.disk.used > target.limit()
             && series_replicas(ranges, &[node]) < all
         {
@@ -205,14 +211,14 @@ fn relieves_members(cx: &Context<'_>) -> bool {
 
 /// Checks the time-series disk of a new host. A new node starts empty and ends with as much data as the
 /// members of its zone, which is far more than an even share of the leaving data.
-fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
+fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let disks = cx.disks();
     let series = disks.of_new_host(host).ok()?;
     let per_node = bytes_to_fit_on_new_host(cx, &series)?;
     let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
     let share = per_node.saturating_mul(disks.count_same(&series, new_disks));
 
-    let mut target = Target::of(&series);
+    let mut target = ReceivingDisk::new(&series);
     let is_emptied = series.is_own
         && cx.request.options.old_data == OldData::Delete
         && OldDataOf::on(&cx.hosts, cx.request, host).is_some();
@@ -220,7 +226,7 @@ fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
         target.disk.used = 0;
     }
 
-    let problem = target.lacks_room("the new node", share, "the data")?;
+    let problem = target.check_room("the new node", share, "the data")?;
     let retry = Retry::WhenFactChanges(format!("disk of host {host}"));
     Some(problem.cure("free or add disk space there").retry(retry).warn_if(target.is_shared && cx.is_gone()))
 }
@@ -242,9 +248,9 @@ fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option
     if peers.is_empty() {
         peers.extend(cx.staying.iter().filter(|node| cx.disks().has_own_series_disk(node)));
     }
-    let peer_bytes = peers.iter().map(|node| match separate_bytes(cx, node) {
+    let peer_bytes = peers.iter().map(|node| match separate_disk_bytes(cx, node) {
         // The new node has one disk for what this peer keeps on two.
-        Some(bytes) if !series.is_own => bytes.saturating_add(stored(node)),
+        Some(bytes) if !series.is_own => bytes.saturating_add(stored_bytes(node)),
         _ => series_bytes(cx, node),
     });
     cx.bytes_on_new_host(series.host, &peers, peer_bytes.fold(0, u64::saturating_add))
@@ -258,7 +264,7 @@ fn balances_series(cx: &Context<'_>) -> bool {
 }
 
 /// Finds nodes whose time-series disk or data cannot be measured, if the cluster has such data or such disks.
-pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let disks = cx.disks();
     let mut found = Vec::new();
 

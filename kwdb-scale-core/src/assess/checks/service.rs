@@ -11,7 +11,7 @@ use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Version;
 
 /// Maximum number of `--join` addresses that KWDB's manual recommends.
-const JOIN_LIST: usize = 5;
+const MAX_JOIN_ADDRESSES: usize = 5;
 
 /// Returns the unit that runs the node of a host.
 pub(super) fn running_unit(facts: &HostFacts) -> Option<&Unit> {
@@ -43,7 +43,7 @@ pub(crate) fn enables_unit(hosts: &HostMap<'_>, host: &HostName) -> bool {
         && member_units(hosts).any(|(_, unit)| is_enabled(unit))
 }
 
-pub(super) fn unit_disabled(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
     let members: Vec<(&HostName, &Unit)> = member_units(&cx.hosts).collect();
     if members.iter().any(|(_, unit)| is_enabled(unit)) {
         return Vec::new();
@@ -77,7 +77,7 @@ pub(super) fn unit_disabled(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds new nodes that no service manager would run, although units run the members.
-pub(super) fn owner(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let Some((member, _)) = member_units(&cx.hosts).next() else { return Vec::new() };
 
@@ -109,7 +109,7 @@ fn hosts_started_by_login<'a>(cx: &Context<'a>) -> impl Iterator<Item = Joining<
     machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside)
 }
 
-pub(super) fn logout(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_survives_logout(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for Joining { host, facts, machine } in hosts_started_by_login(cx) {
         if facts.setup.logout == Logout::Killed {
@@ -136,7 +136,7 @@ pub(super) fn mounts_segments(obs: &Observation) -> bool {
 
 /// Before V3.0.0, checks that the login user can run `sudo mount`. A node that no service manager starts runs
 /// as that user.
-pub(super) fn may_mount(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_may_mount(cx: &Context<'_>) -> Vec<Problem> {
     if !mounts_segments(cx.obs) {
         return Vec::new();
     }
@@ -163,7 +163,7 @@ pub(super) fn may_mount(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds new nodes that would run as root on a store that another user owns. That user could not use the
 /// files afterwards.
-pub(super) fn store_owner(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in hosts_started_by_login(cx) {
         if new.machine.user.known().is_none_or(|user| user != "root") {
@@ -190,7 +190,7 @@ pub(super) fn store_owner(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn broken_unit(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_broken_units(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for Joining { host, facts, machine } in machines(cx) {
         if facts.by_service && facts.setup.lacks_sysctl {
@@ -229,7 +229,7 @@ fn locate_stale_join_list(cx: &Context<'_>, member: &Node, after: &[&Address]) -
 }
 
 /// Finds members whose `--join` names only nodes that leave or have left.
-pub(super) fn join_lists(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
     let new = cx.change.add.iter().filter_map(|host| Some(&cx.request.inventory.hosts.get(host)?.address));
     let after: Vec<&Address> = cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();
     let places: Vec<String> =
@@ -238,7 +238,7 @@ pub(super) fn join_lists(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let list: Vec<&str> = after.iter().take(JOIN_LIST).map(|address| address.as_str()).collect();
+    let list: Vec<&str> = after.iter().take(MAX_JOIN_ADDRESSES).map(|address| address.as_str()).collect();
     vec![Problem::new("after the change, the --join of some members names no member").cure(format!(
         "write --join={} in {}, and run systemctl daemon-reload there; no restart is needed",
         list.join(","),

@@ -11,7 +11,7 @@ use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
 use crate::version::Capabilities;
 
-pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
     let problems = known_or(&cx.obs.jobs, "which jobs run", |rows| {
         let running: Vec<String> = rows.iter().filter(|job| job.hinders()).map(describe_job).collect();
         if running.is_empty() {
@@ -39,7 +39,7 @@ fn describe_job(job: &JobRow) -> String {
     format!("{} {} ({}): {short}", job.job_type, job.job_id, job.status)
 }
 
-pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_known(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.settings, "the list of cluster settings", |_| Vec::new())
 }
 
@@ -51,17 +51,19 @@ pub(super) fn is_off(cx: &Context<'_>, name: &str) -> bool {
 pub(crate) fn switches_rebalance_off(observation: &Observation, request: &Request) -> Result<bool, String> {
     match request.options.redistribution {
         Redistribution::Leave => Ok(false),
-        _ => Ok(value(observation, TS_REBALANCE)?.is_none_or(|value| !value.eq_ignore_ascii_case("false"))),
+        _ => Ok(setting_value(observation, TS_REBALANCE)?
+            .is_none_or(|value| !value.eq_ignore_ascii_case("false"))),
     }
 }
 
 /// Returns `true` if a plan has to switch the repair of time-series ranges on. Their replicas would stay on dead stores otherwise.
 pub(crate) fn switches_repair_on(observation: &Observation, request: &Request) -> Result<bool, String> {
     Ok(request.operation.is_gone()
-        && value(observation, TS_DEAD_REBALANCE)?.is_some_and(|value| !value.eq_ignore_ascii_case("true")))
+        && setting_value(observation, TS_DEAD_REBALANCE)?
+            .is_some_and(|value| !value.eq_ignore_ascii_case("true")))
 }
 
-fn value<'a>(observation: &'a Observation, name: &str) -> Result<Option<&'a str>, String> {
+fn setting_value<'a>(observation: &'a Observation, name: &str) -> Result<Option<&'a str>, String> {
     match observation.setting(name) {
         Fact::Known(value) => Ok(value),
         Fact::Unknown(why) => Err(format!("setting {name}: {why}")),
@@ -70,7 +72,7 @@ fn value<'a>(observation: &'a Observation, name: &str) -> Result<Option<&'a str>
 
 /// Refuses a plan that changes a setting of a read-only cluster. Such a cluster still moves replicas, but
 /// rejects changes to its settings.
-pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
     if cx.obs.setting(READ_ONLY) != Fact::Known(Some("true")) {
         return Vec::new();
     }
@@ -100,7 +102,7 @@ fn paused_settings(cx: &Context<'_>) -> Vec<(&'static str, &'static str)> {
     if found.iter().any(|(name, _)| *name == REBALANCE_THRESHOLD) { found } else { Vec::new() }
 }
 
-pub(super) fn balancing_off(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
     let found = paused_settings(cx);
     if found.is_empty() {
         return Vec::new();
@@ -121,7 +123,7 @@ pub(super) fn balancing_off(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.evidence([evidence]).cure(cure)]
 }
 
-pub(super) fn ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !paused_settings(cx).is_empty() {
         return Vec::new();
     }
@@ -148,10 +150,10 @@ pub(super) fn ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
 /// Returns `true` if KWDB balances time-series ranges onto new nodes during the operation.
 pub(crate) fn balances_series(observation: &Observation, request: &Request) -> bool {
     request.options.redistribution == Redistribution::Leave
-        && value(observation, TS_REBALANCE) != Ok(Some("false"))
+        && setting_value(observation, TS_REBALANCE) != Ok(Some("false"))
 }
 
-pub(super) fn ts_pace(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_ts_pace(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
     let is_hurried =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
@@ -166,7 +168,7 @@ pub(super) fn ts_pace(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("use the default pace if time-series data is what needs to be spread")]
 }
 
-pub(super) fn ts_dead_rebalance(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_ts_dead_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !is_off(cx, TS_DEAD_REBALANCE) {
         return Vec::new();
     }

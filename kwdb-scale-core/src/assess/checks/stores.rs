@@ -18,7 +18,7 @@ use crate::observation::{HostMap, Node, Observation};
 use crate::request::{OldData, Request};
 use crate::topology::{HostName, NodeClass, NodeId};
 
-pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_store_empty(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         if facts.stores.is_empty() {
@@ -27,15 +27,17 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
 
         let old = OldDataOf::on(&cx.hosts, cx.request, host);
         if let Some(old) = &old {
-            found.extend(refusals(cx, host, old, cx.request.options.old_data));
+            found.extend(clearing_refusals(cx, host, old, cx.request.options.old_data));
         }
 
         for store in &facts.stores {
             match &store.content {
                 Fact::Known(StoreContent::Absent | StoreContent::Empty) => {}
-                // The request clears this store, and `refusals` checked that above.
+                // The request clears this store, and `clearing_refusals` checked that above.
                 Fact::Known(StoreContent::InUse(_)) if old.is_some() => {}
-                Fact::Known(StoreContent::InUse(files)) => found.push(in_use(cx, host, store, files)),
+                Fact::Known(StoreContent::InUse(files)) => {
+                    found.push(nonempty_store_problem(cx, host, store, files))
+                }
                 Fact::Unknown(why) => {
                     let problem =
                         Problem::unknown(&format!("what store {} of host {host} holds", store.path), why)
@@ -53,7 +55,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds running members that could not restart, because their store lacks the file with the start mode.
-pub(super) fn startable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_startable(cx: &Context<'_>) -> Vec<Problem> {
     let mode = cx.mode.known().map_or("the start mode", |mode| mode.as_str());
 
     let mut found = Vec::new();
@@ -80,7 +82,7 @@ fn own_first_store<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, &
 }
 
 /// Reports the exports on the hosts of leaving nodes. A decommission moves only replicas.
-pub(super) fn exports(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
     let hosts = cx.leaving.iter().filter_map(|node| cx.host_facts(cx.hosts.host_of(node)?));
     let mut found = Vec::new();
     for facts in hosts {
@@ -94,7 +96,7 @@ pub(super) fn exports(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-fn belongs_to_node(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
+fn other_nodes_store_problem(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
     let class = if node.class == NodeClass::Member { "a live member" } else { "which is not removed" };
     Problem::new(format!("store {} of host {host} is that of {}, {class}", store.path, node.id))
         .cure(format!("leave it alone, and give host {host} a directory of its own"))
@@ -103,7 +105,7 @@ fn belongs_to_node(host: &HostName, store: &StoreFacts, node: &Node) -> Problem 
 
 /// Returns a problem if a node is running on a host's directories. It may be a member, even if the address in
 /// its store matches none.
-fn used_by_running_node(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
+fn running_node_problem(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
     let users = cx.host_facts(host)?.users.known()?;
     let node = users.iter().find(|user| user.lives_on_it())?;
     let problem = Problem::new(format!("{path} of host {host} is in use by {node}")).cure(IN_USE_CURE);
@@ -111,15 +113,20 @@ fn used_by_running_node(cx: &Context<'_>, host: &HostName, path: &str) -> Option
 }
 
 /// Describes a store that is not empty, if the request does not clear old data.
-fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
+fn nonempty_store_problem(
+    cx: &Context<'_>,
+    host: &HostName,
+    store: &StoreFacts,
+    names: &[String],
+) -> Problem {
     if let Some(node) = node_of(cx.obs, store) {
-        return belongs_to_node(host, store, node);
+        return other_nodes_store_problem(host, store, node);
     }
-    if let Some(problem) = used_by_running_node(cx, host, &store.path) {
+    if let Some(problem) = running_node_problem(cx, host, &store.path) {
         return problem;
     }
     let Some(foreign_entries) = foreign_entries(cx, host, store, names) else {
-        return only_foreign_files(host, store, names);
+        return foreign_files_problem(host, store, names);
     };
 
     let mut what = vec![format!("found: {}", first_names(names))];
@@ -147,11 +154,11 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
 
 /// Returns a way to clear a host's old data that would not be refused. Prefers moving it aside.
 fn allowed_clearing_choice(cx: &Context<'_>, host: &HostName) -> Option<Choice> {
-    let old = OldDataOf::there(&cx.hosts, host)?;
-    if refusals(cx, host, &old, OldData::MoveAside).is_empty() {
+    let old = OldDataOf::find(&cx.hosts, host)?;
+    if clearing_refusals(cx, host, &old, OldData::MoveAside).is_empty() {
         return Some(Choice::MoveOldData);
     }
-    refusals(cx, host, &old, OldData::Delete).is_empty().then_some(Choice::DeleteOldData)
+    clearing_refusals(cx, host, &old, OldData::Delete).is_empty().then_some(Choice::DeleteOldData)
 }
 
 /// Returns the entries of a store that are not KWDB's files, or `None` if it has no KWDB files at all.
@@ -167,7 +174,7 @@ fn foreign_entries(
 }
 
 /// Describes a store directory that contains only files that are not KWDB's.
-fn only_foreign_files(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
+fn foreign_files_problem(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     Problem::new(format!("store {} of host {host} is not empty, and its files are not KWDB's", store.path))
         .evidence([format!("found: {}", first_names(names))])
         .cure("move it away by hand, or name an empty directory as the store")
@@ -204,11 +211,11 @@ pub(crate) struct OldDataOf<'a> {
 impl<'a> OldDataOf<'a> {
     /// Returns the old data on `host`, or `None` if there is none or the request does not clear old data.
     pub(crate) fn on(hosts: &HostMap<'a>, request: &Request, host: &HostName) -> Option<Self> {
-        if request.options.old_data == OldData::Refuse { None } else { Self::there(hosts, host) }
+        if request.options.old_data == OldData::Refuse { None } else { Self::find(hosts, host) }
     }
 
     /// Like [`Self::on`], but ignores whether the request clears the data.
-    fn there(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {
+    fn find(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {
         let facts = hosts.observation.hosts.get(host)?.known()?;
         let in_use: Vec<&StoreFacts> = facts
             .stores
@@ -235,17 +242,17 @@ impl<'a> OldDataOf<'a> {
 
 /// Returns the reasons why the old data on a host must not be cleared by the method `fate`. Suggests the
 /// other method only if it would not be refused too.
-fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldData) -> Vec<Problem> {
+fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldData) -> Vec<Problem> {
     let retry = |problem: Problem| problem.retry(Retry::WhenFactChanges(format!("store of host {host}")));
-    let mut found: Vec<Problem> = never_cleared(cx, host, old).into_iter().map(retry).collect();
+    let mut found: Vec<Problem> = unclearable_store_problems(cx, host, old).into_iter().map(retry).collect();
     let is_by_hand = !found.is_empty();
-    found.extend(old.in_use.iter().filter_map(|store| mounted_below(host, store, fate)).map(retry));
+    found.extend(old.in_use.iter().filter_map(|store| nested_mount_problem(host, store, fate)).map(retry));
     if is_by_hand {
         return found;
     }
 
-    found.extend(old.in_use.iter().filter_map(|store| odd_names(host, store)).map(retry));
-    found.extend(objections(cx, host, old));
+    found.extend(old.in_use.iter().filter_map(|store| odd_names_problem(host, store)).map(retry));
+    found.extend(wipe_objections(cx, host, old));
 
     let (other, instead) = match fate {
         OldData::Delete => (OldData::MoveAside, Choice::MoveOldData),
@@ -265,13 +272,13 @@ fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldDat
 
 /// Finds stores that no method may clear: data that is not known to be a removed node's, system or shared
 /// directories, and symbolic links.
-fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
+fn unclearable_store_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     if old.nodes.is_empty() {
         found.extend(ownership_problems(cx, host, old));
     }
 
-    for path in old.in_use.iter().map(|store| &store.path).filter(|path| !may_be_cleared(path)) {
+    for path in old.in_use.iter().map(|store| &store.path).filter(|path| !is_clearable_path(path)) {
         found.push(
             Problem::new(format!(
                 "{path} of host {host} is a system or shared directory, and is never cleared"
@@ -298,13 +305,13 @@ fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
     let mut ownerless = Vec::new();
     for store in &old.in_use {
         if let Some(node) = node_of(cx.obs, store) {
-            found.push(belongs_to_node(host, store, node));
-        } else if let Some(problem) = used_by_running_node(cx, host, &store.path) {
+            found.push(other_nodes_store_problem(host, store, node));
+        } else if let Some(problem) = running_node_problem(cx, host, &store.path) {
             found.push(problem);
         } else if let Fact::Known(StoreContent::InUse(names)) = &store.content
             && foreign_entries(cx, host, store, names).is_none()
         {
-            found.push(only_foreign_files(host, store, names));
+            found.push(foreign_files_problem(host, store, names));
         } else {
             ownerless.push(store.path.as_str());
         }
@@ -323,7 +330,7 @@ fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
 }
 
 /// Returns a problem if a store has file names that a plan cannot record exactly.
-fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
+fn odd_names_problem(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     let Fact::Known(StoreContent::InUse(names)) = &store.content else { return None };
     let odd: Vec<String> =
         names.iter().filter(|n| n.contains(['\\', char::REPLACEMENT_CHARACTER])).cloned().collect();
@@ -340,20 +347,20 @@ fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     Some(Problem::new(message).cure("move them away by hand"))
 }
 
-/// Converts the objections of [`may_be_wiped`] to problems.
-fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
+/// Converts the objections of [`assess_wipe_safety`] to problems.
+fn wipe_objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let problem = |o: Finding| Problem {
         evidence: o.evidence,
         cure: o.cure,
         retry: o.retry.unwrap_or(Retry::NeedsPerson),
         ..Problem::new(format!("the data on host {host} must not be cleared: {}", o.message))
     };
-    may_be_wiped(cx, host, old).objections.into_iter().map(problem).collect()
+    assess_wipe_safety(cx, host, old).objections.into_iter().map(problem).collect()
 }
 
 /// Checks that the cluster no longer needs the old data, and that no process or other node on the host uses
 /// it.
-fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
+fn assess_wipe_safety(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
     let answer = safe_to_move(cx.obs, &old.ids());
     match cx.host_facts(host) {
         Some(facts) => answer.with_users(cx.obs, facts),
@@ -443,7 +450,7 @@ fn is_mounted(obs: &Observation, host: &HostName, store: &StoreFacts) -> bool {
 
 /// Refuses to clear a store that has a file system mounted below it. Such a mount cannot be deleted. It can
 /// be moved with the store, but the next boot mounts it at its old path, where it hides the new node's files.
-fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<Problem> {
+fn nested_mount_problem(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<Problem> {
     let path = &store.path;
     if let Fact::Unknown(why) = &store.mounts {
         return Some(Problem::unknown(&format!("what is mounted below {path} of host {host}"), why));
@@ -468,12 +475,12 @@ fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<P
 
 /// Returns `true` if a directory may ever be cleared. Its path must be absolute, without `.` or `..`, at
 /// least two levels deep, and not a system or home directory.
-fn may_be_cleared(path: &str) -> bool {
-    const SHARED: [&str; 14] = [
+fn is_clearable_path(path: &str) -> bool {
+    const SYSTEM_TREES: [&str; 14] = [
         "bin", "boot", "dev", "etc", "lib", "lib32", "lib64", "libx32", "proc", "root", "run", "sbin", "sys",
         "usr",
     ];
-    const NOT_ITSELF: [&str; 12] = [
+    const SHARED_PARENTS: [&str; 12] = [
         "/var/lib",
         "/var/log",
         "/var/tmp",
@@ -494,16 +501,16 @@ fn may_be_cleared(path: &str) -> bool {
 
     let is_normalized = parts.iter().all(|part| !matches!(*part, "" | "." | ".."));
     let is_home = parts.first() == Some(&"home") && parts.len() < 3;
-    let is_in_system_tree = parts.first().is_some_and(|first| SHARED.contains(first));
-    is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !NOT_ITSELF.contains(&path)
+    let is_in_system_tree = parts.first().is_some_and(|first| SYSTEM_TREES.contains(first));
+    is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !SHARED_PARENTS.contains(&path)
 }
 
-pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {
         let Some(old) = OldDataOf::on(&cx.hosts, cx.request, host) else { continue };
         // Another check refuses this host, so its data will not be cleared.
-        if !refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
+        if !clearing_refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
             continue;
         }
 
@@ -521,7 +528,9 @@ pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
             Fact::Known(StoreContent::InUse(names)) => format!("{}: {}", store.path, first_names(names)),
             _ => store.path.clone(),
         });
-        found.push(Problem::new(message).evidence(contents).evidence(may_be_wiped(cx, host, &old).evidence));
+        found.push(
+            Problem::new(message).evidence(contents).evidence(assess_wipe_safety(cx, host, &old).evidence),
+        );
     }
     found
 }

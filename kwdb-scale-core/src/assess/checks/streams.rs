@@ -13,7 +13,7 @@ pub(crate) fn ignores_streams(goal: &Goal) -> bool {
     goal.is_gone() || goal.extra_options().streams == Streams::Ignore
 }
 
-fn problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
+fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
     match streams {
         Fact::Unknown(why) => Some(Problem::unknown("whether a stream is enabled", why)),
         Fact::Known(streams) => enabled_streams(streams).map(|message| {
@@ -26,21 +26,23 @@ fn problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
     }
 }
 
-pub(super) fn refused(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
     if ignores_streams(&cx.request.operation) {
         return Vec::new();
     }
 
     let streams = cx.details.and_then(|details| details.streams.as_ref());
-    Vec::from_iter(streams.and_then(problem).map(|problem| problem.cure(refused_stream_cure())))
+    Vec::from_iter(
+        streams.and_then(enabled_streams_problem).map(|problem| problem.cure(refused_stream_cure())),
+    )
 }
 
-pub(super) fn ignored(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
     let found = match cx.details.map(|details| &details.streams) {
         Some(None) => {
             Some(Problem::new("the FactSource does not report streams, so their targets may miss rows"))
         }
-        Some(Some(streams)) if ignores_streams(&cx.request.operation) => problem(streams),
+        Some(Some(streams)) if ignores_streams(&cx.request.operation) => enabled_streams_problem(streams),
         _ => None,
     };
     Vec::from_iter(found.map(|problem| problem.cure(SWITCH_STREAMS_OFF)))

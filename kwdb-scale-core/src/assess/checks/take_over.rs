@@ -8,7 +8,7 @@ use crate::gone::is_down;
 use crate::policy::is_default;
 use crate::topology::{NodeClass, ids};
 
-pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.operation.takes_over() {
         return Vec::new();
     }
@@ -69,7 +69,7 @@ pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
     }
 }
 
-pub(super) fn settings(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_changed_settings(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.operation.takes_over() {
         return Vec::new();
     }

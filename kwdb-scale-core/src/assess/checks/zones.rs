@@ -17,7 +17,7 @@ use crate::topology::{HostName, Locality, NodeClass};
 use crate::version::Version;
 use crate::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 
-pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
@@ -49,7 +49,7 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
 
     let message = format!("zones that need more replicas than {live} live members can hold: {}", short.len());
     let cure = if cx.is_gone() {
-        gone::replace(cx)
+        gone::replace_cure(cx)
     } else {
         super::take_over::recommission_first(cx, "scale out first, or replace instead")
     };
@@ -58,7 +58,7 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
             .evidence(short)
             .evidence([format!("the allocator would count {counted} members")])
             .cure(cure)
-            .remedies(gone::too_few(cx))
+            .remedies(gone::too_few_members_remedy(cx))
             .retry(Retry::WhenFactChanges("number of live members".to_owned())),
     );
     found
@@ -66,7 +66,7 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Lists the zones whose required number of replicas changes, as
 /// `RANGE meta: 5 → 3 replicas, tolerates 2 → 1 failures`.
-fn changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
+fn describe_replica_changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     if cx.single_replica() {
         return Vec::new();
@@ -91,8 +91,8 @@ fn changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
     lines
 }
 
-pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
-    let lines = changes(cx, |was, will| will < was);
+pub(super) fn report_fewer_replicas(cx: &Context<'_>) -> Vec<Problem> {
+    let lines = describe_replica_changes(cx, |was, will| will < was);
     if lines.is_empty() {
         return Vec::new();
     }
@@ -101,12 +101,12 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
         cx.counted_after(),
         lines.len()
     );
-    vec![Problem::new(message + &guarded_phase(cx).unwrap_or_default()).evidence(lines)]
+    vec![Problem::new(message + &describe_shrink_time(cx).unwrap_or_default()).evidence(lines)]
 }
 
 /// Describes how long ranges take to drop their surplus replicas. The operation must keep running during that
 /// time, to react if a node fails.
-fn guarded_phase(cx: &Context<'_>) -> Option<String> {
+fn describe_shrink_time(cx: &Context<'_>) -> Option<String> {
     if cx.is_gone() {
         return None;
     }
@@ -124,8 +124,8 @@ fn guarded_phase(cx: &Context<'_>) -> Option<String> {
     Some(format!("; dropping them takes {takes}"))
 }
 
-pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
-    let lines = changes(cx, |was, will| will > was);
+pub(super) fn report_more_replicas(cx: &Context<'_>) -> Vec<Problem> {
+    let lines = describe_replica_changes(cx, |was, will| will > was);
     if lines.is_empty() {
         return Vec::new();
     }
@@ -142,7 +142,7 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
 ///
 /// Such a range drops replicas before it gets any new one. When only the leaseholder's replica is left to
 /// drop, no store may take the lease, and the range is stuck (`removeDecommissioning`, replicate_queue.go).
-pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() || cx.request.operation.is_one_by_one() {
         return Vec::new();
     }
@@ -227,7 +227,11 @@ fn list_candidates(candidates: &[&Candidate<'_>]) -> String {
 }
 
 /// Returns the reason, with evidence, why the members after the change cannot meet a zone's constraints.
-fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Option<(String, Vec<String>)> {
+fn why_unsatisfiable(
+    cx: &Context<'_>,
+    groups: &[ConstraintGroup],
+    factor: u32,
+) -> Option<(String, Vec<String>)> {
     let need = needed(factor, cx.counted_after());
     let members = cx.staying.iter().filter_map(|node| Candidate::of_node(cx, node));
     let after: Vec<Candidate<'_>> =
@@ -258,7 +262,7 @@ fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Optio
 
 /// Returns `true` if a range that may belong to the zone has a replica on a leaving node, or if that is
 /// unknown.
-fn touched(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> bool {
+fn may_have_leaving_replica(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> bool {
     let Fact::Known(ranges) = &cx.obs.ranges else { return true };
     let stores = cx.leaving_stores();
     if cx.leaving.iter().any(|n| n.stores.is_empty()) {
@@ -277,7 +281,7 @@ struct Blocked<'a> {
     problem: Problem,
 }
 
-fn blocked<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
+fn blocked_zones<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
     zones
         .iter()
         .filter_map(|zone| Some(Blocked { zone, problem: constraint_problem(cx, zones, zone)? }))
@@ -294,9 +298,9 @@ fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<
         }
     };
 
-    let (why, lines) = hindrance(cx, groups, factor)?;
+    let (why, lines) = why_unsatisfiable(cx, groups, factor)?;
     let localities = cx.leaving_localities();
-    if !names(Some(groups), &localities) && !touched(cx, zones, zone) {
+    if !names_any_locality(Some(groups), &localities) && !may_have_leaving_replica(cx, zones, zone) {
         return None;
     }
 
@@ -308,7 +312,7 @@ fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<
         "new hosts are not counted: if they meet the constraint, scale out first; else "
     };
     // Dropping only the constraints that name the leaving nodes may not suffice.
-    let drop_all = hindrance(cx, &zone.kept(&localities), factor).is_some();
+    let drop_all = why_unsatisfiable(cx, &zone.kept(&localities), factor).is_some();
     let cure = zone.constraint_cure(&localities, drop_all);
 
     let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
@@ -331,26 +335,26 @@ fn is_best_effort(cx: &Context<'_>, zone: &Zone) -> bool {
         && cx.obs.ranges.known().is_some_and(|ranges| ranges.iter().any(of_table))
 }
 
-pub(super) fn blocking(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_blocking_constraints(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.zones, "the list of zones", |zones| {
-        let blocked = blocked(cx, zones).into_iter().filter(|b| !is_best_effort(cx, b.zone));
+        let blocked = blocked_zones(cx, zones).into_iter().filter(|b| !is_best_effort(cx, b.zone));
         blocked.map(|b| b.problem).collect()
     })
 }
 
 /// Maps the name of each leaving node to its locality.
-fn places(cx: &Context<'_>) -> BTreeMap<String, String> {
+fn leaving_localities_by_name(cx: &Context<'_>) -> BTreeMap<String, String> {
     cx.leaving.iter().filter_map(|n| Some((name(n), n.locality.known()?.to_string()))).collect()
 }
 
 /// Reports the constraints that do not block the change: those that KWDB gives up, and those that only name a
 /// leaving node.
-pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
 
     let mut found = Vec::new();
     let mut unmet = Vec::new();
-    for Blocked { zone, problem } in blocked(cx, zones) {
+    for Blocked { zone, problem } in blocked_zones(cx, zones) {
         unmet.push(zone);
         if is_best_effort(cx, zone) {
             let what = "KWDB ignores such a constraint for time-series data, and places replicas elsewhere";
@@ -361,7 +365,7 @@ pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
     let localities = cx.leaving_localities();
     for zone in zones.iter() {
         let is_unmet = unmet.iter().any(|other| std::ptr::eq(*other, zone));
-        if is_unmet || !names(zone.constraints.known(), &localities) {
+        if is_unmet || !names_any_locality(zone.constraints.known(), &localities) {
             continue;
         }
 
@@ -370,7 +374,7 @@ pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
             zone.target,
             zone.constraints_text()
         );
-        let evidence = places(cx).into_iter().map(|(node, at)| format!("{node}: {at}"));
+        let evidence = leaving_localities_by_name(cx).into_iter().map(|(node, at)| format!("{node}: {at}"));
         let mut problem = Problem::new(message).evidence(evidence);
         problem.cure = zone.constraint_cure(&localities, false).as_ref().map(cure_text);
         found.push(problem);
@@ -378,12 +382,12 @@ pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-fn names(groups: Option<&Vec<ConstraintGroup>>, localities: &[&Locality]) -> bool {
+fn names_any_locality(groups: Option<&Vec<ConstraintGroup>>, localities: &[&Locality]) -> bool {
     let mut constraints = groups.into_iter().flatten().flat_map(|group| &group.constraints);
     constraints.any(|constraint| localities.iter().any(|locality| constraint.names(locality)))
 }
 
-pub(super) fn leases(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_lease_preferences(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     let localities = cx.leaving_localities();
 
@@ -391,7 +395,7 @@ pub(super) fn leases(cx: &Context<'_>) -> Vec<Problem> {
     for zone in zones.iter() {
         if let Fact::Unknown(why) = &zone.lease_preferences {
             found.push(Problem::unknown("the effect of a lease preference", why));
-        } else if names(zone.lease_preferences.known(), &localities) {
+        } else if names_any_locality(zone.lease_preferences.known(), &localities) {
             let mut problem = Problem::new(format!(
                 "a lease preference of {} names a leaving node: its leases will be held elsewhere",
                 zone.target
