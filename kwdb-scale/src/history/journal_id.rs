@@ -1,0 +1,47 @@
+//! The id of a journal, which holds its time, its plan and its initiator.
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::plan::Plan;
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
+
+/// Maximum length of an initiator's name in a journal. Longer names are truncated.
+const LONGEST_NAME: usize = 64;
+/// Keeps a journal id within the length of a file name.
+const LONGEST_ENCODED_NAME: usize = 180;
+
+/// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for that.
+///
+/// Operations are ordered by id, so the new one sorts after `older` even if the clock has stepped back.
+pub(crate) fn id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {
+    let after = |id: &String| {
+        let time = DateTime::strptime("%Y%m%dT%H%M%S%.fZ", id.split('-').next()?).ok()?;
+        TimeZone::UTC.to_timestamp(time).ok()?.checked_add(SignedDuration::from_millis(1)).ok()
+    };
+    let time = older.iter().filter_map(after).fold(began, Timestamp::max);
+    format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, encode_name(by))
+}
+
+/// Truncates an initiator's name, and replaces everything but letters, digits and `._-@`.
+pub(crate) fn sanitize_name(by: &str) -> String {
+    let characters = by.chars().take(LONGEST_NAME);
+    characters.map(|c| if c.is_alphanumeric() || "._-@".contains(c) { c } else { '-' }).collect()
+}
+
+/// Returns a name as a journal id has it. Ids stay in ASCII, which every file system and database can hold.
+fn encode_name(by: &str) -> String {
+    let mut name = sanitize_name(by);
+    loop {
+        let encoded = utf8_percent_encode(&name, CONTROLS).to_string();
+        if encoded.len() <= LONGEST_ENCODED_NAME {
+            return encoded;
+        }
+        name.pop();
+    }
+}
+
+pub(super) fn name_in_id(id: &str, plan: &Plan) -> Option<String> {
+    let (_, encoded) = id.rsplit_once(&format!("{}-", plan.id))?;
+    (!encoded.is_empty()).then(|| sanitize_name(&percent_decode_str(encoded).decode_utf8_lossy()))
+}

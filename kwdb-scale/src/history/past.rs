@@ -1,0 +1,301 @@
+//! One operation, as its journal records it.
+
+use std::fmt;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Record, StopReason};
+use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
+use serde::{Serialize, Serializer};
+
+use super::journal_id::name_in_id;
+use crate::text;
+
+/// The reason why an operation has not ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Why {
+    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it. If it was being undone or suspended,
+    /// resuming completes that.
+    Interrupted,
+    /// A person asked it to stop, and decides when it continues. **Data keeps moving**: its nodes stay marked, and KWDB empties them
+    /// without the guard. To stop that too, [suspend](crate::Cluster::suspend) the operation.
+    Paused,
+    /// It stopped by itself. Check the reason before you resume it.
+    Stopped(StopReason),
+    /// It is running, in this process or in another one that shares the lock.
+    Running,
+    /// It was [suspended](crate::Operation::suspend): no data moves, and balancing is off until it is resumed or undone.
+    Suspended,
+}
+
+impl Why {
+    /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
+    pub(crate) fn of(ledger: &Ledger) -> Option<Self> {
+        match &ledger.ended {
+            None | Some(End::Stopped(_))
+                if ledger.suspended.is_some()
+                    && !ledger.is_suspending()
+                    && ledger.cancel != Some(Cancel::Undo) =>
+            {
+                Some(Self::Suspended)
+            }
+            None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
+            None => Some(Self::Interrupted),
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Shutdown => Some(Self::Interrupted),
+            Some(End::Stopped(stopped)) if !stopped.reason.is_final() => Some(Self::Stopped(stopped.reason)),
+            Some(_) => None,
+        }
+    }
+}
+
+/// An operation that a journal records.
+#[derive(Clone)]
+pub struct Past {
+    pub(super) id: String,
+    by: Option<String>,
+    pub(super) ledger: Ledger,
+    began: Timestamp,
+    pub(super) last: Timestamp,
+    pub(super) seen: Timestamp,
+    pub(super) progressed: Timestamp,
+    pub(super) ran: SignedDuration,
+    pub(super) steps: Vec<PastStep>,
+    resumed: Vec<Resumption>,
+    pub(super) is_running: bool,
+    /// The number of its records that pause, stop or undo it.
+    halts: usize,
+}
+
+/// A resumption of an operation.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Resumption {
+    /// The time.
+    pub at: Timestamp,
+    /// The initiator, such as `ops@bastion`. `None` in older journals.
+    pub by: Option<String>,
+}
+
+/// A step that has started.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct PastStep {
+    /// Its description.
+    pub what: String,
+    /// Its start time.
+    pub began: Timestamp,
+    /// Its end time. `None` for the current step.
+    pub ended: Option<Timestamp>,
+    /// Its duration so far, excluding the time between a stop and a resume.
+    pub took: SignedDuration,
+    /// The evidence that it is complete.
+    pub note: Option<String>,
+}
+
+/// The state of an operation, as far as it matters for finding unfinished ones.
+pub(super) enum State {
+    /// It was refused, and changed nothing.
+    Refused,
+    /// It has ended and cannot be resumed.
+    Over,
+    Unfinished,
+}
+
+impl Past {
+    /// Reads the operation in a journal. Returns `None` for an empty journal, whose operation changed
+    /// nothing.
+    pub(crate) async fn read(journals: &dyn Journals, id: &str) -> Result<Option<Self>, PortError> {
+        let records = journals.open(id).await?.records().await?;
+        let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(None) };
+        let ledger = Ledger::replay(records.iter().map(|r| &r.record))
+            .map_err(|e| PortError::new(PortErrorKind::Malformed, e.to_string()))?;
+        let (ran, steps) = times(&ledger, &records);
+        let resumed = records.iter().filter(|r| r.record.resumes()).map(|r| Resumption {
+            at: r.at,
+            by: match &r.record {
+                Record::ResumedBy { by, .. } | Record::ResumedTo { by, .. } => Some(by.clone()),
+                _ => None,
+            },
+        });
+        let resumed = resumed.collect();
+        let (id, began, last) = (id.to_owned(), first.at, last.at);
+        let progressed = steps.iter().filter_map(|step| step.ended).max().unwrap_or(began);
+        Ok(Some(Self {
+            by: name_in_id(&id, &ledger.plan),
+            id,
+            ledger,
+            began,
+            last,
+            seen: last,
+            progressed,
+            ran,
+            steps,
+            resumed,
+            is_running: false,
+            halts: records.iter().filter(|entry| halts(&entry.record)).count(),
+        }))
+    }
+
+    /// Returns the id of its journal.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns its goal, such as `scale-in of n4`.
+    pub fn goal(&self) -> String {
+        text::goal(&self.ledger.plan)
+    }
+
+    /// Returns the state that its journal records.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// Returns its start time.
+    pub fn began(&self) -> Timestamp {
+        self.began
+    }
+
+    /// Returns the time at which it ended or stopped. Returns `None` if it is running or was interrupted.
+    pub fn ended(&self) -> Option<Timestamp> {
+        self.ledger.ended.as_ref().map(|_| self.last)
+    }
+
+    /// Returns the time of its last journal record.
+    pub fn last_record(&self) -> Timestamp {
+        self.last
+    }
+
+    /// Returns the time of its last journal record or, for the most recent operation, of its last event.
+    pub fn last_seen(&self) -> Timestamp {
+        self.seen
+    }
+
+    /// Returns the time at which a step last ended or, for the most recent operation, at which data last moved. Resuming is not progress.
+    pub fn last_progress(&self) -> Timestamp {
+        self.progressed
+    }
+
+    /// Returns how long it ran until it was [last seen](Self::last_seen), excluding the time between a stop and a resume.
+    pub fn duration(&self) -> SignedDuration {
+        self.ran
+    }
+
+    /// Returns its initiator, such as `ops@bastion`. Returns `None` for older journals.
+    pub fn by(&self) -> Option<&str> {
+        self.by.as_deref()
+    }
+
+    /// Returns its resumptions, oldest first.
+    pub fn resumed(&self) -> &[Resumption] {
+        &self.resumed
+    }
+
+    /// Returns the steps that have started, in order.
+    pub fn steps(&self) -> &[PastStep] {
+        &self.steps
+    }
+
+    /// Returns the reason why it has not ended. Returns `None` if it has ended or was refused.
+    pub fn why(&self) -> Option<Why> {
+        if self.is_running { Some(Why::Running) } else { Why::of(&self.ledger) }
+    }
+
+    /// Returns `true` if a pause, a stop or an undo was recorded after `earlier` was read.
+    pub(crate) fn was_halted_since(&self, earlier: &Self) -> bool {
+        self.halts > earlier.halts
+    }
+
+    pub(super) fn state(&self) -> State {
+        match &self.ledger.ended {
+            Some(End::Done(_) | End::Undone(_)) => State::Over,
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => State::Refused,
+            Some(End::Stopped(stopped)) if stopped.reason.is_final() => State::Over,
+            _ => State::Unfinished,
+        }
+    }
+}
+
+/// Returns `true` for a record of a pause, a stop or an undo. A shutdown only interrupts an operation.
+fn halts(record: &Record) -> bool {
+    match record {
+        Record::CancelAsked { .. } | Record::Suspending { .. } | Record::ResumedTo { .. } => true,
+        Record::Ended { end: End::Stopped(stopped) } => stopped.reason != StopReason::Shutdown,
+        _ => false,
+    }
+}
+
+/// Returns an operation's running time and the times of its steps. The time between a stop and a resume is
+/// excluded.
+fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<PastStep>) {
+    let (mut ran, mut steps) = (SignedDuration::ZERO, Vec::new());
+    let between = |from: Timestamp, to: Timestamp| to.duration_since(from).max(SignedDuration::ZERO);
+    // The start of the current step, and the operation's running time at that point.
+    let mut current = None;
+    let mut last: Option<Timestamp> = None;
+    for JournalRecord { at, record, .. } in records {
+        let until = match record {
+            Record::ResumedBy { seen, .. } | Record::ResumedTo { seen, .. } => *seen,
+            Record::Resumed => None,
+            _ => Some(*at),
+        };
+        if let (Some(last), Some(until)) = (last, until) {
+            ran = ran.saturating_add(between(last, until));
+        }
+        last = Some(*at);
+        if let (Record::StepDone { step, note }, Some((began, before))) = (record, current) {
+            steps.push(PastStep {
+                what: ledger.plan.describe(*step),
+                began,
+                ended: Some(*at),
+                took: ran.saturating_sub(before),
+                note: Some(note.clone()),
+            });
+        }
+        if matches!(record, Record::Admitted | Record::StepDone { .. }) {
+            current = Some((*at, ran));
+        }
+    }
+    if let Some((began, before)) = current.filter(|_| ledger.cursor < ledger.plan.steps.len()) {
+        let what = ledger.plan.describe(ledger.cursor);
+        steps.push(PastStep { what, began, ended: None, took: ran.saturating_sub(before), note: None });
+    }
+    (ran, steps)
+}
+
+/// Writes a summary: `id`, `plan`, `goal`, `by`, `began`, `resumed`, `ended`, `seconds`, `steps_done`, `steps`, `why` and `end`.
+impl Serialize for Past {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Ledger { plan, cursor, ended, .. } = &self.ledger;
+        let summary = serde_json::json!({
+            "id": self.id, "plan": plan.id, "goal": self.goal(), "by": self.by(), "began": self.began, "resumed": self.resumed,
+            "ended": self.ended(), "seconds": self.ran.as_secs(), "steps_done": cursor, "steps": plan.steps.len(), "why": self.why(), "end": ended,
+        });
+        summary.serialize(serializer)
+    }
+}
+
+/// Prints the id and a one-line summary. Use [`ledger`](Past::ledger) for the details.
+impl fmt::Debug for Past {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Past({}: {self})", self.id)
+    }
+}
+
+impl fmt::Display for Past {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plan = &self.ledger.plan;
+        let done = self.ledger.cursor.min(plan.steps.len());
+        write!(f, "{}, begun {}", text::goal(plan), self.began.strftime("%Y-%m-%d %H:%M:%SZ"))?;
+        match &self.ledger.ended {
+            Some(End::Done(_)) => f.write_str(": done"),
+            Some(End::Undone(_)) => f.write_str(": undone"),
+            Some(End::Stopped(stopped)) => {
+                write!(f, ": {done} of {} steps done, stopped: {}", plan.steps.len(), stopped.message)
+            }
+            None => write!(f, ": {done} of {} steps done", plan.steps.len()),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads a history from the journals, and adds what they do not show yet.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use kwdb_scale_core::ports::{FromStore, Journals, PortError, PortErrorKind};
+
+use super::{Damaged, Entry, History, Past};
+use crate::progress::Snapshot;
+
+/// Operations whose journals can no longer change, by id.
+pub(crate) type Finished = BTreeMap<String, Arc<Past>>;
+
+impl History {
+    /// Reads the journals `ids`, except for those that `known` has already.
+    pub(crate) async fn read(
+        journals: &dyn Journals,
+        ids: Vec<String>,
+        known: &Finished,
+    ) -> Result<Self, PortError> {
+        let mut entries = Vec::new();
+        for id in ids.into_iter().rev() {
+            let past = match known.get(&id) {
+                Some(past) => Ok(Some(past.clone())),
+                None => Past::read(journals, &id).await.map(|past| past.map(Arc::new)),
+            };
+            match past {
+                Ok(past) => entries.extend(past.map(Entry::Operation)),
+                Err(e) if !is_damage(&e) => return Err(e),
+                Err(e) => entries.push(Entry::Damaged(Damaged { id, why: e.chain() })),
+            }
+        }
+        Ok(Self(entries))
+    }
+
+    /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation counts
+    /// as [unfinished](Self::unfinished). `left` are its operations that have not ended.
+    fn depends_on(&self, id: &str, left: &[&Past]) -> bool {
+        // The id of a journal contains that of its plan.
+        left.iter()
+            .any(|past| past.id() < id && (id.contains(&past.ledger.plan.id) || !self.has_end_after(past)))
+    }
+
+    /// Reads the [recent](Journals::recent) journals, and those that may have superseded an unfinished one.
+    pub(crate) async fn read_recent(
+        journals: &dyn Journals,
+        count: usize,
+        known: &Finished,
+    ) -> Result<Self, PortError> {
+        let recent = journals.recent(count).await?;
+        let mut history = Self::read(journals, recent.clone(), known).await?;
+        let left: Vec<&Past> = history.operations().filter(|past| past.why().is_some()).collect();
+        if left.is_empty() {
+            return Ok(history);
+        }
+
+        let mut missing = journals.list().await?;
+        missing.retain(|id| history.depends_on(id, &left) && !recent.contains(id));
+        if !missing.is_empty() {
+            history.0.extend(Self::read(journals, missing, known).await?.0);
+            history.0.sort_by(|a, b| b.id().cmp(a.id()));
+        }
+        Ok(history)
+    }
+
+    pub(crate) fn finished(&self) -> Finished {
+        let finished = self.0.iter().filter_map(|entry| match entry {
+            Entry::Operation(past) if past.why().is_none() => Some((past.id.clone(), past.clone())),
+            _ => None,
+        });
+        finished.collect()
+    }
+
+    /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the
+    /// log's final snapshot and the time of its last event.
+    pub(crate) fn seen(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
+        let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
+        for entry in &mut self.0 {
+            let past = match entry {
+                Entry::Operation(past) if past.id == id => Arc::make_mut(past),
+                _ => continue,
+            };
+            if let Some(progressed) = last_progress {
+                past.progressed = past.progressed.max(progressed);
+            }
+            if past.ledger.ended.is_none() && at > past.seen {
+                let more = at.duration_since(past.seen);
+                past.seen = at;
+                past.ran = past.ran.saturating_add(more);
+                if let Some(step) = past.steps.last_mut().filter(|step| step.ended.is_none()) {
+                    step.took = step.took.saturating_add(more);
+                }
+            }
+        }
+        self
+    }
+
+    /// Marks the newest operation without an end for which `is_running` returns `true`.
+    pub(crate) fn with_running(mut self, is_running: impl Fn(&Past) -> bool) -> Self {
+        for entry in &mut self.0 {
+            if let Entry::Operation(past) = entry
+                && past.ledger.ended.is_none()
+                && is_running(past)
+            {
+                Arc::make_mut(past).is_running = true;
+                break;
+            }
+        }
+        self
+    }
+
+    /// Reads the journals again that have no end although their operation does not run. It may have ended just
+    /// after the first read.
+    pub(crate) async fn with_late_ends(mut self, journals: &dyn Journals) -> Self {
+        for entry in &mut self.0 {
+            if let Entry::Operation(past) = entry
+                && past.ledger.ended.is_none()
+                && !past.is_running
+                && let Ok(Some(now)) = Past::read(journals, &past.id).await
+                && now.ledger.ended.is_some()
+            {
+                *past = Arc::new(now);
+            }
+        }
+        self
+    }
+}
+
+/// Returns `true` if a read failed because of the journal itself, and not of the place that holds it.
+fn is_damage(error: &PortError) -> bool {
+    if error.tag::<FromStore>().is_some() {
+        return matches!(error.kind(), PortErrorKind::Malformed | PortErrorKind::Unsupported);
+    }
+    !error.kind().is_transient()
+}
