@@ -18,7 +18,7 @@ use crate::access::{Access, Hosts};
 use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
-use crate::identity::{Configured, last_members};
+use crate::identity::{ConfiguredAddresses, last_members};
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 use crate::store::Store;
 
@@ -261,7 +261,7 @@ impl ClusterBuilder {
     /// # Errors
     /// Returns [`Error::Spec`] if the configuration is invalid.
     pub async fn build(mut self) -> Result<Cluster, Error> {
-        self.extras.refuse.iter().try_for_each(|name| is_check(name))?;
+        self.extras.refuse.iter().try_for_each(|name| reject_misspelled_check(name))?;
         #[cfg(feature = "sim")]
         if let Some(world) = self.world.take() {
             let journals = self.choose_journals(Arc::new(world.journals()));
@@ -279,7 +279,7 @@ impl ClusterBuilder {
             self.store.get_or_insert(Arc::new(store));
         }
         let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
-        let configured = Configured::new(&resolved.seeds, &resolved.inventory());
+        let configured = ConfiguredAddresses::new(&resolved.seeds, &resolved.inventory());
         let last = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
         if !self.extras.wrap.is_empty() {
             // The caller's ports may replace all access to hosts. This transport knows no host.
@@ -331,7 +331,7 @@ impl ClusterBuilder {
 
 /// Rejects a name that looks like a misspelled built-in check, because the typo would silently disable a
 /// safety rule. Other unknown names are accepted: they may belong to custom checks.
-fn is_check(name: &str) -> Result<(), Error> {
+fn reject_misspelled_check(name: &str) -> Result<(), Error> {
     let names = || catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
     match spec::closest_name(name, names()).filter(|_| catalogue().iter().all(|check| check.name != name)) {
         None => Ok(()),

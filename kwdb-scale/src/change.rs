@@ -28,19 +28,19 @@ pub struct Change {
     pub(crate) options: Options,
 }
 
-fn all<T: Into<U>, U>(names: impl IntoIterator<Item = T>) -> Vec<U> {
+fn convert_all<T: Into<U>, U>(names: impl IntoIterator<Item = T>) -> Vec<U> {
     names.into_iter().map(Into::into).collect()
 }
 
 impl Change {
     /// Starts a node on each of these hosts.
     pub fn add<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
-        Goal::ScaleOut { hosts: all(hosts) }.into()
+        Goal::ScaleOut { hosts: convert_all(hosts) }.into()
     }
 
     /// Decommissions these nodes, then stops them.
     pub fn remove<N: Into<NodeRef>>(nodes: impl IntoIterator<Item = N>) -> Self {
-        Goal::ScaleIn { nodes: all(nodes) }.into()
+        Goal::ScaleIn { nodes: convert_all(nodes) }.into()
     }
 
     /// Starts nodes on `hosts` first, then removes `nodes`.
@@ -48,13 +48,13 @@ impl Change {
         nodes: impl IntoIterator<Item = N>,
         hosts: impl IntoIterator<Item = H>,
     ) -> Self {
-        Goal::Replace { nodes: all(nodes), hosts: all(hosts) }.into()
+        Goal::Replace { nodes: convert_all(nodes), hosts: convert_all(hosts) }.into()
     }
 
     /// Adds and removes nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are, and
     /// is refused if one of them is down.
     pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
-        Goal::Reach { members: all(hosts) }.into()
+        Goal::Reach { members: convert_all(hosts) }.into()
     }
 
     /// Confirms that the machines of the removed nodes will never return, which allows dead nodes to be removed.

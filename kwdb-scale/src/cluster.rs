@@ -23,14 +23,14 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::access::{Access, no_journal};
 use crate::error::Error;
-use crate::history::Finished;
+use crate::history::FinishedOperations;
 use crate::hooks::Runner;
-use crate::progress::Last;
+use crate::progress::LastStarted;
 use crate::store::Store;
 use crate::text;
 
 /// The deadline for optional reads, whose results only improve advice.
-pub(crate) const OPTIONAL: Duration = Duration::from_secs(5);
+pub(crate) const OPTIONAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 
 type WrapPorts = Arc<dyn Fn(Ports) -> Ports + Send + Sync>;
 type Check = Arc<dyn Fn(&Observation, &Request) -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
@@ -56,9 +56,9 @@ pub(crate) struct Inner {
     pub(crate) access: Access,
     pub(crate) journals: Arc<dyn Journals>,
     pub(crate) extras: Extras,
-    pub(crate) last: Last,
+    pub(crate) last: LastStarted,
     /// The cache of [`Cluster::recent_history`].
-    pub(crate) finished: Mutex<Arc<Finished>>,
+    pub(crate) finished: Mutex<Arc<FinishedOperations>>,
 }
 
 impl fmt::Debug for Inner {
@@ -69,7 +69,13 @@ impl fmt::Debug for Inner {
 
 impl Cluster {
     pub(crate) fn new(access: Access, journals: Arc<dyn Journals>, extras: Extras) -> Self {
-        Self(Arc::new(Inner { access, journals, extras, last: Last::default(), finished: Mutex::default() }))
+        Self(Arc::new(Inner {
+            access,
+            journals,
+            extras,
+            last: LastStarted::default(),
+            finished: Mutex::default(),
+        }))
     }
 
     /// Returns the configured hosts, in the form that planning uses.
@@ -106,7 +112,7 @@ impl Cluster {
     ///
     /// Actions through these ports use the command line on hosts, and are not journalled.
     pub fn ports(&self) -> Ports {
-        self.customize(self.0.access.reading())
+        self.customize_ports(self.0.access.reading())
     }
 
     /// Returns the shared store, if there is one and it has not turned out to be [another cluster's](Self::check_store).
@@ -114,7 +120,7 @@ impl Cluster {
         self.0.extras.store.as_ref()?.shared()
     }
 
-    fn customize(&self, mut ports: Ports) -> Ports {
+    fn customize_ports(&self, mut ports: Ports) -> Ports {
         if let Some(store) = &self.0.extras.store {
             ports.lock = store.lock(ports.lock);
         }
@@ -153,7 +159,7 @@ impl Cluster {
 
     /// Observes the cluster, or returns `None` if that fails or is slow.
     pub(crate) async fn observe_briefly(&self) -> Option<Observation> {
-        tokio::time::timeout(OPTIONAL, self.observe()).await.ok()?.ok()
+        tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.observe()).await.ok()?.ok()
     }
 
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
@@ -162,7 +168,7 @@ impl Cluster {
         gateways: &[Gateway],
         journal: Arc<dyn Journal>,
     ) -> Result<Ports, Error> {
-        Ok(self.customize(self.0.access.acting(gateways, journal).await?))
+        Ok(self.customize_ports(self.0.access.acting(gateways, journal).await?))
     }
 
     pub(crate) async fn observe_with(&self, request: Option<&Request>) -> Result<Observation, Error> {
@@ -177,7 +183,10 @@ impl Cluster {
         let mut observation = match tokio::time::timeout(within, observing).await {
             Ok(Ok(observation)) => observation,
             Ok(Err(e)) => {
-                return Err(Error::unreadable(e.kind(), text::with_hosts(&e.chain(), &self.inventory())));
+                return Err(Error::unreadable(
+                    e.kind(),
+                    text::with_host_names(&e.chain(), &self.inventory()),
+                ));
             }
             Err(_) => {
                 let hosts: Vec<String> =
@@ -206,7 +215,7 @@ impl Cluster {
         }
         if let Some(request) = request {
             if request.operation.is_gone() {
-                for past in self.hindering(&observation).await {
+                for past in self.operations_blocking_repair(&observation).await {
                     past.ledger().assume_gave_way(&mut observation);
                 }
             }
@@ -221,7 +230,7 @@ impl Cluster {
     }
 
     /// Returns the hooks that are configured.
-    pub(crate) fn hooks(&self) -> BTreeSet<Hook> {
+    pub(crate) fn configured_hooks(&self) -> BTreeSet<Hook> {
         self.0.extras.hooks.as_ref().map(Runner::configured).unwrap_or_default()
     }
 }

@@ -57,7 +57,7 @@ impl Cluster {
     #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
     #[doc(hidden)]
     pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
-        self.plan_of(observation, request, &self.assess(observation, request).await).await
+        self.plan_or_refuse(observation, request, &self.assess(observation, request).await).await
     }
 
     /// Plans a request from the result of its checks.
@@ -69,14 +69,14 @@ impl Cluster {
         request: &Request,
         assessment: &Assessment,
     ) -> Result<Plan, Error> {
-        self.plan_of(observation, request, assessment).await
+        self.plan_or_refuse(observation, request, assessment).await
     }
 
     /// Compares the configuration with the cluster.
     #[deprecated(since = "0.1.1", note = "use `Cluster::review` or `Cluster::status`")]
     #[doc(hidden)]
     pub async fn described(&self, observation: &Observation, request: Option<&Request>) -> Vec<Finding> {
-        self.check_spec(observation, request).await
+        self.compare_configuration(observation, request).await
     }
 
     /// Returns what must happen before any other change.
@@ -90,14 +90,14 @@ impl Cluster {
     #[deprecated(since = "0.1.1", note = "use `Review::gives_way`")]
     #[doc(hidden)]
     pub async fn gives_way_to_repair(&self, observation: &Observation) -> Option<Past> {
-        self.hindering(observation).await.into_iter().next()
+        self.operations_blocking_repair(observation).await.into_iter().next()
     }
 
     /// Estimates the cost of a plan.
     #[deprecated(since = "0.1.1", note = "use `Review::forecast`")]
     #[doc(hidden)]
     pub async fn forecast(&self, observation: &Observation, plan: &CorePlan) -> Forecast {
-        self.estimate(observation, plan).await
+        self.estimate_cost(observation, plan).await
     }
 
     /// Resumes an operation, and records the initiator.

@@ -37,7 +37,7 @@ pub enum Cure {
 
 impl Cure {
     /// The cure while another operation is running.
-    pub(crate) const WHILE_ONE_RUNS: Self = Self::Wait(Duration::from_secs(60));
+    pub(crate) const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
 
     /// Returns the cures for a finding. Runs the checks again, so prefer [`of_assessed`](Self::of_assessed).
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
@@ -81,7 +81,7 @@ impl Cure {
         let (goal, map) = (&request.operation, HostMap::new(observation, &request.inventory));
         let as_requested =
             |change: Change| change.options(request.options).extra_options(goal.extra_options());
-        let names = |nodes| name_dead(nodes, observation, request);
+        let names = |nodes| name_dead_nodes(nodes, observation, request);
         Some(match remedy {
             Remedy::Replace => {
                 let change =
@@ -125,7 +125,11 @@ fn free_hosts(map: &HostMap<'_>, count: usize) -> Option<Vec<HostName>> {
 }
 
 /// Names each dead node by its host if that is unambiguous, and otherwise by its id.
-pub(crate) fn name_dead(nodes: &[NodeId], observation: &Observation, request: &Request) -> Vec<NodeRef> {
+pub(crate) fn name_dead_nodes(
+    nodes: &[NodeId],
+    observation: &Observation,
+    request: &Request,
+) -> Vec<NodeRef> {
     let map = HostMap::new(observation, &request.inventory);
     let is_its_own = |host: &&HostName| {
         !request.operation.joining().contains(host)

@@ -133,7 +133,7 @@ impl Error {
     pub fn cures(&self) -> Vec<Cure> {
         match self {
             Self::Refused(refusal) => refusal.cures.clone(),
-            Self::Busy(_) => vec![Cure::WHILE_ONE_RUNS],
+            Self::Busy(_) => vec![Cure::WAIT_FOR_RUNNING],
             Self::Unfinished { id, .. } => vec![Cure::Resume(id.clone()), Cure::Undo(id.clone())],
             _ => Vec::new(),
         }

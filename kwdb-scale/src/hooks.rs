@@ -83,7 +83,7 @@ impl Runner {
     }
 
     /// Shortens the deadline.
-    pub(crate) fn within(self, deadline: Duration) -> Self {
+    pub(crate) fn with_deadline_at_most(self, deadline: Duration) -> Self {
         Self { deadline: self.deadline.min(deadline), ..self }
     }
 

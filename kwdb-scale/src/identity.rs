@@ -10,7 +10,7 @@ use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
 
-use crate::cluster::{Cluster, OPTIONAL};
+use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::Past;
@@ -18,12 +18,12 @@ use crate::store::{Owner, Store};
 
 /// Number of recent journals that [`last_members`] asks for. It searches all that are returned, so that those of
 /// another cluster do not hide the local ones.
-const JOURNALS: usize = 3;
+const RECENT_JOURNALS: usize = 3;
 
 /// The addresses of the seeds and hosts in a configuration.
-pub(crate) struct Configured(Vec<Address>);
+pub(crate) struct ConfiguredAddresses(Vec<Address>);
 
-impl Configured {
+impl ConfiguredAddresses {
     pub(crate) fn new(seeds: &[Address], inventory: &Inventory) -> Self {
         let hosts =
             inventory.hosts.values().flat_map(|host| [&host.address].into_iter().chain(&host.sql_address));
@@ -44,7 +44,7 @@ impl Configured {
     }
 
     /// Returns `true` if a journal may be taken for this cluster's without asking the cluster.
-    async fn trusts(&self, store: Option<&Store>, id: &str, plan: &Plan) -> bool {
+    async fn trusts_journal(&self, store: Option<&Store>, id: &str, plan: &Plan) -> bool {
         match store {
             Some(store) => self.shares_address_with(plan) || store.is_local(id).await,
             None => true,
@@ -57,11 +57,11 @@ impl Configured {
 pub(crate) async fn last_members(
     journals: &dyn Journals,
     store: Option<&Store>,
-    configured: &Configured,
+    configured: &ConfiguredAddresses,
 ) -> Vec<Address> {
-    for id in journals.recent(JOURNALS).await.unwrap_or_default().iter().rev() {
+    for id in journals.recent(RECENT_JOURNALS).await.unwrap_or_default().iter().rev() {
         if let Ok(Some(plan)) = read_plan(journals, id).await
-            && configured.trusts(store, id, &plan).await
+            && configured.trusts_journal(store, id, &plan).await
         {
             return plan.gateways.iter().map(|gateway| gateway.sql_address.clone()).collect();
         }
@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     async fn find_owner(&self, journals: &dyn Journals) -> Option<Owner> {
-        let configured = self.configured();
+        let configured = self.configured_addresses();
         let mut own_id = None;
         let mut owner = None;
 
@@ -133,23 +133,24 @@ impl Cluster {
     }
 
     /// Fails unless the configuration leads to the cluster `wanted`.
-    pub(crate) async fn must_be(&self, wanted: &ClusterId) -> Result<(), Error> {
-        self.compare_ids(wanted, self.id().await?)
+    pub(crate) async fn must_be_cluster(&self, wanted: &ClusterId) -> Result<(), Error> {
+        self.must_be_same_id(wanted, self.id().await?)
     }
 
     /// Fails unless an operation is this cluster's. Works while the cluster is down.
-    pub(crate) async fn must_own(&self, past: &Past) -> Result<(), Error> {
+    pub(crate) async fn must_own_operation(&self, past: &Past) -> Result<(), Error> {
         let plan = &past.ledger().plan;
         let error = match self.id_briefly().await {
-            Ok(found) => return self.compare_ids(&plan.cluster_id, found),
+            Ok(found) => return self.must_be_same_id(&plan.cluster_id, found),
             Err(error) => error,
         };
 
-        let is_trusted = self.configured().trusts(self.0.extras.store.as_ref(), past.id(), plan).await;
+        let is_trusted =
+            self.configured_addresses().trusts_journal(self.0.extras.store.as_ref(), past.id(), plan).await;
         if is_trusted { Ok(()) } else { Err(error) }
     }
 
-    fn compare_ids(&self, wanted: &ClusterId, found: ClusterId) -> Result<(), Error> {
+    fn must_be_same_id(&self, wanted: &ClusterId, found: ClusterId) -> Result<(), Error> {
         if found == *wanted {
             return Ok(());
         }
@@ -159,11 +160,11 @@ impl Cluster {
     async fn id_briefly(&self) -> Result<ClusterId, Error> {
         let late =
             Error::unreadable(PortErrorKind::Deadline, "the cluster cannot be read: no node answers in time");
-        tokio::time::timeout(OPTIONAL, self.id()).await.unwrap_or(Err(late))
+        tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.id()).await.unwrap_or(Err(late))
     }
 
-    fn configured(&self) -> Configured {
+    fn configured_addresses(&self) -> ConfiguredAddresses {
         let seeds = self.0.access.real().map_or(&[][..], |real| &real.resolved.seeds);
-        Configured::new(seeds, &self.inventory())
+        ConfiguredAddresses::new(seeds, &self.inventory())
     }
 }

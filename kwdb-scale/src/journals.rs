@@ -7,11 +7,11 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Damaged, Finished, History};
+use crate::history::{Damaged, FinishedOperations, History};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
-const RECENT: usize = 20;
+const RECENT_OPERATIONS: usize = 20;
 
 impl Cluster {
     /// Reads all journals without contacting the cluster. If clusters share a journal location, the result includes the operations of all
@@ -33,7 +33,9 @@ impl Cluster {
     pub async fn recent_history(&self) -> Result<History, Error> {
         let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
         let known = cache().clone();
-        let history = History::read_recent(&*self.0.journals, RECENT, &known).await.map_err(unreadable)?;
+        let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &known)
+            .await
+            .map_err(journals_error)?;
         let history = self.with_last_events(history).await;
         *cache() = history.finished().into();
         Ok(self.with_running(history).await)
@@ -70,8 +72,10 @@ impl Cluster {
     }
 
     async fn read_history(&self) -> Result<History, Error> {
-        let ids = self.0.journals.list().await.map_err(unreadable)?;
-        let history = History::read(&*self.0.journals, ids, &Finished::new()).await.map_err(unreadable)?;
+        let ids = self.0.journals.list().await.map_err(journals_error)?;
+        let history = History::read(&*self.0.journals, ids, &FinishedOperations::new())
+            .await
+            .map_err(journals_error)?;
         Ok(self.with_last_events(history).await)
     }
 
@@ -79,22 +83,22 @@ impl Cluster {
     /// are ignored.
     async fn with_last_events(&self, history: History) -> History {
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
-        let history = history.seen(last);
+        let history = history.with_last_event(last);
 
         match self.store() {
             Some(store) if !history.unfinished().is_empty() => {
-                history.seen(remote::Reader::new(store).last_seen().await)
+                history.with_last_event(remote::Reader::new(store).last_seen().await)
             }
             _ => history,
         }
     }
 }
 
-fn unreadable(error: PortError) -> Error {
+fn journals_error(error: PortError) -> Error {
     Error::port("the journals", error)
 }
 
-pub(crate) fn damaged(journal: &Damaged) -> Error {
+pub(crate) fn damage_error(journal: &Damaged) -> Error {
     const CURE: &str = "check by hand what its operation has changed, then move the journal elsewhere";
     let error = PortError::new(PortErrorKind::Malformed, format!("{}; {CURE}", journal.why));
     Error::port(format!("the journal {}", journal.id), error.with_tag(ErrorReason::JournalDamaged))

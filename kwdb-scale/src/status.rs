@@ -170,7 +170,7 @@ impl Cluster {
             None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_progress),
         };
         status.running = running;
-        status.findings = self.check_spec(observation, None).await;
+        status.findings = self.compare_configuration(observation, None).await;
 
         // An outage was already reported with the journals.
         if let Some(store) = self.store()
@@ -198,28 +198,28 @@ impl Status {
     /// Creates a status from an observation alone, such as a saved one. It has no operations and no findings.
     pub fn new(label: &str, inventory: &Inventory, obs: &Observation, policy: &Policy) -> Self {
         let mut unknown = Unknowns(Vec::new());
-        unknown.take("membership", obs.membership.clone());
+        unknown.value_or_note("membership", obs.membership.clone());
         let (hosts, now) = (HostMap::new(obs, inventory), obs.server_time.known().copied());
         let nodes = obs.nodes.values().map(|n| node_status(n, now, &hosts, &mut unknown)).collect();
         let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
         Self {
             schema: "kwscale.status/v1",
             label: label.to_owned(),
-            cluster_id: unknown.take("cluster id", obs.cluster_id.clone()).map(|id| id.to_string()),
+            cluster_id: unknown.value_or_note("cluster id", obs.cluster_id.clone()).map(|id| id.to_string()),
             gateway: obs.gateway.to_string(),
-            server_time: unknown.take("server time", obs.server_time.clone()),
-            start_mode: unknown.take("start mode", obs.start_mode()).map(|m| m.to_string()),
-            version: unknown.take("version", obs.version()).map(|v| v.to_string()),
+            server_time: unknown.value_or_note("server time", obs.server_time.clone()),
+            start_mode: unknown.value_or_note("start mode", obs.start_mode()).map(|m| m.to_string()),
+            version: unknown.value_or_note("version", obs.version()).map(|v| v.to_string()),
             members: obs.members().len(),
             removed_running: obs.nodes.values().filter(|n| n.is_drained()).map(|n| n.id).collect(),
             nodes,
             hosts_without_node: hosts.free_hosts().cloned().collect(),
-            ranges: unknown.take("range health", health).map(|h| ranges(&h)),
+            ranges: unknown.value_or_note("range health", health).map(|h| range_status(&h)),
             page_query: unknown
-                .take("the health query of KWDB's manual", page_health(obs, policy.max_status_age)),
-            settings: unknown.take("settings", obs.settings.clone()),
+                .value_or_note("the health query of KWDB's manual", page_health(obs, policy.max_status_age)),
+            settings: unknown.value_or_note("settings", obs.settings.clone()),
             jobs_running: unknown
-                .take("jobs", obs.jobs.clone())
+                .value_or_note("jobs", obs.jobs.clone())
                 .map(|jobs| jobs.iter().filter(|j| j.hinders()).count()),
             unknown: unknown.0,
             running: None,
@@ -235,7 +235,7 @@ impl Status {
 struct Unknowns(Vec<String>);
 
 impl Unknowns {
-    fn take<T>(&mut self, what: &str, fact: Fact<T>) -> Option<T> {
+    fn value_or_note<T>(&mut self, what: &str, fact: Fact<T>) -> Option<T> {
         match fact {
             Fact::Known(value) => Some(value),
             Fact::Unknown(why) => {
@@ -269,7 +269,7 @@ fn node_status(
             .sum::<Option<u64>>()
             .map_or_else(|| Fact::unknown("a lease count is NULL"), Fact::Known)
     };
-    let address = unknown.take(&name("address"), node.address.clone());
+    let address = unknown.value_or_note(&name("address"), node.address.clone());
     NodeStatus {
         id: node.id,
         // Another node may have taken over a removed node's address.
@@ -281,20 +281,20 @@ fn node_status(
             .known()
             .copied()
             .filter(|end| !removed && now.is_some_and(|now| *end <= now)),
-        live: unknown.take(&name("live"), node.is_live.clone()),
-        available: unknown.take(&name("available"), node.is_available.clone()),
-        decommissioning: unknown.take(&name("decommissioning"), node.decommissioning.clone()),
-        draining: unknown.take(&name("draining"), node.draining.clone()),
-        replicas: unknown.take(&name("replicas"), node.replicas.clone()),
+        live: unknown.value_or_note(&name("live"), node.is_live.clone()),
+        available: unknown.value_or_note(&name("available"), node.is_available.clone()),
+        decommissioning: unknown.value_or_note(&name("decommissioning"), node.decommissioning.clone()),
+        draining: unknown.value_or_note(&name("draining"), node.draining.clone()),
+        replicas: unknown.value_or_note(&name("replicas"), node.replicas.clone()),
         // The status row of a removed node is stale.
-        leases: unknown.take(&name("leases"), leases).filter(|_| !removed),
-        build: unknown.take(&name("build"), node.build.clone()),
-        locality: unknown.take(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
+        leases: unknown.value_or_note(&name("leases"), leases).filter(|_| !removed),
+        build: unknown.value_or_note(&name("build"), node.build.clone()),
+        locality: unknown.value_or_note(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
         stores: node.stores.keys().copied().collect(),
     }
 }
 
-fn ranges(health: &RangeHealth) -> RangeStatus {
+fn range_status(health: &RangeHealth) -> RangeStatus {
     let bad = health.unavailable.iter().copied().chain(health.under_replicated.iter().map(|u| u.range));
     RangeStatus {
         total: health.total,

@@ -4,12 +4,12 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::{Inventory, InventoryHost};
 
 /// Returns the goal of a plan, such as `scale-in of n4 (node 4)`.
-pub(crate) fn goal(plan: &Plan) -> String {
+pub(crate) fn describe_goal(plan: &Plan) -> String {
     plan.change.summary(|node| plan.name_of(*node))
 }
 
 /// Replaces each SQL address of a configured host in `text` with `name (address)`.
-pub(crate) fn with_hosts(text: &str, inventory: &Inventory) -> String {
+pub(crate) fn with_host_names(text: &str, inventory: &Inventory) -> String {
     let host = |word: &str| {
         let at =
             |entry: &InventoryHost| entry.sql_address.as_ref().unwrap_or(&entry.address).as_str() == word;
@@ -37,7 +37,7 @@ mod tests {
             inventory.hosts.insert(HostName::new(name), host);
         }
         assert_eq!(
-            with_hosts("10.0.0.1:26257, 10.0.0.1:2625: refused; 10.0.0.9:1: silent", &inventory),
+            with_host_names("10.0.0.1:26257, 10.0.0.1:2625: refused; 10.0.0.9:1: silent", &inventory),
             "n1 (10.0.0.1:26257), n11 (10.0.0.1:2625): refused; 10.0.0.9:1: silent"
         );
     }

@@ -14,7 +14,7 @@ const LONGEST_ENCODED_NAME: usize = 180;
 /// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for that.
 ///
 /// Operations are ordered by id, so the new one sorts after `older` even if the clock has stepped back.
-pub(crate) fn id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {
+pub(crate) fn new_journal_id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {
     let after = |id: &String| {
         let time = DateTime::strptime("%Y%m%dT%H%M%S%.fZ", id.split('-').next()?).ok()?;
         TimeZone::UTC.to_timestamp(time).ok()?.checked_add(SignedDuration::from_millis(1)).ok()
@@ -41,7 +41,7 @@ fn encode_name(by: &str) -> String {
     }
 }
 
-pub(super) fn name_in_id(id: &str, plan: &Plan) -> Option<String> {
+pub(super) fn initiator_in_id(id: &str, plan: &Plan) -> Option<String> {
     let (_, encoded) = id.rsplit_once(&format!("{}-", plan.id))?;
     (!encoded.is_empty()).then(|| sanitize_name(&percent_decode_str(encoded).decode_utf8_lossy()))
 }

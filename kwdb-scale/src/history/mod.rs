@@ -11,11 +11,11 @@ use std::sync::Arc;
 use kwdb_scale_core::execute::{Changed, End, Ledger};
 use kwdb_scale_core::topology::ClusterId;
 
-pub(crate) use journal_id::{id, sanitize_name};
+pub(crate) use journal_id::{new_journal_id, sanitize_name};
 pub use outlook::{Obstacle, Outlook};
-use past::State;
+use past::Completion;
 pub use past::{Past, PastStep, Resumption, Why};
-pub(crate) use read::Finished;
+pub(crate) use read::FinishedOperations;
 
 /// A journal that cannot be read.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl History {
         self.operations().any(|other| {
             other.id > past.id
                 && other.ledger.plan.cluster_id == past.ledger.plan.cluster_id
-                && matches!(other.state(), State::Over)
+                && matches!(other.completion(), Completion::Over)
         })
     }
 
@@ -111,11 +111,11 @@ impl History {
         for entry in &self.0 {
             match entry {
                 Entry::Damaged(damaged) => return Err(damaged),
-                Entry::Operation(past) => match past.state() {
+                Entry::Operation(past) => match past.completion() {
                     // A newer operation that has ended supersedes older unfinished ones.
-                    State::Over => return Ok(None),
-                    State::Refused => {}
-                    State::Unfinished => return Ok(Some(past)),
+                    Completion::Over => return Ok(None),
+                    Completion::Refused => {}
+                    Completion::Unfinished => return Ok(Some(past)),
                 },
             }
         }
@@ -131,9 +131,9 @@ impl History {
 
     /// Returns all unfinished operations, newest first. An operation counts as finished if a newer one has carried out the same plan.
     pub fn unfinished(&self) -> Vec<&Past> {
-        let mut list = self.left();
+        let mut list = self.not_ended();
         list.retain(|past| {
-            !self.newer(&past.id).any(|entry| match entry {
+            !self.newer_than(&past.id).any(|entry| match entry {
                 Entry::Operation(newer) => {
                     newer.ledger.plan.id == past.ledger.plan.id
                         && matches!(newer.ledger.ended, Some(End::Done(_)))
@@ -146,21 +146,21 @@ impl History {
 
     /// Returns the operations that did not end and may have left changes behind. Omits those that never
     /// passed their preflight if a newer operation has ended.
-    pub(crate) fn left(&self) -> Vec<&Past> {
+    pub(crate) fn not_ended(&self) -> Vec<&Past> {
         let mut superseded = false;
         let mut list = Vec::new();
         for past in self.operations() {
-            match past.state() {
-                State::Over => superseded = true,
-                State::Unfinished if !superseded || past.ledger.admitted => list.push(past),
-                State::Unfinished | State::Refused => {}
+            match past.completion() {
+                Completion::Over => superseded = true,
+                Completion::Unfinished if !superseded || past.ledger.admitted => list.push(past),
+                Completion::Unfinished | Completion::Refused => {}
             }
         }
         list
     }
 
     /// Returns the journals that are newer than `id`, newest first.
-    fn newer<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Entry> + use<'a> {
+    fn newer_than<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Entry> + use<'a> {
         let position =
             self.0.iter().position(|entry| matches!(entry, Entry::Operation(past) if past.id == id));
         self.0.iter().take(position.unwrap_or(0))
@@ -178,7 +178,7 @@ impl History {
     /// Returns the settings that operations after `id` have changed for good.
     pub(crate) fn lasting_settings_since(&self, id: &str) -> Vec<String> {
         let mut names = Vec::new();
-        for entry in self.newer(id) {
+        for entry in self.newer_than(id) {
             if let Entry::Operation(past) = entry {
                 names.extend(past.ledger.lasting_settings().cloned());
             }
@@ -188,7 +188,7 @@ impl History {
 
     pub(crate) fn overlaps(&self, id: &str, ledger: &Ledger) -> Result<Vec<Overlap>, &Damaged> {
         let mut overlaps = Vec::new();
-        for entry in self.newer(id) {
+        for entry in self.newer_than(id) {
             let newer = match entry {
                 Entry::Damaged(damaged) => return Err(damaged),
                 Entry::Operation(past) => past,

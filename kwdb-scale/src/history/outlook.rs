@@ -10,7 +10,7 @@ use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 
 use super::{Damaged, History, Overlap, Past, Why, legacy};
-use crate::cure::{Cure, name_dead};
+use crate::cure::{Cure, name_dead_nodes};
 
 /// The state of an operation, and the actions that are possible now.
 #[derive(Clone, Debug, Default)]
@@ -58,19 +58,19 @@ impl History {
     ) -> Outlook {
         let mut outlook = Outlook { why, ..Outlook::default() };
         match (why, &ledger.ended) {
-            _ if ledger.is_outdated => outlook.cures.extend(advice(ledger)),
-            (Some(Why::Running), _) => outlook.cures.push(Cure::WHILE_ONE_RUNS),
-            (Some(why), _) => self.fill(&mut outlook, id, ledger, why, observation),
+            _ if ledger.is_outdated => outlook.cures.extend(manual_cures(ledger)),
+            (Some(Why::Running), _) => outlook.cures.push(Cure::WAIT_FOR_RUNNING),
+            (Some(why), _) => self.fill_unfinished(&mut outlook, id, ledger, why, observation),
             // It cannot be resumed, and a new plan would be refused while another operation is unfinished.
             (None, Some(End::Stopped(_))) if matches!(self.newest_unfinished(), Ok(Some(_))) => {
                 outlook.cures.push(Cure::Person("resume or undo the unfinished operation first".to_owned()));
             }
-            (None, _) => outlook.cures.extend(advice(ledger)),
+            (None, _) => outlook.cures.extend(manual_cures(ledger)),
         }
         outlook
     }
 
-    fn fill(
+    fn fill_unfinished(
         &self,
         outlook: &mut Outlook,
         id: &str,
@@ -78,7 +78,7 @@ impl History {
         why: Why,
         observation: Option<&Observation>,
     ) {
-        let removed = of_class(observation, NodeClass::Removed);
+        let removed = nodes_of_class(observation, NodeClass::Removed);
         match self.overlaps(id, ledger) {
             Ok(overlaps) => outlook
                 .obstacles
@@ -94,11 +94,11 @@ impl History {
         } else {
             let obstacle = match self.is_superseded(id, ledger, &removed) {
                 true => Some(Obstacle::Superseded),
-                false => recommissioned(ledger, observation).map(Obstacle::Recommissioned),
+                false => recommissioned_by_others(ledger, observation).map(Obstacle::Recommissioned),
             };
             // If one of its nodes was recommissioned, the operation can only be undone.
             let is_void = why == Why::Stopped(StopReason::Recommissioned)
-                || recommissioned(ledger, observation).is_some();
+                || recommissioned_by_others(ledger, observation).is_some();
             let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
             let changes_more = ahead.any(|step| matches!(step, Step::Mark { .. } | Step::Join { .. }));
             let has_left = !changes_more
@@ -110,9 +110,9 @@ impl History {
             outlook.obstacles.extend(obstacle);
             (can_resume, may_undo && (!can_resume || !has_left || restores))
         };
-        let dead = &of_class(observation, NodeClass::Dead) - &BTreeSet::from_iter(ledger.plan.gone());
+        let dead = &nodes_of_class(observation, NodeClass::Dead) - &BTreeSet::from_iter(ledger.plan.gone());
         if can_resume || can_undo && why == Why::Stopped(StopReason::Recommissioned) {
-            outlook.cures.extend(advice(ledger));
+            outlook.cures.extend(manual_cures(ledger));
         }
         if let (Why::Stopped(reason), true) = (why, can_resume && outlook.cures.is_empty()) {
             let names: Vec<String> = dead.iter().map(|node| ledger.plan.name_of(*node)).collect();
@@ -124,12 +124,12 @@ impl History {
         }
         outlook.cures.extend(can_resume.then(|| Cure::Resume(id.to_owned())));
         outlook.cures.extend(can_undo.then(|| Cure::Undo(id.to_owned())));
-        if let Some(observation) = observation
-            .filter(|observation| can_resume && !dead.is_empty() && can_replace(ledger, observation))
-        {
+        if let Some(observation) = observation.filter(|observation| {
+            can_resume && !dead.is_empty() && can_replace_dead_nodes(ledger, observation)
+        }) {
             // All dead nodes must be replaced in one change, including those that this plan already removes.
             let all = Vec::from_iter(&dead | &(&BTreeSet::from_iter(ledger.plan.gone()) - &removed));
-            outlook.cures.push(Cure::ReplaceIfGone(name_dead(&all, observation, &ledger.plan.request)));
+            outlook.cures.push(Cure::ReplaceIfGone(name_dead_nodes(&all, observation, &ledger.plan.request)));
         }
     }
 
@@ -149,18 +149,18 @@ impl History {
     }
 }
 
-fn of_class(observation: Option<&Observation>, class: NodeClass) -> BTreeSet<NodeId> {
+fn nodes_of_class(observation: Option<&Observation>, class: NodeClass) -> BTreeSet<NodeId> {
     observation.into_iter().flat_map(|observation| observation.of_class(class)).map(|node| node.id).collect()
 }
 
 /// Returns the manual actions that the stopped step recommends.
-fn advice(ledger: &Ledger) -> Vec<Cure> {
+fn manual_cures(ledger: &Ledger) -> Vec<Cure> {
     let Some(End::Stopped(stopped)) = &ledger.ended else { return Vec::new() };
     stopped.next.iter().filter(|line| !legacy::is_generic_advice(line)).cloned().map(Cure::Person).collect()
 }
 
 /// Returns a node that the operation has marked, and that someone else has recommissioned.
-fn recommissioned(ledger: &Ledger, observation: Option<&Observation>) -> Option<NodeId> {
+fn recommissioned_by_others(ledger: &Ledger, observation: Option<&Observation>) -> Option<NodeId> {
     let nodes = &observation?.nodes;
     let is_clear = |id: &NodeId| nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(false));
     let marked = ledger.plan.steps.iter().take(ledger.cursor).flat_map(|step| match step {
@@ -171,7 +171,7 @@ fn recommissioned(ledger: &Ledger, observation: Option<&Observation>) -> Option<
 }
 
 /// Returns `false` if the data of dead nodes is needed, because ranges have no other copy or no quorum.
-fn can_replace(ledger: &Ledger, observation: &Observation) -> bool {
+fn can_replace_dead_nodes(ledger: &Ledger, observation: &Observation) -> bool {
     let health = range_health(observation, observation.counted_members(), &BTreeSet::new());
     ledger.plan.start_mode == StartMode::MultiReplica
         && health.known().is_some_and(|health| health.unavailable.is_empty())

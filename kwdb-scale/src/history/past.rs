@@ -7,7 +7,7 @@ use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Record, StopR
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use serde::{Serialize, Serializer};
 
-use super::journal_id::name_in_id;
+use super::journal_id::initiator_in_id;
 use crate::text;
 
 /// The reason why an operation has not ended.
@@ -31,7 +31,7 @@ pub enum Why {
 
 impl Why {
     /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
-    pub(crate) fn of(ledger: &Ledger) -> Option<Self> {
+    pub(crate) fn from_ledger(ledger: &Ledger) -> Option<Self> {
         match &ledger.ended {
             None | Some(End::Stopped(_))
                 if ledger.suspended.is_some()
@@ -95,7 +95,7 @@ pub struct PastStep {
 }
 
 /// The state of an operation, as far as it matters for finding unfinished ones.
-pub(super) enum State {
+pub(super) enum Completion {
     /// It was refused, and changed nothing.
     Refused,
     /// It has ended and cannot be resumed.
@@ -111,7 +111,7 @@ impl Past {
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(None) };
         let ledger = Ledger::replay(records.iter().map(|r| &r.record))
             .map_err(|e| PortError::new(PortErrorKind::Malformed, e.to_string()))?;
-        let (ran, steps) = times(&ledger, &records);
+        let (ran, steps) = running_time_and_steps(&ledger, &records);
         let resumed = records.iter().filter(|r| r.record.resumes()).map(|r| Resumption {
             at: r.at,
             by: match &r.record {
@@ -123,7 +123,7 @@ impl Past {
         let (id, began, last) = (id.to_owned(), first.at, last.at);
         let progressed = steps.iter().filter_map(|step| step.ended).max().unwrap_or(began);
         Ok(Some(Self {
-            by: name_in_id(&id, &ledger.plan),
+            by: initiator_in_id(&id, &ledger.plan),
             id,
             ledger,
             began,
@@ -134,7 +134,7 @@ impl Past {
             steps,
             resumed,
             is_running: false,
-            halts: records.iter().filter(|entry| halts(&entry.record)).count(),
+            halts: records.iter().filter(|entry| is_halt(&entry.record)).count(),
         }))
     }
 
@@ -145,7 +145,7 @@ impl Past {
 
     /// Returns its goal, such as `scale-in of n4`.
     pub fn goal(&self) -> String {
-        text::goal(&self.ledger.plan)
+        text::describe_goal(&self.ledger.plan)
     }
 
     /// Returns the state that its journal records.
@@ -200,7 +200,7 @@ impl Past {
 
     /// Returns the reason why it has not ended. Returns `None` if it has ended or was refused.
     pub fn why(&self) -> Option<Why> {
-        if self.is_running { Some(Why::Running) } else { Why::of(&self.ledger) }
+        if self.is_running { Some(Why::Running) } else { Why::from_ledger(&self.ledger) }
     }
 
     /// Returns `true` if a pause, a stop or an undo was recorded after `earlier` was read.
@@ -208,18 +208,18 @@ impl Past {
         self.halts > earlier.halts
     }
 
-    pub(super) fn state(&self) -> State {
+    pub(super) fn completion(&self) -> Completion {
         match &self.ledger.ended {
-            Some(End::Done(_) | End::Undone(_)) => State::Over,
-            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => State::Refused,
-            Some(End::Stopped(stopped)) if stopped.reason.is_final() => State::Over,
-            _ => State::Unfinished,
+            Some(End::Done(_) | End::Undone(_)) => Completion::Over,
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => Completion::Refused,
+            Some(End::Stopped(stopped)) if stopped.reason.is_final() => Completion::Over,
+            _ => Completion::Unfinished,
         }
     }
 }
 
 /// Returns `true` for a record of a pause, a stop or an undo. A shutdown only interrupts an operation.
-fn halts(record: &Record) -> bool {
+fn is_halt(record: &Record) -> bool {
     match record {
         Record::CancelAsked { .. } | Record::Suspending { .. } | Record::ResumedTo { .. } => true,
         Record::Ended { end: End::Stopped(stopped) } => stopped.reason != StopReason::Shutdown,
@@ -229,7 +229,7 @@ fn halts(record: &Record) -> bool {
 
 /// Returns an operation's running time and the times of its steps. The time between a stop and a resume is
 /// excluded.
-fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<PastStep>) {
+fn running_time_and_steps(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<PastStep>) {
     let (mut ran, mut steps) = (SignedDuration::ZERO, Vec::new());
     let between = |from: Timestamp, to: Timestamp| to.duration_since(from).max(SignedDuration::ZERO);
     // The start of the current step, and the operation's running time at that point.
@@ -288,7 +288,7 @@ impl fmt::Display for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plan = &self.ledger.plan;
         let done = self.ledger.cursor.min(plan.steps.len());
-        write!(f, "{}, begun {}", text::goal(plan), self.began.strftime("%Y-%m-%d %H:%M:%SZ"))?;
+        write!(f, "{}, begun {}", text::describe_goal(plan), self.began.strftime("%Y-%m-%d %H:%M:%SZ"))?;
         match &self.ledger.ended {
             Some(End::Done(_)) => f.write_str(": done"),
             Some(End::Undone(_)) => f.write_str(": undone"),

@@ -10,14 +10,14 @@ use super::{Damaged, Entry, History, Past};
 use crate::progress::Snapshot;
 
 /// Operations whose journals can no longer change, by id.
-pub(crate) type Finished = BTreeMap<String, Arc<Past>>;
+pub(crate) type FinishedOperations = BTreeMap<String, Arc<Past>>;
 
 impl History {
     /// Reads the journals `ids`, except for those that `known` has already.
     pub(crate) async fn read(
         journals: &dyn Journals,
         ids: Vec<String>,
-        known: &Finished,
+        known: &FinishedOperations,
     ) -> Result<Self, PortError> {
         let mut entries = Vec::new();
         for id in ids.into_iter().rev() {
@@ -36,7 +36,7 @@ impl History {
 
     /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation counts
     /// as [unfinished](Self::unfinished). `left` are its operations that have not ended.
-    fn depends_on(&self, id: &str, left: &[&Past]) -> bool {
+    fn needs_journal(&self, id: &str, left: &[&Past]) -> bool {
         // The id of a journal contains that of its plan.
         left.iter()
             .any(|past| past.id() < id && (id.contains(&past.ledger.plan.id) || !self.has_end_after(past)))
@@ -46,7 +46,7 @@ impl History {
     pub(crate) async fn read_recent(
         journals: &dyn Journals,
         count: usize,
-        known: &Finished,
+        known: &FinishedOperations,
     ) -> Result<Self, PortError> {
         let recent = journals.recent(count).await?;
         let mut history = Self::read(journals, recent.clone(), known).await?;
@@ -56,7 +56,7 @@ impl History {
         }
 
         let mut missing = journals.list().await?;
-        missing.retain(|id| history.depends_on(id, &left) && !recent.contains(id));
+        missing.retain(|id| history.needs_journal(id, &left) && !recent.contains(id));
         if !missing.is_empty() {
             history.0.extend(Self::read(journals, missing, known).await?.0);
             history.0.sort_by(|a, b| b.id().cmp(a.id()));
@@ -64,7 +64,7 @@ impl History {
         Ok(history)
     }
 
-    pub(crate) fn finished(&self) -> Finished {
+    pub(crate) fn finished(&self) -> FinishedOperations {
         let finished = self.0.iter().filter_map(|entry| match entry {
             Entry::Operation(past) if past.why().is_none() => Some((past.id.clone(), past.clone())),
             _ => None,
@@ -74,7 +74,7 @@ impl History {
 
     /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the
     /// log's final snapshot and the time of its last event.
-    pub(crate) fn seen(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
+    pub(crate) fn with_last_event(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
         let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
         for entry in &mut self.0 {
             let past = match entry {

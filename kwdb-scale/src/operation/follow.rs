@@ -20,8 +20,8 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the event log beside the operation lock cannot be read.
     pub fn running(&self) -> Result<Option<Snapshot>, Error> {
-        match self.reader()? {
-            Some(mut reader) => reader.snapshot().map_err(|e| self.unreadable(&e)),
+        match self.open_event_log()? {
+            Some(mut reader) => reader.snapshot().map_err(|e| self.event_log_error(&e)),
             None => Ok(self.running_here().map(|operation| operation.snapshot())),
         }
     }
@@ -33,7 +33,7 @@ impl Cluster {
     /// Returns [`Error::Port`] if the store cannot be read, unless the operation runs on this machine.
     pub async fn progress(&self) -> Result<Option<Snapshot>, Error> {
         let Some(store) = self.store() else { return self.running() };
-        self.or_local(remote::Reader::new(store).snapshot().await, || self.running())
+        self.shared_or_local(remote::Reader::new(store).snapshot().await, || self.running())
     }
 
     /// Subscribes to the operation that [`progress`](Self::progress) finds.
@@ -45,11 +45,12 @@ impl Cluster {
     /// See [`progress`](Self::progress). Also returns [`Error::Port`] if the operation runs on a machine that
     /// shares only a custom lock with this one.
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
-        let local = || self.reader()?.map_or(Ok(None), Reader::follow).map_err(|e| self.unreadable(&e));
+        let local =
+            || self.open_event_log()?.map_or(Ok(None), Reader::follow).map_err(|e| self.event_log_error(&e));
         if let Some(store) = self.store() {
             // Wait for a store that is down as long as the operation does.
             let patience = self.policy().stall_after.unsigned_abs().saturating_add(OUTAGE_NOTICED);
-            return self.or_local(remote::Reader::new(store).follow(patience).await, local);
+            return self.shared_or_local(remote::Reader::new(store).follow(patience).await, local);
         }
         let events = local()?;
         if events.is_none() && self.runs_out_of_sight().await {
@@ -60,7 +61,7 @@ impl Cluster {
     }
 
     /// Prefers the store, because an operation of this machine may have lost the lock.
-    fn or_local<T>(
+    fn shared_or_local<T>(
         &self,
         shared: Result<Option<T>, PortError>,
         local: impl FnOnce() -> Result<Option<T>, Error>,
@@ -70,7 +71,7 @@ impl Cluster {
         }
         match (local()?, shared) {
             (None, Err(error)) if !self.bypasses_store() => {
-                Err(Error::port("the progress cannot be read", crate::store::tag(error)))
+                Err(Error::port("the progress cannot be read", crate::store::tag_store_error(error)))
             }
             (found, _) => Ok(found),
         }
@@ -84,12 +85,12 @@ impl Cluster {
             && matches!(self.running(), Ok(None))
     }
 
-    fn reader(&self) -> Result<Option<Reader>, Error> {
+    fn open_event_log(&self) -> Result<Option<Reader>, Error> {
         let Some(directory) = self.journal_directory() else { return Ok(None) };
-        Reader::open(directory).map_err(|e| self.unreadable(&e))
+        Reader::open(directory).map_err(|e| self.event_log_error(&e))
     }
 
-    fn unreadable(&self, error: &io::Error) -> Error {
+    fn event_log_error(&self, error: &io::Error) -> Error {
         let directory = self.journal_directory().unwrap_or(Path::new(".")).display();
         let cure = match error.kind() {
             io::ErrorKind::PermissionDenied => {
@@ -114,7 +115,7 @@ mod tests {
         let error = Cluster::open(&file)
             .await
             .unwrap()
-            .unreadable(&io::ErrorKind::PermissionDenied.into())
+            .event_log_error(&io::ErrorKind::PermissionDenied.into())
             .to_string();
         assert!(
             error.contains(dir.path().join("kwscale-journal").to_str().unwrap()) && error.contains("chown"),

@@ -17,11 +17,11 @@ use tracing::Instrument as _;
 use super::lock::HeldLock;
 use super::pause_request::{self, may_suspend};
 use super::task::Task;
-use crate::cluster::{Cluster, OPTIONAL};
+use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{Outlook, Why};
-use crate::progress::{self, Backlog, Event, Events, Live, Shared, Snapshot};
+use crate::progress::{self, Backlog, Event, Events, LiveProgress, SharedRun, Snapshot};
 
 /// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -145,7 +145,7 @@ pub struct Operation(Arc<Handle>);
 
 /// State that the clones of an [`Operation`] share.
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<SharedRun>,
     cluster: Cluster,
     outlook: OnceCell<Arc<Outlook>>,
 }
@@ -181,13 +181,13 @@ pub(crate) struct Run {
 }
 
 impl Operation {
-    fn new(shared: Arc<Shared>, cluster: &Cluster) -> Self {
+    fn new(shared: Arc<SharedRun>, cluster: &Cluster) -> Self {
         Self(Arc::new(Handle { shared, cluster: cluster.clone(), outlook: OnceCell::new() }))
     }
 
     /// Spawns the operation's task. Other processes can follow it through the event log in the journal
     /// directory.
-    pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
+    pub(crate) fn spawn(run: Run, cluster: &Cluster) -> Self {
         let Run { id, operation, lock, clock, means, began, progressed, by, notes } = run;
         let ledger = Arc::new(operation.ledger().clone());
         let is_undo = ledger.cancel == Some(Cancel::Undo);
@@ -207,7 +207,7 @@ impl Operation {
             events
         };
         let local_log = cluster.journal_directory().map(Path::to_owned).map(|directory| {
-            pause_request::forget(&directory);
+            pause_request::remove_request_file(&directory);
             tokio::spawn(progress::record(directory, snapshot.clone(), channel()))
         });
         let shared_log = cluster
@@ -215,8 +215,8 @@ impl Operation {
             .cloned()
             .map(|store| tokio::spawn(progress::remote::record(store, snapshot.clone(), channel())));
         let (end, ended) = watch::channel(None);
-        let shared = Arc::new(Shared {
-            live: Mutex::new(Live {
+        let shared = Arc::new(SharedRun {
+            live: Mutex::new(LiveProgress {
                 backlog: Some(Backlog { beginning: snapshot.clone(), events: Vec::new() }),
                 snapshot,
                 ledger,
@@ -256,21 +256,21 @@ impl Operation {
     }
 
     /// Returns an operation that is already done, for an empty plan.
-    pub(crate) fn nothing(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
+    pub(crate) fn already_done(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
         let end = End::Done(Vec::new());
         let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
         snapshot.apply(now, &Progress::Ended { end: end.clone() });
         let mut ledger = Ledger::new(plan);
         ledger.ended = Some(end.clone());
         let (_, ended) = watch::channel(Some(end));
-        let live = Mutex::new(Live {
+        let live = Mutex::new(LiveProgress {
             snapshot,
             ledger: Arc::new(ledger),
             listeners: Vec::new(),
             recorders: Vec::new(),
             backlog: None,
         });
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedRun {
             live,
             canceller: Canceller::default(),
             means: None,
@@ -323,10 +323,10 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] if it stopped early, or was undone although it was not started as an undo.
     pub async fn wait(&self) -> Result<Proof, Stopped> {
-        match self.ended().await {
+        match self.await_end().await {
             End::Done(lines) => Ok(Proof { lines, is_undo: false }),
             End::Undone(lines) if self.0.shared.is_undo => Ok(Proof { lines, is_undo: true }),
-            end => Err(self.stopped(end).await),
+            end => Err(self.explain_stop(end).await),
         }
     }
 
@@ -443,17 +443,17 @@ impl Operation {
     /// Returns [`Stopped`] if the operation had completed, or if the undo could not start or finish.
     pub async fn undo(&self) -> Result<Proof, Stopped> {
         let was_running = self.ask_to_undo();
-        let end = self.ended().await;
+        let end = self.await_end().await;
         let has_begun = self.ledger().cancel == Some(Cancel::Undo) && was_running;
         match end {
             End::Undone(lines) => Ok(Proof { lines, is_undo: true }),
             End::Stopped(ref stopped) if !has_begun && !stopped.reason.is_final() => {
                 match self.start_undo().await {
                     Ok(undo) => undo.wait().await,
-                    Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.stopped(end).await }),
+                    Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.explain_stop(end).await }),
                 }
             }
-            end => Err(self.stopped(end).await),
+            end => Err(self.explain_stop(end).await),
         }
     }
 
@@ -478,13 +478,15 @@ impl Operation {
         self.0.cluster.undo(past).await
     }
 
-    async fn stopped(&self, end: End) -> Stopped {
+    async fn explain_stop(&self, end: End) -> Stopped {
         let (id, cluster) = (self.id(), &self.0.cluster);
         let outlook = self.0.outlook.get_or_init(|| async {
             let mut ledger = Ledger::clone(&self.ledger());
             ledger.ended = Some(end.clone());
-            let why = Why::of(&ledger);
-            let history = tokio::time::timeout(OPTIONAL, cluster.history_of(&ledger.plan.cluster_id)).await;
+            let why = Why::from_ledger(&ledger);
+            let history =
+                tokio::time::timeout(OPTIONAL_READ_DEADLINE, cluster.history_of(&ledger.plan.cluster_id))
+                    .await;
             let history = history.ok().and_then(Result::ok).unwrap_or_default();
             // If it was paused or interrupted before it marked a node, the outlook needs no observation.
             let depends = why.is_some_and(|why| {
@@ -499,7 +501,7 @@ impl Operation {
         Stopped { id, end, outlook, cause: None }
     }
 
-    async fn ended(&self) -> End {
+    async fn await_end(&self) -> End {
         let mut ended = self.0.shared.ended.clone();
         let end = ended.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         end.unwrap_or_else(|| {

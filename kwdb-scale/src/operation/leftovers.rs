@@ -27,22 +27,22 @@ impl Cluster {
     /// Returns [`Error::Busy`] while an operation runs.
     pub async fn tidy(&self) -> Result<Vec<Leftover>, Error> {
         let history = self.history().await?;
-        if history.left().iter().all(|past| past.ledger().certified.is_empty()) {
+        if history.not_ended().iter().all(|past| past.ledger().certified.is_empty()) {
             return Ok(Vec::new());
         }
         let lock = self.lock("what older operations have left", false).await?;
         // Read the history again under the lock, because another process may have run an operation meanwhile.
         let history = lock.unlock_on_error(async { self.history_of(&self.id().await?).await }).await?;
-        let leftovers = self.clean(&history).await;
+        let leftovers = self.remove_leftovers(&history).await;
         lock.unlock().await;
         Ok(leftovers)
     }
 
-    pub(super) async fn clean(&self, history: &History) -> Vec<Leftover> {
+    pub(super) async fn remove_leftovers(&self, history: &History) -> Vec<Leftover> {
         let ports = self.ports();
         let mut found = Vec::new();
         let Some(certificates) = &ports.certificates else { return found };
-        for past in history.left().into_iter().filter(|past| !past.ledger().certified.is_empty()) {
+        for past in history.not_ended().into_iter().filter(|past| !past.ledger().certified.is_empty()) {
             for (host, remains) in clean_certificates(past.ledger(), &**certificates, ports.clock.now()).await
             {
                 let (what, why) = match remains {

@@ -103,7 +103,7 @@ impl Cluster {
                 return pending().await;
             };
 
-            let state = match claim.keep(&**store).await {
+            let state = match claim.hold_lock(&**store).await {
                 Ok(()) => OTHERS_ARE_OUT,
                 Err(error) if error.kind() == PortErrorKind::Denied => {
                     "warning: another process has the store's lock, and may change the cluster; this repair continues"
@@ -137,7 +137,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn of_execution(&self, error: ExecuteError) -> Error {
+    pub(super) fn execution_error(&self, error: ExecuteError) -> Error {
         match error {
             ExecuteError::Lock(error) => self.lock_error(error),
             ExecuteError::Journal(error) => Error::port("the journal failed", error),

@@ -7,14 +7,14 @@ use kwdb_scale_core::execute::Purpose;
 use tokio::time::{sleep, timeout};
 
 use super::handle::Operation;
-use super::pause_request::{FILE_NAME, POLL, forget, may_suspend, refuse};
+use super::pause_request::{FILE_NAME, POLL, cannot_pause, may_suspend, remove_request_file};
 use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
 
 /// The time that a running operation has to confirm a request.
-const CONFIRMATION: Duration = Duration::from_secs(10);
+const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no hook, drain or stop.
@@ -64,10 +64,10 @@ impl Cluster {
         if let Some(operation) = self.running_here_as(past) {
             operation.suspend()?;
         } else if self.runs_elsewhere(past).await? {
-            self.must_own(past).await?;
+            self.must_own_operation(past).await?;
             // The request goes to whichever operation holds the lock.
             match self.store() {
-                Some(store) => store.request_pause().await.map_err(|e| refuse(e.chain()))?,
+                Some(store) => store.request_pause().await.map_err(|e| cannot_pause(e.chain()))?,
                 None => self.ask_other_process().await?,
             }
         }
@@ -83,7 +83,7 @@ impl Cluster {
                 return Ok(());
             }
             if !is_running {
-                return Err(refuse(match self.store() {
+                return Err(cannot_pause(match self.store() {
                     Some(_) => "its process has died or is cut off; pause it again to take it over",
                     None => {
                         "it was interrupted, or runs on another machine; pause it again where it last ran"
@@ -103,17 +103,19 @@ impl Cluster {
     }
 
     async fn ask_other_process(&self) -> Result<(), Error> {
-        let directory =
-            self.journal_directory().ok_or_else(|| refuse("another handle runs it; suspend it there"))?;
+        let directory = self
+            .journal_directory()
+            .ok_or_else(|| cannot_pause("another handle runs it; suspend it there"))?;
         let file = directory.join(FILE_NAME);
-        fs::write(&file, "").map_err(|e| refuse(format!("{} cannot be written: {e}", file.display())))?;
+        fs::write(&file, "")
+            .map_err(|e| cannot_pause(format!("{} cannot be written: {e}", file.display())))?;
         let confirmed = async {
             while file.exists() && matches!(self.running(), Ok(Some(_))) {
                 sleep(POLL).await;
             }
         };
-        let result = timeout(CONFIRMATION, confirmed).await;
-        forget(directory);
-        result.map_err(|_| refuse("its process does not react, and may be an older release; stop it with Ctrl-C, then pause again"))
+        let result = timeout(CONFIRMATION_DEADLINE, confirmed).await;
+        remove_request_file(directory);
+        result.map_err(|_| cannot_pause("its process does not react, and may be an older release; stop it with Ctrl-C, then pause again"))
     }
 }

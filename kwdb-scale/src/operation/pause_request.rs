@@ -23,7 +23,7 @@ pub(super) const FILE_NAME: &str = "pause.request";
 pub(super) const POLL: Duration = Duration::from_millis(200);
 const STORE_POLL: Duration = Duration::from_millis(500);
 
-pub(super) fn refuse(why: impl Into<String>) -> Error {
+pub(super) fn cannot_pause(why: impl Into<String>) -> Error {
     Error::port(
         "the operation cannot be paused",
         PortError::new(PortErrorKind::Denied, why).with_tag(ErrorReason::CannotPause),
@@ -32,19 +32,19 @@ pub(super) fn refuse(why: impl Into<String>) -> Error {
 
 pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
     match (ledger.plan.gone().is_empty(), ledger.cancel) {
-        (false, _) => Err(refuse("it removes dead nodes, and a repair must not wait; let it finish")),
-        (_, Some(Cancel::Undo)) => Err(refuse("it is being undone; let the undo finish")),
+        (false, _) => Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish")),
+        (_, Some(Cancel::Undo)) => Err(cannot_pause("it is being undone; let the undo finish")),
         _ => Ok(()),
     }
 }
 
 /// Removes the request file. Returns `true` if there was one.
-pub(super) fn forget(directory: &Path) -> bool {
+pub(super) fn remove_request_file(directory: &Path) -> bool {
     fs::remove_file(directory.join(FILE_NAME)).is_ok()
 }
 
 /// Polls for pause requests from other processes, and suspends the operation when one appears.
-pub(super) async fn listen(
+pub(super) async fn listen_for_requests(
     directory: Option<&Path>,
     store: Option<&dyn SharedStore>,
     ask_store_now: &Notify,
@@ -53,7 +53,7 @@ pub(super) async fn listen(
     let local = async {
         while let Some(directory) = directory.map(Path::to_owned) {
             sleep(POLL).await;
-            if spawn_blocking(move || forget(&directory)).await.unwrap_or(false) {
+            if spawn_blocking(move || remove_request_file(&directory)).await.unwrap_or(false) {
                 canceller.suspend_at(Timestamp::MIN);
             }
         }

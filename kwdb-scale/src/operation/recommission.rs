@@ -70,7 +70,7 @@ impl Cluster {
             let left: Vec<String> = nodes.iter().filter(is_marked).map(|id| id.0.to_string()).collect();
             let now = ports.clock.now();
             if left.is_empty() {
-                return self.announce(nodes, &after).await;
+                return self.run_joined_hooks(nodes, &after).await;
             }
             if now >= until {
                 let why = format!("still marked after recommission: {}", left.join(", "));
@@ -81,8 +81,9 @@ impl Cluster {
     }
 
     /// Runs the `joined` hook for recommissioned nodes.
-    async fn announce(&self, nodes: &[NodeId], observation: &Observation) -> Result<(), Error> {
-        let Some(hooks) = self.0.extras.hooks.as_ref().filter(|_| self.hooks().contains(&Hook::Joined))
+    async fn run_joined_hooks(&self, nodes: &[NodeId], observation: &Observation) -> Result<(), Error> {
+        let Some(hooks) =
+            self.0.extras.hooks.as_ref().filter(|_| self.configured_hooks().contains(&Hook::Joined))
         else {
             return Ok(());
         };

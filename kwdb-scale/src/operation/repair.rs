@@ -15,13 +15,13 @@ use crate::error::Error;
 use crate::history::{Past, Why};
 
 /// A repair waits this long for an older operation to be undone.
-const GIVING_WAY: Duration = Duration::from_secs(180);
+const UNDO_DEADLINE: Duration = Duration::from_secs(180);
 /// The deadline for each hook during that undo.
-const HOOKS: Duration = Duration::from_secs(5);
+const HOOK_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Returns the unfinished operations that block a repair and are not running, newest first.
-    pub(crate) async fn hindering(&self, observation: &Observation) -> Vec<Past> {
+    pub(crate) async fn operations_blocking_repair(&self, observation: &Observation) -> Vec<Past> {
         let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
         let history = self.recent_history().await.unwrap_or_default().only(cluster);
         let hinders =
@@ -33,7 +33,7 @@ impl Cluster {
     /// repair's journal id.
     ///
     /// Does nothing for other operations, and for a repair that has begun or is no longer needed.
-    pub(crate) async fn displace_for(
+    pub(crate) async fn make_way_for_repair(
         &self,
         repair: &mut CoreOperation,
         id: &str,
@@ -65,17 +65,17 @@ impl Cluster {
         let undo = async {
             let mut undo = self.reopen(past, Some(Purpose::GiveWay), &operator(), lock).await?.operation;
             if let Some(hooks) = self.0.extras.hooks.clone() {
-                undo.set_hooks(Arc::new(hooks.within(HOOKS)));
+                undo.set_hooks(Arc::new(hooks.with_deadline_at_most(HOOK_DEADLINE)));
             }
             Ok::<_, Error>(undo.run().await)
         };
-        let failure = match tokio::time::timeout(GIVING_WAY, undo).await {
+        let failure = match tokio::time::timeout(UNDO_DEADLINE, undo).await {
             Ok(Ok(End::Undone(lines))) => {
                 return format!("the {} was ended first: {}", past.goal(), lines.join("; "));
             }
             Ok(Ok(end)) => end.to_string(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("it took longer than {GIVING_WAY:?}; resume it after the repair"),
+            Err(_) => format!("it took longer than {UNDO_DEADLINE:?}; resume it after the repair"),
         };
         format!("warning: the {} could not be undone completely: {failure}", past.goal())
     }

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
 use crate::history::{Past, Why};
-use crate::review::OwnInputs;
+use crate::review::CheckInputs;
 
 /// The options of [`Cluster::resume_with`]. The default resumes the operation as it was planned.
 #[derive(Clone, Debug, Default)]
@@ -131,7 +131,7 @@ impl Cluster {
     ) -> Result<Operation, Error> {
         let by = options.by.unwrap_or_else(operator);
         let ledger = past.ledger();
-        self.must_be(&ledger.plan.cluster_id).await?;
+        self.must_be_cluster(&ledger.plan.cluster_id).await?;
         if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
             self.check_again(&request, &[], true).await?;
         }
@@ -146,12 +146,12 @@ impl Cluster {
         let Reopened { mut operation, ports, observation } =
             lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
         if let Some(observation) = &observation {
-            self.displace_for(&mut operation, past.id(), observation, lock.clone()).await;
+            self.make_way_for_repair(&mut operation, past.id(), observation, lock.clone()).await;
         }
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
-        operation.set_caller(Arc::new(OwnInputs {
+        operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),
             runs_checks: !ledger.admitted,
             needs_stopped: true,
@@ -161,7 +161,7 @@ impl Cluster {
         }
         let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
         let (clock, means) = (ports.clock, ports.control.means());
-        Ok(Operation::run(
+        Ok(Operation::spawn(
             Run { id, operation, lock, clock, means, began, progressed, by, notes: Vec::new() },
             self,
         ))
@@ -190,7 +190,7 @@ impl Cluster {
         by: &str,
         lock: Arc<HeldLock>,
     ) -> Result<Reopened, Error> {
-        let (ledger, journal) = (past.ledger(), self.journal(past.id()).await?);
+        let (ledger, journal) = (past.ledger(), self.open_journal(past.id()).await?);
         let mut ceded = Vec::new();
         if !ledger.saved.is_empty() {
             ceded = self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());
@@ -209,7 +209,7 @@ impl Cluster {
             Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,
             None => CoreOperation::resume_by(held, by, seen).await,
         };
-        let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        let mut operation = operation.map_err(|e| self.execution_error(e))?;
         operation.cede_settings(ceded);
         if let Some(observation) = &observation {
             operation.see_members(observation);

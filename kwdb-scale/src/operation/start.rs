@@ -17,9 +17,9 @@ use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history;
 use crate::history::{History, Past};
-use crate::journals::damaged;
+use crate::journals::damage_error;
 use crate::plan::{Start, validate_plan};
-use crate::review::OwnInputs;
+use crate::review::CheckInputs;
 
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
@@ -47,36 +47,36 @@ impl Cluster {
         let order = order.into();
         if order.plan.is_empty() {
             validate_plan(&order.plan, None)?;
-            return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
+            return Ok(Operation::already_done(order.plan, Timestamp::now(), self));
         }
-        let (lock, history) = self.prepare(&order, true).await?;
-        let run = lock.unlock_on_error(self.begin(order, &history, lock.clone())).await?;
-        Ok(Operation::run(run, self))
+        let (lock, history) = self.check_and_lock(&order, true).await?;
+        let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
+        Ok(Operation::spawn(run, self))
     }
 
     /// Removes the files that older operations left, and creates the executor.
-    async fn begin(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
-        let notes = self.clean(history).await.iter().map(ToString::to_string).collect();
+    async fn create_run(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
+        let notes = self.remove_leftovers(history).await.iter().map(ToString::to_string).collect();
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
         let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
-        let id = history::id(&plan, began, &by, &older);
-        let journal = self.journal(&id).await?;
+        let id = history::new_journal_id(&plan, began, &by, &older);
+        let journal = self.open_journal(&id).await?;
         let ports = Ports { lock: lock.clone(), ..self.acting(&plan.gateways, journal).await? };
         let (clock, means) = (ports.clock.clone(), ports.control.means());
         let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
-        let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        let mut operation = operation.map_err(|e| self.execution_error(e))?;
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
-        operation.set_caller(Arc::new(OwnInputs {
+        operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),
             runs_checks: false,
             needs_stopped: true,
         }));
         if operation.ledger().plan.request.operation.is_gone() {
-            self.displace_for(&mut operation, &id, &self.observe().await?, lock.clone()).await;
+            self.make_way_for_repair(&mut operation, &id, &self.observe().await?, lock.clone()).await;
         }
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
@@ -86,20 +86,24 @@ impl Cluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
-        self.prepare(order, false).await?.0.unlock().await;
+        self.check_and_lock(order, false).await?.0.unlock().await;
         Ok(())
     }
 
     /// Checks that a plan may start, and takes the lock. With `configuration`, also compares the configuration
     /// with the cluster.
-    async fn prepare(&self, order: &Start, configuration: bool) -> Result<(Arc<HeldLock>, History), Error> {
+    async fn check_and_lock(
+        &self,
+        order: &Start,
+        configuration: bool,
+    ) -> Result<(Arc<HeldLock>, History), Error> {
         let Start { plan, consent, .. } = order;
         validate_plan(plan, None)?;
-        self.must_be(&plan.cluster_id).await?;
+        self.must_be_cluster(&plan.cluster_id).await?;
         if let Some(wanted) = plan.consent().filter(|wanted| consent.as_ref() != Some(wanted)) {
             return Err(Error::Consent { plan: plan.id.clone(), wanted });
         }
-        self.must_have_hooks(&plan.request)?;
+        self.must_have_planned_hooks(&plan.request)?;
         let is_repair = plan.request.operation.is_gone();
         if self.bypasses_store() && !is_repair {
             let message =
@@ -118,8 +122,8 @@ impl Cluster {
         let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
         let history = async {
             let history = self.history_of(&plan.cluster_id).await?;
-            if let Some(past) = history.newest_unfinished().map_err(damaged)?.filter(|_| !is_repair) {
-                self.nothing_to_restore(past, &*self.ports().settings).await?;
+            if let Some(past) = history.newest_unfinished().map_err(damage_error)?.filter(|_| !is_repair) {
+                self.must_have_nothing_to_restore(past, &*self.ports().settings).await?;
             }
             if !is_repair {
                 self.must_have_no_local_operation(&history).await?;
@@ -131,8 +135,8 @@ impl Cluster {
     }
 
     /// Refuses a plan that was made with other hooks.
-    fn must_have_hooks(&self, request: &Request) -> Result<(), Error> {
-        let (planned, configured) = (request.operation.extra_options().hooks, self.hooks());
+    fn must_have_planned_hooks(&self, request: &Request) -> Result<(), Error> {
+        let (planned, configured) = (request.operation.extra_options().hooks, self.configured_hooks());
         if planned == configured {
             return Ok(());
         }
@@ -153,22 +157,23 @@ impl Cluster {
         planned: &[Finding],
         configuration: bool,
     ) -> Result<(), Error> {
-        let (observation, mut findings) =
-            if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
-                let observation = self.observe_with(Some(request)).await?;
-                let findings = [planned.to_vec(), self.findings(&observation, request).await].concat();
-                (observation, findings)
-            } else if configuration
-                && self.0.access.real().is_some()
-                && let Ok(observation) = self.observe().await
-            {
-                (observation, Vec::new())
-            } else {
-                // The preflight refuses a cluster that cannot be read.
-                return Ok(());
-            };
-        findings.extend(self.check_spec(&observation, Some(request)).await);
-        self.refuse_warnings(&mut findings);
+        let (observation, mut findings) = if !self.0.extras.checks.is_empty()
+            || !self.0.extras.refuse.is_empty()
+        {
+            let observation = self.observe_with(Some(request)).await?;
+            let findings = [planned.to_vec(), self.run_custom_checks(&observation, request).await].concat();
+            (observation, findings)
+        } else if configuration
+            && self.0.access.real().is_some()
+            && let Ok(observation) = self.observe().await
+        {
+            (observation, Vec::new())
+        } else {
+            // The preflight refuses a cluster that cannot be read.
+            return Ok(());
+        };
+        findings.extend(self.compare_configuration(&observation, Some(request)).await);
+        self.escalate_warnings(&mut findings);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
             return Err(Error::Refused(Refusal::new(findings, |finding| {
                 Cure::of(finding, &observation, request)
@@ -196,13 +201,17 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
+    pub(super) async fn open_journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
         self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
     }
 
     /// Fails if a stopped operation still has to restore a cluster setting, which would be forgotten if
     /// another operation started.
-    async fn nothing_to_restore(&self, past: &Past, settings: &dyn SettingsControl) -> Result<(), Error> {
+    async fn must_have_nothing_to_restore(
+        &self,
+        past: &Past,
+        settings: &dyn SettingsControl,
+    ) -> Result<(), Error> {
         let mut left = Vec::new();
         for (name, saved) in past.ledger().restorable() {
             let mut now = None;

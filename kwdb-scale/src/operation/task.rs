@@ -14,12 +14,12 @@ use tokio::task::JoinHandle;
 use super::lock::HeldLock;
 use super::pause_request;
 use crate::cluster::Cluster;
-use crate::progress::Shared;
+use crate::progress::SharedRun;
 
 /// The time for which the executor runs before it yields to other tasks.
-const SLICE: Duration = Duration::from_millis(200);
+const TIME_SLICE: Duration = Duration::from_millis(200);
 /// The longest wait for the last write to the event log, in case the disk hangs.
-const LAST_WRITE: Duration = Duration::from_secs(1);
+const LAST_WRITE_DEADLINE: Duration = Duration::from_secs(1);
 /// The longest time on the operation's clock between two polls of the store for a request to pause.
 const LATEST_STORE_POLL: SignedDuration = SignedDuration::from_secs(2);
 
@@ -27,7 +27,7 @@ pub(super) struct Task {
     pub(super) operation: Operation,
     pub(super) lock: Arc<HeldLock>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedRun>,
     pub(super) cluster: Cluster,
     /// The tasks that write the event logs, on this machine and in the shared store.
     pub(super) local_log: Option<JoinHandle<()>>,
@@ -48,8 +48,12 @@ impl Task {
 
         let store = cluster.store().map(Arc::as_ref);
         let ask_store_now = Notify::new();
-        let listening =
-            pause_request::listen(cluster.journal_directory(), store, &ask_store_now, &shared.canceller);
+        let listening = pause_request::listen_for_requests(
+            cluster.journal_directory(),
+            store,
+            &ask_store_now,
+            &shared.canceller,
+        );
 
         let end = tokio::select! {
             biased;
@@ -63,17 +67,17 @@ impl Task {
 
     async fn run(&mut self, ask_store_now: &Notify) -> End {
         let mut events = self.operation.events();
-        let mut budget = SLICE;
+        let mut budget = TIME_SLICE;
         let mut store_asked_at = self.clock.now();
 
         loop {
             budget = match self.advance(budget, &mut events).await {
                 Advance::Ended(end) => return end,
-                Advance::Progress => SLICE,
+                Advance::Progress => TIME_SLICE,
                 // The executor sleeps within `advance`, and wakes early if it is asked to stop.
                 Advance::Waiting { until, .. } => {
                     let wait = until.duration_since(self.clock.now()).max(SignedDuration::ZERO);
-                    wait.unsigned_abs().saturating_add(SLICE)
+                    wait.unsigned_abs().saturating_add(TIME_SLICE)
                 }
             };
 
@@ -124,14 +128,14 @@ impl Task {
         };
 
         // The store accepts events only from the holder of the lock.
-        finish(self.shared_log).await;
+        await_last_write(self.shared_log).await;
         self.lock.unlock().await;
         drop(self.operation);
         drop(self.lock);
 
         let took = snapshot.duration().map(|took| took.as_secs());
         tracing::info!(operation = %snapshot.id, ended = ?snapshot.ended, seconds = took, "{snapshot}");
-        finish(self.local_log).await;
+        await_last_write(self.local_log).await;
     }
 
     fn publish(&self, progress: Progress) {
@@ -140,8 +144,8 @@ impl Task {
 }
 
 /// Waits for an event log to record the end, because the process may exit as soon as the end is reported.
-async fn finish(log: Option<JoinHandle<()>>) {
+async fn await_last_write(log: Option<JoinHandle<()>>) {
     if let Some(log) = log {
-        let _ = tokio::time::timeout(LAST_WRITE, log).await;
+        let _ = tokio::time::timeout(LAST_WRITE_DEADLINE, log).await;
     }
 }

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::journals::damaged;
+use crate::journals::damage_error;
 
 impl Cluster {
     /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.
@@ -42,7 +42,7 @@ impl Cluster {
         }
 
         if let Some(journal) = history.damaged().next() {
-            return Err(damaged(journal));
+            return Err(damage_error(journal));
         }
         let mut list = history.unfinished();
         list.retain(|past| past.why() != Some(Why::Running));

@@ -75,7 +75,7 @@ impl Snapshot {
     pub(crate) fn new(id: String, plan: &Plan, began: Timestamp, since: Timestamp) -> Self {
         Self {
             id,
-            goal: text::goal(plan),
+            goal: text::describe_goal(plan),
             began,
             since,
             ended: None,

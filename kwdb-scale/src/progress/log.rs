@@ -20,7 +20,7 @@ use super::replay::{self, Source};
 /// The name of the event log. Its extension differs from a journal's, so it is not listed as one.
 const FILE_NAME: &str = "operation.events";
 /// The size in bytes at which the log is truncated and restarted with a snapshot.
-const LONGEST: u64 = 1 << 20;
+const LONGEST_LOG: u64 = 1 << 20;
 
 /// Writes an operation's events to the log until the channel closes.
 pub(crate) async fn record(
@@ -62,19 +62,19 @@ impl Writer {
         // Lock before the rename, so that no reader sees the file unlocked.
         file.try_lock()?;
         let mut writer = Self { file, length: 0, snapshot: beginning };
-        writer.begin()?;
+        writer.restart()?;
         fs::rename(part, directory.join(FILE_NAME))?;
         Ok(writer)
     }
 
-    fn begin(&mut self) -> io::Result<()> {
+    fn restart(&mut self) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.seek(SeekFrom::Start(0))?;
         self.length = 0;
-        self.put(&Event::Snapshot(self.snapshot.clone()))
+        self.append_line(&Event::Snapshot(self.snapshot.clone()))
     }
 
-    fn put(&mut self, event: &Event) -> io::Result<()> {
+    fn append_line(&mut self, event: &Event) -> io::Result<()> {
         let line = format!("{}\n", event.to_json());
         self.file.write_all(line.as_bytes())?;
         self.length += line.len() as u64;
@@ -86,11 +86,11 @@ impl Writer {
             Event::Snapshot(snapshot) => self.snapshot = snapshot.clone(),
             Event::Progress { at, progress } => self.snapshot.apply(*at, progress),
         }
-        let begun = if self.length < LONGEST { Ok(()) } else { self.begin() };
-        if begun.and_then(|()| self.put(event)).is_err() {
+        let begun = if self.length < LONGEST_LOG { Ok(()) } else { self.restart() };
+        if begun.and_then(|()| self.append_line(event)).is_err() {
             // The disk may be full, and a partial line may have been written. Make the next write restart the
             // file.
-            self.length = LONGEST;
+            self.length = LONGEST_LOG;
         }
     }
 }
@@ -106,22 +106,22 @@ impl Drop for Writer {
 /// Reads the event log of an operation that runs in any process on this machine.
 pub(crate) struct Reader {
     file: File,
-    at: u64,
+    offset: u64,
     /// An incomplete last line, kept until the rest is written.
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 impl Reader {
     /// Opens the log of the running operation. Returns `None` if no operation is running.
     pub(crate) fn open(directory: &Path) -> io::Result<Option<Self>> {
-        let Some(reader) = Self::of_last(directory)? else { return Ok(None) };
-        Ok(reader.is_written()?.then_some(reader))
+        let Some(reader) = Self::open_latest(directory)? else { return Ok(None) };
+        Ok(reader.has_writer()?.then_some(reader))
     }
 
     /// Opens the log of the most recent operation, even if that has ended.
-    fn of_last(directory: &Path) -> io::Result<Option<Self>> {
+    fn open_latest(directory: &Path) -> io::Result<Option<Self>> {
         match File::open(directory.join(FILE_NAME)) {
-            Ok(file) => Ok(Some(Self { file, at: 0, rest: Vec::new() })),
+            Ok(file) => Ok(Some(Self { file, offset: 0, partial_line: Vec::new() })),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e),
         }
@@ -130,12 +130,12 @@ impl Reader {
     /// Returns the last snapshot of the most recent operation, even if that has ended, and the time of its
     /// last event.
     pub(crate) fn last_seen(directory: &Path) -> io::Result<Option<(Snapshot, Timestamp)>> {
-        let Some(mut reader) = Self::of_last(directory)? else { return Ok(None) };
-        Ok(replay::latest(reader.read()?))
+        let Some(mut reader) = Self::open_latest(directory)? else { return Ok(None) };
+        Ok(replay::latest_snapshot(reader.read()?))
     }
 
     /// Returns `true` if the writer still holds its lock, which means that the operation is running.
-    fn is_written(&self) -> io::Result<bool> {
+    fn has_writer(&self) -> io::Result<bool> {
         match self.file.try_lock_shared() {
             Ok(()) => self.file.unlock().map(|()| false),
             Err(TryLockError::WouldBlock) => Ok(true),
@@ -145,21 +145,22 @@ impl Reader {
 
     /// Returns the events that were written since the last call.
     fn read(&mut self) -> io::Result<Vec<Event>> {
-        if self.file.metadata()?.len() < self.at {
-            self.at = 0;
-            self.rest.clear();
+        if self.file.metadata()?.len() < self.offset {
+            self.offset = 0;
+            self.partial_line.clear();
         }
-        self.file.seek(SeekFrom::Start(self.at))?;
-        self.at += self.file.read_to_end(&mut self.rest)? as u64;
-        let whole = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let lines: Vec<u8> = self.rest.drain(..whole).collect();
+        self.file.seek(SeekFrom::Start(self.offset))?;
+        self.offset += self.file.read_to_end(&mut self.partial_line)? as u64;
+        let complete_length =
+            self.partial_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let lines: Vec<u8> = self.partial_line.drain(..complete_length).collect();
         let events = lines.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
         Ok(events.filter_map(|value| Event::from_json(value).ok()).collect())
     }
 
     /// Returns the operation's current progress, or `None` if it has just ended.
     pub(crate) fn snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(replay::running(self.read()?))
+        Ok(replay::running_snapshot(self.read()?))
     }
 
     /// Spawns a task that forwards the events until the operation ends.
@@ -170,8 +171,8 @@ impl Reader {
 
 impl Source for Reader {
     async fn poll(&mut self) -> (Vec<Event>, bool) {
-        let is_written = self.is_written().unwrap_or(false);
-        (self.read().unwrap_or_default(), is_written)
+        let has_writer = self.has_writer().unwrap_or(false);
+        (self.read().unwrap_or_default(), has_writer)
     }
 }
 
@@ -257,7 +258,7 @@ mod tests {
             writer.write(&note(&long));
             most = most.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
         }
-        assert!((LONGEST..LONGEST + 20_000).contains(&most), "{most}");
+        assert!((LONGEST_LOG..LONGEST_LOG + 20_000).contains(&most), "{most}");
         assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));

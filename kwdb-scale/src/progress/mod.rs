@@ -8,7 +8,7 @@ mod running;
 
 pub use event::{Event, Events, Snapshot};
 pub(crate) use log::{Reader, record};
-pub(crate) use running::{Backlog, Last, Live, Shared};
+pub(crate) use running::{Backlog, LastStarted, LiveProgress, SharedRun};
 
 /// The reason why the progress of a running operation is unknown.
 pub(crate) const NOT_SHARED: &str =

@@ -14,7 +14,7 @@ use super::replay::{self, Source};
 /// Number of events between two snapshots. The store keeps 1,000 lines, which must include a snapshot.
 const BETWEEN_SNAPSHOTS: usize = 250;
 /// Pause after a failed call.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Writes an operation's events to the store until the channel closes. Events that the store does not take
 /// are written later, except for the oldest.
@@ -34,7 +34,7 @@ pub(crate) async fn record(
                 if events.is_closed() {
                     return;
                 }
-                sleep(RETRY).await;
+                sleep(RETRY_PAUSE).await;
                 if events.is_closed() && !error.kind().is_transient() {
                     return;
                 }
@@ -71,7 +71,7 @@ fn to_line(event: &Event) -> String {
 pub(crate) struct Reader {
     store: Arc<dyn SharedStore>,
     /// The number of the last line that was read.
-    after: u64,
+    last_line: u64,
     failing_since: Option<Instant>,
     /// Time for which a follower waits for a store that is down.
     patience: Duration,
@@ -79,12 +79,12 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(store: &Arc<dyn SharedStore>) -> Self {
-        Self { store: store.clone(), after: 0, failing_since: None, patience: Duration::ZERO }
+        Self { store: store.clone(), last_line: 0, failing_since: None, patience: Duration::ZERO }
     }
 
     async fn read(&mut self) -> Result<Vec<Event>, PortError> {
-        let lines = self.store.events(self.after).await?;
-        self.after = lines.last().map_or(self.after, |(number, _)| *number);
+        let lines = self.store.events(self.last_line).await?;
+        self.last_line = lines.last().map_or(self.last_line, |(number, _)| *number);
         let parse = |(_, line): &(u64, String)| Event::from_json(serde_json::from_str(line).ok()?).ok();
         Ok(lines.iter().filter_map(parse).collect())
     }
@@ -96,11 +96,11 @@ impl Reader {
 
     /// Returns the last snapshot of the most recent operation, and the time of its last event.
     pub(crate) async fn last_seen(mut self) -> Option<(Snapshot, Timestamp)> {
-        replay::latest(self.read().await.ok()?)
+        replay::latest_snapshot(self.read().await.ok()?)
     }
 
     pub(crate) async fn snapshot(mut self) -> Result<Option<Snapshot>, PortError> {
-        Ok(replay::running(self.read_if_running().await?))
+        Ok(replay::running_snapshot(self.read_if_running().await?))
     }
 
     pub(crate) async fn follow(mut self, patience: Duration) -> Result<Option<Events>, PortError> {
@@ -116,11 +116,11 @@ impl Source for Reader {
             Ok((is_running, events)) if self.failing_since.take().is_none() => (events, is_running),
             Ok((_, events)) => {
                 // The holder's lease may have expired in the outage. Give it time to renew.
-                sleep(2 * RETRY).await;
+                sleep(2 * RETRY_PAUSE).await;
                 (events, true)
             }
             Err(_) => {
-                sleep(RETRY).await;
+                sleep(RETRY_PAUSE).await;
                 (Vec::new(), self.failing_since.get_or_insert_with(Instant::now).elapsed() < self.patience)
             }
         }

@@ -19,7 +19,7 @@ pub(super) trait Source: Send + 'static {
 }
 
 /// Returns the progress after `events`, and the time of the last one.
-pub(super) fn latest(events: Vec<Event>) -> Option<(Snapshot, Timestamp)> {
+pub(super) fn latest_snapshot(events: Vec<Event>) -> Option<(Snapshot, Timestamp)> {
     let mut seen = None;
     for event in events {
         match (event, &mut seen) {
@@ -35,8 +35,8 @@ pub(super) fn latest(events: Vec<Event>) -> Option<(Snapshot, Timestamp)> {
 }
 
 /// Returns the progress after `events`, or `None` if the operation has ended.
-pub(super) fn running(events: Vec<Event>) -> Option<Snapshot> {
-    latest(events).map(|(snapshot, _)| snapshot).filter(|snapshot| snapshot.end.is_none())
+pub(super) fn running_snapshot(events: Vec<Event>) -> Option<Snapshot> {
+    latest_snapshot(events).map(|(snapshot, _)| snapshot).filter(|snapshot| snapshot.end.is_none())
 }
 
 /// Spawns a task that forwards the last run in `events`, and then those of `source` until that run ends.

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::event::{Event, Snapshot};
 
-pub(crate) struct Live {
+pub(crate) struct LiveProgress {
     pub(crate) snapshot: Snapshot,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) listeners: Vec<mpsc::UnboundedSender<Event>>,
@@ -29,8 +29,8 @@ pub(crate) struct Backlog {
 }
 
 /// The state that the task of an operation shares with its handles.
-pub(crate) struct Shared {
-    pub(crate) live: Mutex<Live>,
+pub(crate) struct SharedRun {
+    pub(crate) live: Mutex<LiveProgress>,
     pub(crate) canceller: Canceller,
     pub(crate) means: Option<Means>,
     pub(crate) ended: watch::Receiver<Option<End>>,
@@ -41,15 +41,15 @@ pub(crate) struct Shared {
 
 /// A weak reference to the operation that a [`Cluster`](crate::Cluster) or its clones started last.
 #[derive(Default)]
-pub(crate) struct Last(Mutex<Weak<Shared>>);
+pub(crate) struct LastStarted(Mutex<Weak<SharedRun>>);
 
-impl Last {
-    pub(crate) fn set(&self, shared: &Arc<Shared>) {
+impl LastStarted {
+    pub(crate) fn set(&self, shared: &Arc<SharedRun>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(shared);
     }
 
     /// Returns that operation if it is running.
-    pub(crate) fn running(&self) -> Option<Arc<Shared>> {
+    pub(crate) fn running(&self) -> Option<Arc<SharedRun>> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade()?;
         // The task owns the sender, so a closed channel means that the task has ended or was aborted.
         let runs = last.ended.has_changed().is_ok() && last.live().snapshot.end.is_none();
@@ -57,14 +57,14 @@ impl Last {
     }
 }
 
-impl Live {
+impl LiveProgress {
     pub(crate) fn record(&mut self, event: &Event) {
         self.recorders.retain(|recorder| recorder.send(event.clone()).is_ok());
     }
 }
 
-impl Shared {
-    pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
+impl SharedRun {
+    pub(crate) fn live(&self) -> MutexGuard<'_, LiveProgress> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

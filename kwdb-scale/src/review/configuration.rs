@@ -15,14 +15,14 @@ use crate::cluster::Cluster;
 use crate::spec::Reach;
 
 /// The deadline for resolving one name.
-const RESOLVE: Duration = Duration::from_secs(2);
+const DNS_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Compares the configuration with the cluster. A review includes these checks.
     ///
     /// Finds hosts whose address is another name of a member's, and seeds that are not members. With a request, also checks the localities
     /// and stores of the hosts that it concerns.
-    pub(crate) async fn check_spec(
+    pub(crate) async fn compare_configuration(
         &self,
         observation: &Observation,
         request: Option<&Request>,
@@ -99,7 +99,7 @@ impl Cluster {
 
 /// Returns the IP addresses of a name, or none if it cannot be resolved.
 pub(crate) async fn resolve(name: &str) -> BTreeSet<IpAddr> {
-    let found = tokio::time::timeout(RESOLVE, tokio::net::lookup_host((name, 0))).await;
+    let found = tokio::time::timeout(DNS_DEADLINE, tokio::net::lookup_host((name, 0))).await;
     found.into_iter().flatten().flatten().map(|at| at.ip().to_canonical()).collect()
 }
 

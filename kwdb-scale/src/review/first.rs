@@ -13,7 +13,7 @@ impl Cluster {
     /// Turns a refusal into an error, and adjusts its cures to other operations. If one is running, waiting
     /// replaces recommissioning its nodes. If an unfinished one caused the refusal, resuming or undoing it
     /// comes first.
-    pub(crate) async fn refusal(
+    pub(crate) async fn refusal_error(
         &self,
         mut refusal: Refusal,
         observation: &Observation,
@@ -45,7 +45,7 @@ impl Cluster {
     /// Returns [`Review::first`](super::Review::first), and the hosts on which that operation may have started a node that has not joined.
     pub(crate) async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
         if matches!(self.progress().await, Ok(Some(_))) {
-            return Some((Cure::WHILE_ONE_RUNS, Vec::new()));
+            return Some((Cure::WAIT_FOR_RUNNING, Vec::new()));
         }
         let history = self.recent_history().await.ok()?.only(observation.cluster_id.known()?);
         let past = history.newest_unfinished().ok()??;

@@ -14,27 +14,27 @@ use kwdb_scale_core::topology::ClusterId;
 use crate::cluster::Cluster;
 
 /// Number of recent journals that are searched for earlier removals.
-const JOURNALS: usize = 20;
+const RECENT_JOURNALS: usize = 20;
 /// Deadline for all queries that measure the data.
-const MEASURING: SignedDuration = SignedDuration::from_secs(15);
+const MEASURING_DEADLINE: SignedDuration = SignedDuration::from_secs(15);
 /// If the servers' clock differs from ours by more than this, its speed is measured.
-const APART: SignedDuration = SignedDuration::from_secs(10);
+const LARGEST_CLOCK_OFFSET: SignedDuration = SignedDuration::from_secs(10);
 /// The interval between the two readings that measure the speed of the servers' clock.
-const BETWEEN: SignedDuration = SignedDuration::from_millis(300);
+const CLOCK_SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_millis(300);
 
 impl Cluster {
     /// Estimates the cost of a plan. `observation` must be the one that the plan was based on, or a newer one.
-    pub(crate) async fn estimate(&self, observation: &Observation, plan: &Plan) -> Forecast {
-        let mut measured = Measured::by(self.removals(&plan.cluster_id).await);
+    pub(crate) async fn estimate_cost(&self, observation: &Observation, plan: &Plan) -> Forecast {
+        let mut measured = Measured::by(self.recent_removals(&plan.cluster_id).await);
         self.measure_data(observation, plan, &mut measured).await;
-        forecast(observation, plan, Some(&measured.with_clock(self.clock(observation).await)))
+        forecast(observation, plan, Some(&measured.with_clock(self.server_clock_speed(observation).await)))
     }
 
-    /// Records the sizes that the cluster reports within [`MEASURING`].
+    /// Records the sizes that the cluster reports within [`MEASURING_DEADLINE`].
     async fn measure_data(&self, observation: &Observation, plan: &Plan, measured: &mut Measured) {
         let ports = self.ports();
         let now = ports.clock.now();
-        let deadline = now.checked_add(MEASURING).unwrap_or(now);
+        let deadline = now.checked_add(MEASURING_DEADLINE).unwrap_or(now);
 
         let reading = async {
             for query in Measured::queries(observation, plan) {
@@ -47,11 +47,11 @@ impl Cluster {
     }
 
     /// Returns the measurements of recent removals, newest first. Skips unreadable journals.
-    async fn removals(&self, cluster: &ClusterId) -> Vec<Former> {
+    async fn recent_removals(&self, cluster: &ClusterId) -> Vec<Former> {
         let journals = &self.0.journals;
-        let ids = journals.recent(JOURNALS).await.unwrap_or_default();
+        let ids = journals.recent(RECENT_JOURNALS).await.unwrap_or_default();
         let mut found = Vec::new();
-        for id in ids.iter().rev().take(JOURNALS) {
+        for id in ids.iter().rev().take(RECENT_JOURNALS) {
             let Ok(journal) = journals.open(id).await else { continue };
             let Ok(records) = journal.records().await else { continue };
             found.extend(Former::of(&records).filter(|former| former.cluster_id == *cluster));
@@ -61,20 +61,20 @@ impl Cluster {
 
     /// Returns the speed of the servers' clock relative to ours. Only a simulated cluster's clock runs
     /// faster, and it is then soon far ahead of ours.
-    async fn clock(&self, observation: &Observation) -> f64 {
+    async fn server_clock_speed(&self, observation: &Observation) -> f64 {
         let ports = self.ports();
         let clock = &ports.clock;
         match &observation.server_time {
-            Fact::Known(theirs) if clock.now().duration_since(*theirs).abs() > APART => {}
+            Fact::Known(theirs) if clock.now().duration_since(*theirs).abs() > LARGEST_CLOCK_OFFSET => {}
             _ => return 1.0,
         }
-        let look = async || {
+        let read_clocks = async || {
             let answer = ports.facts.fetch(&observation.gateway, &Query::Cluster).await;
             answer.ok().map(|answer| (clock.now(), answer.server_time))
         };
-        let Some((ours, theirs)) = look().await else { return 1.0 };
-        clock.sleep_until(ours.checked_add(BETWEEN).unwrap_or(ours)).await;
-        let Some((ours_now, theirs_now)) = look().await else { return 1.0 };
+        let Some((ours, theirs)) = read_clocks().await else { return 1.0 };
+        clock.sleep_until(ours.checked_add(CLOCK_SAMPLE_INTERVAL).unwrap_or(ours)).await;
+        let Some((ours_now, theirs_now)) = read_clocks().await else { return 1.0 };
         let speed =
             theirs_now.duration_since(theirs).as_secs_f64() / ours_now.duration_since(ours).as_secs_f64();
         // Network latency distorts the measurement, so treat a speed near 1 as exactly 1.

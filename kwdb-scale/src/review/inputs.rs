@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::history::Past;
 
 /// Supplies these inputs to core.
-pub(crate) struct OwnInputs {
+pub(crate) struct CheckInputs {
     pub(crate) cluster: Cluster,
     /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they are not repeated within it.
     pub(crate) runs_checks: bool,
@@ -28,7 +28,7 @@ pub(crate) struct OwnInputs {
 }
 
 #[async_trait]
-impl Caller for OwnInputs {
+impl Caller for CheckInputs {
     async fn add_details(&self, observation: &Observation, details: &mut Details) {
         self.cluster.add_own_details(observation, details).await;
         if self.needs_stopped {
@@ -37,7 +37,7 @@ impl Caller for OwnInputs {
     }
 
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
-        if self.runs_checks { self.cluster.findings(observation, request).await } else { Vec::new() }
+        if self.runs_checks { self.cluster.run_custom_checks(observation, request).await } else { Vec::new() }
     }
 
     fn refuses(&self, check: &str) -> bool {
@@ -68,7 +68,7 @@ impl Cluster {
 
         // Checks ask how a removed node ended only to decide whether its data may be deleted.
         let needs_stopped = change.add.iter().any(|host| has_old_data(observation, host));
-        let caller = OwnInputs { cluster: self.clone(), runs_checks: true, needs_stopped };
+        let caller = CheckInputs { cluster: self.clone(), runs_checks: true, needs_stopped };
         check_for_plan(&ports, observation, request, self.policy(), &caller).await
     }
 
@@ -108,7 +108,11 @@ impl Cluster {
     }
 
     /// Runs the caller's checks.
-    pub(crate) async fn findings(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
+    pub(crate) async fn run_custom_checks(
+        &self,
+        observation: &Observation,
+        request: &Request,
+    ) -> Vec<Finding> {
         let (mut findings, deadline) = (Vec::new(), self.0.access.observe_deadline());
         let late = || {
             vec![Finding::new(
@@ -125,7 +129,7 @@ impl Cluster {
         findings
     }
 
-    pub(crate) fn refuse_warnings(&self, findings: &mut [Finding]) {
+    pub(crate) fn escalate_warnings(&self, findings: &mut [Finding]) {
         for finding in findings {
             if finding.severity == Severity::Warn && self.0.extras.refuse.contains(&finding.check) {
                 finding.severity = Severity::Refuse;

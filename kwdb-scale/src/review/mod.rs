@@ -23,7 +23,7 @@ use crate::history::Past;
 use crate::plan::{Plan, validate_plan};
 
 pub(crate) use configuration::resolve;
-pub(crate) use inputs::OwnInputs;
+pub(crate) use inputs::CheckInputs;
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
 
@@ -93,11 +93,11 @@ impl Cluster {
         let ReviewRequest { change, patience, on_wait } = change.into();
         let mut review = self.review_within(&self.request_for(change)?, patience, on_wait).await?;
         if let Some(plan) = review.plan.as_ref().filter(|plan| !plan.is_empty()) {
-            review.forecast = Some(self.estimate(&review.observation, plan).await);
+            review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
             if !plan.gone().is_empty() {
                 // Observe again, because the review's observation assumes that these operations are already
                 // undone.
-                review.gives_way = self.hindering(&self.observe().await?).await;
+                review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
             }
         }
         review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
@@ -128,7 +128,7 @@ impl Cluster {
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
         let Change { goal, options } = change;
         let mut extra = goal.extra_options();
-        extra.hooks = self.hooks();
+        extra.hooks = self.configured_hooks();
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
         if !request.options.certificates.is_present() {
             self.0.access.may_certify(request.operation.joining())?;
@@ -153,7 +153,7 @@ impl Cluster {
         }
 
         let mut assessment = self.assess(&observation, request).await;
-        let (plan, cures) = match self.plan_of(&observation, request, &assessment).await {
+        let (plan, cures) = match self.plan_or_refuse(&observation, request, &assessment).await {
             Ok(plan) => (Some(plan), Vec::new()),
             Err(Error::Refused(refusal)) => {
                 // The planner can add a refusal of its own.
@@ -176,7 +176,7 @@ impl Cluster {
     }
 
     /// Turns the result of the checks into a plan or a refusal.
-    pub(crate) async fn plan_of(
+    pub(crate) async fn plan_or_refuse(
         &self,
         observation: &Observation,
         request: &Request,
@@ -187,7 +187,7 @@ impl Cluster {
             Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| Plan(plan)),
             Err(refusal) => {
                 let cures = |finding: &Finding| Cure::of_assessed(assessment, finding, observation, request);
-                Err(self.refusal(Refusal::new(refusal.findings, cures), observation, request).await)
+                Err(self.refusal_error(Refusal::new(refusal.findings, cures), observation, request).await)
             }
         }
     }

@@ -22,7 +22,7 @@ impl Claim {
     }
 
     /// Takes the lock unless the repair has it. Fails if other machines are not kept out now.
-    pub(crate) async fn keep(&self, store: &dyn SharedStore) -> Result<(), PortError> {
+    pub(crate) async fn hold_lock(&self, store: &dyn SharedStore) -> Result<(), PortError> {
         let lease = self.guard().as_ref().map(|guard| guard.lapses());
         match lease {
             None => {

@@ -16,7 +16,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::ClusterId;
 
 use claim::{Claim, RepairGuard};
-pub(crate) use tagged::tag;
+pub(crate) use tagged::tag_store_error;
 use tagged::{Tagged, with_way_out};
 
 /// The journals of a shared store and of this machine, as one list.
@@ -76,7 +76,7 @@ impl Store {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
-    fn merge(
+    fn merge_ids(
         &self,
         local: Vec<String>,
         shared: Result<Vec<String>, PortError>,
@@ -93,13 +93,13 @@ impl Journals for Store {
     async fn list(&self) -> Result<Vec<String>, PortError> {
         let local = self.local.list().await?;
         let Some(shared) = self.shared() else { return Ok(local) };
-        self.merge(local, shared.list().await)
+        self.merge_ids(local, shared.list().await)
     }
 
     async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
         let local = self.local.recent(count).await?;
         let Some(shared) = self.shared() else { return Ok(local) };
-        self.merge(local, shared.recent(count).await)
+        self.merge_ids(local, shared.recent(count).await)
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {

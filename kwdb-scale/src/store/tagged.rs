@@ -16,11 +16,11 @@ pub(super) fn with_way_out(error: PortError) -> PortError {
     if !error.kind().is_transient() {
         return error;
     }
-    tag(PortError::new(error.kind(), format!("{}; {WAY_OUT}", error.chain())))
+    tag_store_error(PortError::new(error.kind(), format!("{}; {WAY_OUT}", error.chain())))
 }
 
 /// Marks an error as that of a shared store.
-pub(crate) fn tag(error: PortError) -> PortError {
+pub(crate) fn tag_store_error(error: PortError) -> PortError {
     error.with_tag(FromStore { way_out: WAY_OUT })
 }
 
@@ -31,11 +31,11 @@ pub(super) struct Tagged<T>(pub T);
 #[async_trait]
 impl Journal for Tagged<Arc<dyn Journal>> {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        self.0.append(record).await.map_err(tag)
+        self.0.append(record).await.map_err(tag_store_error)
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        self.0.records().await.map_err(tag)
+        self.0.records().await.map_err(tag_store_error)
     }
 }
 
@@ -47,7 +47,7 @@ impl LockGuard for Tagged<Box<dyn LockGuard>> {
     }
 
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
-        self.0.extend(length).await.map_err(tag)
+        self.0.extend(length).await.map_err(tag_store_error)
     }
 
     fn shorten(&self) {
@@ -55,7 +55,7 @@ impl LockGuard for Tagged<Box<dyn LockGuard>> {
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
-        self.0.lapses().map_err(tag)
+        self.0.lapses().map_err(tag_store_error)
     }
 
     async fn release(&self) -> Result<(), PortError> {
