@@ -261,31 +261,31 @@ impl ClusterBuilder {
     /// # Errors
     /// Returns [`Error::Spec`] if the configuration is invalid.
     pub async fn build(mut self) -> Result<Cluster, Error> {
-        self.extras.refuse.iter().try_for_each(|name| reject_misspelled_check(name))?;
+        for name in &self.extras.refuse {
+            reject_misspelled_check(name)?;
+        }
+
         #[cfg(feature = "sim")]
         if let Some(world) = self.world.take() {
             let journals = self.choose_journals(Arc::new(world.journals()));
             return Ok(Cluster::new(Access::simulated(&world), journals, self.extras));
         }
+
         let resolved = self.resolve()?;
-        if let Some(commands) = resolved.hooks.clone()
-            && self.extras.hooks.replace(Runner::new(Arc::new(commands))).is_some()
-        {
-            return Err(Error::Spec(resolved.error(
-                "[hooks]: the program has hooks of its own (ClusterBuilder::hooks); remove one of the two",
-            )));
-        }
+        self.adopt_configured_hooks(&resolved)?;
         if let Some(store) = resolved.store.clone() {
             self.store.get_or_insert(Arc::new(store));
         }
+
         let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
         let configured = ConfiguredAddresses::new(&resolved.seeds, &resolved.inventory());
-        let last = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
+        let fallback_seeds = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
+
         if !self.extras.wrap.is_empty() {
             // The caller's ports may replace all access to hosts. This transport knows no host.
             self.transport.get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
         }
-        let access = Access::of(resolved, self.credentials, self.transport, last).await?;
+        let access = Access::of(resolved, self.credentials, self.transport, fallback_seeds).await?;
         Ok(Cluster::new(access, journals, self.extras))
     }
 
@@ -301,43 +301,58 @@ impl ClusterBuilder {
         }
     }
 
+    /// Uses the commands in `[hooks]`. Fails if the caller has set hooks too.
+    fn adopt_configured_hooks(&mut self, resolved: &Resolved) -> Result<(), Error> {
+        let Some(commands) = resolved.hooks.clone() else { return Ok(()) };
+        if self.extras.hooks.is_some() {
+            return Err(Error::Spec(resolved.error(
+                "[hooks]: the program has hooks of its own (ClusterBuilder::hooks); remove one of the two",
+            )));
+        }
+
+        self.extras.hooks = Some(Runner::new(Arc::new(commands)));
+        Ok(())
+    }
+
     /// Returns the caller's journals or else `default`, combined with the shared store if there is one.
     fn choose_journals(&mut self, default: Arc<dyn Journals>) -> Arc<dyn Journals> {
-        let (is_bypassed, local) = (self.journals.is_some(), self.journals.take().unwrap_or(default));
+        let is_bypassed = self.journals.is_some();
+        let local = self.journals.take().unwrap_or(default);
         let Some(shared) = self.store.take() else { return local };
-        Arc::new(self.extras.store.insert(Store::new(shared, local, is_bypassed)).clone())
+
+        let store = Store::new(shared, local, is_bypassed);
+        self.extras.store = Some(store.clone());
+        Arc::new(store)
     }
 
     fn resolve(&self) -> Result<Resolved, Error> {
         let file = self.source.as_ref().map(|source| source.file.as_path());
         let is_absolute = self.spec.cluster.journal.as_deref().is_some_and(Path::is_absolute);
         if self.directory.is_none() && !is_absolute {
-            let what = "no journal directory is set, and a service cannot rely on its working directory; call \
-             ClusterBuilder::directory, or set journal in [cluster] to an absolute path";
+            let what = "no journal directory is set, and a service cannot rely on its working directory; \
+                        call ClusterBuilder::directory, or set journal in [cluster] to an absolute path";
             return Err(Error::Spec(SpecError::of(file, what)));
         }
+
         let directory = self.directory.as_deref().unwrap_or(Path::new("."));
         let directory = spec::local_directory(directory);
-        Resolved::with_credentials(&self.spec, &directory, file, self.credentials.is_some()).map_err(
-            |wrong| {
-                Error::Spec(match &self.source {
-                    Some(source) => source.error(wrong),
-                    None => SpecError::of(None, wrong.what),
-                })
-            },
-        )
+        let resolved = Resolved::with_credentials(&self.spec, &directory, file, self.credentials.is_some());
+        resolved.map_err(|wrong| match &self.source {
+            Some(source) => Error::Spec(source.error(wrong)),
+            None => Error::Spec(SpecError::of(None, wrong.what)),
+        })
     }
 }
 
 /// Rejects a name that looks like a misspelled built-in check, because the typo would silently disable a
 /// safety rule. Other unknown names are accepted: they may belong to custom checks.
 fn reject_misspelled_check(name: &str) -> Result<(), Error> {
-    let names = || catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
-    match spec::closest_name(name, names()).filter(|_| catalogue().iter().all(|check| check.name != name)) {
-        None => Ok(()),
-        Some(near) => {
-            let what = format!("ClusterBuilder::refuse: there is no check {name}; did you mean {near}?");
-            Err(Error::Spec(SpecError::of(None, what)))
-        }
+    if catalogue().iter().any(|check| check.name == name) {
+        return Ok(());
     }
+
+    let built_in = catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
+    let Some(near) = spec::closest_name(name, built_in) else { return Ok(()) };
+    let what = format!("ClusterBuilder::refuse: there is no check {name}; did you mean {near}?");
+    Err(Error::Spec(SpecError::of(None, what)))
 }

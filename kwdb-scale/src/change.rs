@@ -69,6 +69,7 @@ impl Change {
             }
             other => other,
         };
+
         let mut options = self.goal.extra_options();
         options.unlisted_gone = true;
         self.goal = goal.with(options);

@@ -19,7 +19,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::rows::{Query, Rows};
-use kwdb_scale_core::topology::ClusterId;
+use kwdb_scale_core::topology::{ClusterId, HostName};
 
 use crate::access::{Access, no_journal};
 use crate::error::Error;
@@ -135,6 +135,7 @@ impl Cluster {
         let facts = self.ports().facts;
         let mut tried = Vec::new();
         let mut kind = PortErrorKind::Unreachable;
+
         for seed in facts.seeds() {
             match facts.fetch(&seed, &Query::Cluster).await.map(|answer| answer.rows) {
                 Ok(Rows::Cluster(row)) => return Ok(row.cluster_id),
@@ -145,6 +146,7 @@ impl Cluster {
                 }
             }
         }
+
         Err(Error::unreadable(kind, format!("the cluster cannot be read: {}", tried.join("; "))))
     }
 
@@ -171,66 +173,81 @@ impl Cluster {
         Ok(self.customize_ports(self.0.access.acting(gateways, journal).await?))
     }
 
+    /// Observes the cluster. With a request, also reads the facts that its checks need.
     pub(crate) async fn observe_with(&self, request: Option<&Request>) -> Result<Observation, Error> {
+        let mut observation = self.observe_before_deadline(request).await?;
+        self.must_be_admin(&observation)?;
+        let Some(request) = request else { return Ok(observation) };
+
+        // A repair first undoes the operations that block it, so it is planned for the state after that.
+        if request.operation.is_gone() {
+            for past in self.operations_blocking_repair(&observation).await {
+                past.ledger().assume_gave_way(&mut observation);
+            }
+        }
+
+        let leaving = resolve(&observation, request).0.remove.into_iter().collect();
+        let gateways = gateways(&observation, request, &leaving);
+        // If there is no gateway, the checks report why.
+        if !gateways.is_empty() {
+            observation.means = self.acting(&gateways, no_journal()).await?.control.means();
+        }
+        Ok(observation)
+    }
+
+    async fn observe_before_deadline(&self, request: Option<&Request>) -> Result<Observation, Error> {
         let ports = self.ports();
         let options = ObserveOptions {
             request: request.cloned(),
             certificates: ports.certificates.clone(),
             ..ObserveOptions::default()
         };
-        let within = self.0.access.observe_deadline();
+
+        let deadline = self.0.access.observe_deadline();
         let observing = observe(&*ports.facts, Some(&*ports.lifecycle), &options);
-        let mut observation = match tokio::time::timeout(within, observing).await {
-            Ok(Ok(observation)) => observation,
-            Ok(Err(e)) => {
-                return Err(Error::unreadable(
-                    e.kind(),
-                    text::with_host_names(&e.chain(), &self.inventory()),
-                ));
+        match tokio::time::timeout(deadline, observing).await {
+            Ok(Ok(observation)) => Ok(observation),
+            Ok(Err(error)) => {
+                let why = text::with_host_names(&error.chain(), &self.inventory());
+                Err(Error::unreadable(error.kind(), why))
             }
             Err(_) => {
-                let hosts: Vec<String> =
-                    options.awaited.hosts().iter().map(|host| host.to_string()).collect();
-                let within = within.as_secs_f32();
-                let why = match hosts.as_slice() {
-                    [] => format!("the cluster cannot be read: no full answer within {within} s"),
-                    hosts => format!(
-                        "the cluster answers SQL, but these hosts had not answered after {within} s: {}; check them, or allow more time \
-                         (observe_deadline in [sql])",
-                        hosts.join(", ")
-                    ),
-                };
-                return Err(Error::unreadable(PortErrorKind::Deadline, why));
-            }
-        };
-        if observation.is_admin == Fact::Known(false) {
-            let user = self.0.access.user();
-            return Err(Error::unreadable(
-                PortErrorKind::Denied,
-                format!(
-                    "the cluster cannot be read: user '{user}' lacks the admin role, without which the topology cannot be read; \
-                     cure: GRANT admin TO {user}"
-                ),
-            ));
-        }
-        if let Some(request) = request {
-            if request.operation.is_gone() {
-                for past in self.operations_blocking_repair(&observation).await {
-                    past.ledger().assume_gave_way(&mut observation);
-                }
-            }
-            let leave = resolve(&observation, request).0.remove.into_iter().collect();
-            let gateways = gateways(&observation, request, &leave);
-            // If there is no gateway, the checks report why.
-            if !gateways.is_empty() {
-                observation.means = self.acting(&gateways, no_journal()).await?.control.means();
+                let why = describe_timeout(deadline, &options.awaited.hosts());
+                Err(Error::unreadable(PortErrorKind::Deadline, why))
             }
         }
-        Ok(observation)
+    }
+
+    /// Fails if the SQL user is known to lack the admin role.
+    fn must_be_admin(&self, observation: &Observation) -> Result<(), Error> {
+        if observation.is_admin != Fact::Known(false) {
+            return Ok(());
+        }
+
+        let user = self.0.access.user();
+        let why = format!(
+            "the cluster cannot be read: user '{user}' lacks the admin role, without which the topology \
+             cannot be read; cure: GRANT admin TO {user}"
+        );
+        Err(Error::unreadable(PortErrorKind::Denied, why))
     }
 
     /// Returns the hooks that are configured.
     pub(crate) fn configured_hooks(&self) -> BTreeSet<Hook> {
         self.0.extras.hooks.as_ref().map(Runner::configured).unwrap_or_default()
     }
+}
+
+fn describe_timeout(deadline: Duration, silent_hosts: &[HostName]) -> String {
+    let seconds = deadline.as_secs_f32();
+    if silent_hosts.is_empty() {
+        return format!("the cluster cannot be read: no full answer within {seconds} s");
+    }
+
+    let hosts: Vec<String> = silent_hosts.iter().map(ToString::to_string).collect();
+    format!(
+        "the cluster answers SQL, but these hosts had not answered after {seconds} s: {}; check them, or \
+         allow more time (observe_deadline in [sql])",
+        hosts.join(", ")
+    )
 }

@@ -68,6 +68,7 @@ impl Cure {
         if let Some(Retry::After(wait)) = finding.retry {
             return vec![Self::Wait(Duration::try_from(wait).unwrap_or(Duration::from_secs(1)))];
         }
+
         let mut cures: Vec<Self> =
             remedies.iter().filter_map(|remedy| Self::of_remedy(remedy, observation, request)).collect();
         if cures.is_empty() && finding.severity == Severity::Refuse {
@@ -78,33 +79,33 @@ impl Cure {
 
     /// Returns `None` for a remedy that needs a person.
     fn of_remedy(remedy: &Remedy, observation: &Observation, request: &Request) -> Option<Self> {
-        let (goal, map) = (&request.operation, HostMap::new(observation, &request.inventory));
-        let as_requested =
-            |change: Change| change.options(request.options).extra_options(goal.extra_options());
-        let names = |nodes| name_dead_nodes(nodes, observation, request);
+        let goal = &request.operation;
+        let map = HostMap::new(observation, &request.inventory);
+
         Some(match remedy {
             Remedy::Replace => {
-                let change =
-                    Change::replace(goal.leaving().to_vec(), free_hosts(&map, goal.leaving().len())?);
+                let hosts = free_hosts(&map, goal.leaving().len())?;
+                let mut change = Change::replace(goal.leaving().to_vec(), hosts);
                 // Two old members must remain to confirm that the leaving nodes are empty.
-                let in_turn =
-                    observation.counted_members() < goal.leaving().len() + 2 || goal.is_one_by_one();
-                Self::Plan(as_requested(if in_turn { change.one_by_one() } else { change }))
-            }
-            Remedy::OneByOne => Self::Plan(
-                Some(as_requested(Change::from(goal.clone()).one_by_one()))
-                    .filter(|change| change.goal != *goal)?,
-            ),
-            Remedy::ReplaceDead(nodes) => {
-                let named = Some(goal.joining().to_vec()).filter(|hosts| hosts.len() == nodes.len());
-                match named.or_else(|| free_hosts(&map, nodes.len())) {
-                    Some(hosts) => {
-                        Self::PlanIfGone(as_requested(Change::replace(names(nodes), hosts).gone()))
-                    }
-                    None => Self::ReplaceIfGone(names(nodes)),
+                if observation.counted_members() < goal.leaving().len() + 2 || goal.is_one_by_one() {
+                    change = change.one_by_one();
                 }
+                Self::Plan(with_requested_options(change, request))
             }
-            Remedy::RemoveDead(nodes) => Self::PlanIfGone(as_requested(Change::remove(names(nodes)).gone())),
+            Remedy::OneByOne => {
+                let change = with_requested_options(Change::from(goal.clone()).one_by_one(), request);
+                if change.goal == *goal {
+                    return None;
+                }
+                Self::Plan(change)
+            }
+            Remedy::ReplaceDead(nodes) => {
+                Self::replace_dead(name_dead_nodes(nodes, observation, request), &map, request)
+            }
+            Remedy::RemoveDead(nodes) => {
+                let change = Change::remove(name_dead_nodes(nodes, observation, request)).gone();
+                Self::PlanIfGone(with_requested_options(change, request))
+            }
             Remedy::StopEmpty(nodes) => {
                 Self::Plan(Change::remove(nodes.clone()).extra_options(goal.extra_options()))
             }
@@ -114,6 +115,21 @@ impl Cure {
             _ => return None,
         })
     }
+
+    /// Suggests the request's joining hosts if there is one for each dead node, and otherwise free hosts.
+    fn replace_dead(dead: Vec<NodeRef>, map: &HostMap<'_>, request: &Request) -> Self {
+        let joining = request.operation.joining();
+        let hosts =
+            if joining.len() == dead.len() { Some(joining.to_vec()) } else { free_hosts(map, dead.len()) };
+        let Some(hosts) = hosts else { return Self::ReplaceIfGone(dead) };
+
+        let change = Change::replace(dead, hosts).gone();
+        Self::PlanIfGone(with_requested_options(change, request))
+    }
+}
+
+fn with_requested_options(change: Change, request: &Request) -> Change {
+    change.options(request.options).extra_options(request.operation.extra_options())
 }
 
 /// Returns `count` hosts without a node. Hosts that never had one come first, because the others have old data.
@@ -131,10 +147,19 @@ pub(crate) fn name_dead_nodes(
     request: &Request,
 ) -> Vec<NodeRef> {
     let map = HostMap::new(observation, &request.inventory);
-    let is_its_own = |host: &&HostName| {
-        !request.operation.joining().contains(host)
-            && map.nodes_on(host).len() + map.removed_from(host).len() == 1
-    };
-    let host = |id| map.host_of(observation.nodes.get(id)?).filter(is_its_own);
-    nodes.iter().map(|id| host(id).map_or(NodeRef::Id(*id), |host| NodeRef::Host(host.clone()))).collect()
+    let mut names = Vec::new();
+    for id in nodes {
+        let host = observation.nodes.get(id).and_then(|node| map.host_of(node));
+        names.push(match host {
+            Some(host) if identifies_one_node(host, &map, request) => NodeRef::Host(host.clone()),
+            _ => NodeRef::Id(*id),
+        });
+    }
+    names
+}
+
+/// Returns `true` if the host has only ever had one node, and the request starts no other there.
+fn identifies_one_node(host: &HostName, map: &HostMap<'_>, request: &Request) -> bool {
+    !request.operation.joining().contains(host)
+        && map.nodes_on(host).len() + map.removed_from(host).len() == 1
 }

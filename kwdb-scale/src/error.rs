@@ -180,7 +180,9 @@ impl Error {
     /// Returns a JSON object with `kind`, `message` and `cures`, and `findings` for a refusal.
     pub fn to_json(&self) -> Value {
         let mut object = json!({ "kind": self.kind(), "message": self.to_string(), "cures": self.cures() });
-        if let (Self::Refused(refusal), Some(map)) = (self, object.as_object_mut()) {
+        if let Self::Refused(refusal) = self
+            && let Some(map) = object.as_object_mut()
+        {
             map.insert("findings".to_owned(), json!(refusal.findings));
         }
         object
@@ -214,8 +216,8 @@ impl fmt::Display for Error {
             }
             Self::OtherCluster { wanted, found, description } => write!(
                 f,
-                "it is for cluster {wanted}, and {description} leads to cluster {found}; use the configuration of its cluster, or make a \
-                 plan for this one"
+                "it is for cluster {wanted}, and {description} leads to cluster {found}; use the \
+                 configuration of its cluster, or make a plan for this one"
             ),
             Self::Consent { plan, wanted } => {
                 write!(

@@ -112,6 +112,7 @@ impl HookRunner for Runner {
                 _ => Err("it is in the plan, but no longer configured".into()),
             }
         };
+
         match tokio::time::timeout(self.deadline, AssertUnwindSafe(call).catch_unwind()).await {
             Ok(Ok(result)) => {
                 result.map_err(|e| PortError::new(PortErrorKind::Other, e.to_string()).with_source(e))

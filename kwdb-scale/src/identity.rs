@@ -101,11 +101,14 @@ impl Cluster {
     pub(crate) async fn identify_store(&self) -> Option<&Owner> {
         let store = self.0.extras.store.as_ref()?;
         if store.owner().is_none() {
-            store.set_owner(self.find_owner(&**store.shared()?).await?);
+            let shared = store.shared()?;
+            let owner = self.find_owner(shared.as_ref()).await?;
+            store.set_owner(owner);
         }
         store.owner()
     }
 
+    /// One journal of this cluster makes it the owner. Otherwise, the cluster of the newest journal is.
     async fn find_owner(&self, journals: &dyn Journals) -> Option<Owner> {
         let configured = self.configured_addresses();
         let mut own_id = None;

@@ -33,10 +33,12 @@ impl Cluster {
     pub async fn recent_history(&self) -> Result<History, Error> {
         let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
         let known = cache().clone();
+
         let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &known)
             .await
             .map_err(journals_error)?;
         let history = self.with_last_events(history).await;
+
         *cache() = history.finished().into();
         Ok(self.with_running(history).await)
     }

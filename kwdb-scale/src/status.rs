@@ -152,24 +152,7 @@ impl Cluster {
     /// Like [`status`](Self::status), for an observation that you already have.
     pub async fn status_of(&self, observation: &Observation) -> Status {
         let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
-        let mut unknown = |error: Error| status.unknown.push(format!("operations: {error}"));
-        self.check_store().await.unwrap_or_else(&mut unknown);
-        let running = self.progress().await.map_err(&mut unknown).ok().flatten();
-        let mut history = self.recent_history().await.map_err(unknown).unwrap_or_default();
-        if let Some(cluster) = observation.cluster_id.known() {
-            history = history.only(cluster);
-        }
-        let elsewhere =
-            history.operations().find(|past| running.is_none() && past.why() == Some(Why::Running));
-        if elsewhere.is_some() && self.store().is_none() {
-            status.unknown.push(format!("progress within the current step: {NOT_SHARED}"));
-        }
-        status.last = elsewhere.or(history.last()).cloned();
-        status.last_progress = match &running {
-            Some(running) => running.last_progress,
-            None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_progress),
-        };
-        status.running = running;
+        self.add_operations(&mut status, observation).await;
         status.findings = self.compare_configuration(observation, None).await;
 
         // An outage was already reported with the journals.
@@ -177,20 +160,53 @@ impl Cluster {
             && let Ok(description) = store.describe().await
         {
             status.store = description.location;
-            status
-                .findings
-                .extend(description.warning.map(|text| Finding::new("store", Severity::Warn, text)));
+            if let Some(warning) = description.warning {
+                status.findings.push(Finding::new("store", Severity::Warn, warning));
+            }
         }
 
+        status.unwatched = self.unwatched_decommission(observation).await;
+        status
+    }
+
+    /// Adds the running and the last operation. Errors go to [`Status::unknown`].
+    async fn add_operations(&self, status: &mut Status, observation: &Observation) {
+        let mut note_error = |error: Error| status.unknown.push(format!("operations: {error}"));
+        if let Err(error) = self.check_store().await {
+            note_error(error);
+        }
+        let running = self.progress().await.map_err(&mut note_error).ok().flatten();
+        let mut history = self.recent_history().await.map_err(note_error).unwrap_or_default();
+        if let Some(cluster) = observation.cluster_id.known() {
+            history = history.only(cluster);
+        }
+
+        // An operation that holds the lock, but shows no progress here, runs on another machine.
+        let elsewhere = match running {
+            Some(_) => None,
+            None => history.operations().find(|past| past.why() == Some(Why::Running)),
+        };
+        if elsewhere.is_some() && self.store().is_none() {
+            status.unknown.push(format!("progress within the current step: {NOT_SHARED}"));
+        }
+
+        status.last = elsewhere.or(history.last()).cloned();
+        status.last_progress = match &running {
+            Some(running) => running.last_progress,
+            None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_progress),
+        };
+        status.running = running;
+    }
+
+    async fn unwatched_decommission(&self, observation: &Observation) -> Option<Unwatched> {
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
         // If the lock cannot be read, assume that no operation guards these ranges.
-        if ranges > 0 && !matches!(self.ports().lock.holder().await, Ok(Some(_))) {
-            status.unwatched = Some(Unwatched {
-                nodes: observation.of_class(NodeClass::Leaving).map(|node| node.id).collect(),
-                ranges,
-            });
+        if ranges == 0 || matches!(self.ports().lock.holder().await, Ok(Some(_))) {
+            return None;
         }
-        status
+
+        let nodes = observation.of_class(NodeClass::Leaving).map(|node| node.id).collect();
+        Some(Unwatched { nodes, ranges })
     }
 }
 
@@ -199,9 +215,12 @@ impl Status {
     pub fn new(label: &str, inventory: &Inventory, obs: &Observation, policy: &Policy) -> Self {
         let mut unknown = Unknowns(Vec::new());
         unknown.value_or_note("membership", obs.membership.clone());
-        let (hosts, now) = (HostMap::new(obs, inventory), obs.server_time.known().copied());
+
+        let hosts = HostMap::new(obs, inventory);
+        let now = obs.server_time.known().copied();
         let nodes = obs.nodes.values().map(|n| node_status(n, now, &hosts, &mut unknown)).collect();
         let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
+
         Self {
             schema: "kwscale.status/v1",
             label: label.to_owned(),
@@ -232,9 +251,11 @@ impl Status {
     }
 }
 
+/// The facts that could not be read, each with the reason.
 struct Unknowns(Vec<String>);
 
 impl Unknowns {
+    /// Returns the value of a fact, or notes why it is unknown.
     fn value_or_note<T>(&mut self, what: &str, fact: Fact<T>) -> Option<T> {
         match fact {
             Fact::Known(value) => Some(value),
@@ -260,38 +281,42 @@ fn node_status(
     let mut silent = Unknowns(Vec::new());
     let unknown = if removed { &mut silent } else { unknown };
     let name = |what: &str| format!("node {}: {what}", node.id.0);
-    let leases: Fact<u64> = if node.stores.is_empty() {
-        Fact::unknown("no status row")
-    } else {
-        node.stores
-            .values()
-            .map(|s| s.status.lease_count)
-            .sum::<Option<u64>>()
-            .map_or_else(|| Fact::unknown("a lease count is NULL"), Fact::Known)
-    };
+
     let address = unknown.value_or_note(&name("address"), node.address.clone());
-    NodeStatus {
+    let expiration = node.expiration.known().copied();
+    let mut status = NodeStatus {
         id: node.id,
-        // Another node may have taken over a removed node's address.
-        host: hosts.host_of(node).filter(|_| !removed).cloned(),
+        host: hosts.host_of(node).cloned(),
         address: address.map(|a| a.to_string()),
         class: node.class,
-        down_since: node
-            .expiration
-            .known()
-            .copied()
-            .filter(|end| !removed && now.is_some_and(|now| *end <= now)),
+        down_since: expiration.filter(|end| now.is_some_and(|now| *end <= now)),
         live: unknown.value_or_note(&name("live"), node.is_live.clone()),
         available: unknown.value_or_note(&name("available"), node.is_available.clone()),
         decommissioning: unknown.value_or_note(&name("decommissioning"), node.decommissioning.clone()),
         draining: unknown.value_or_note(&name("draining"), node.draining.clone()),
         replicas: unknown.value_or_note(&name("replicas"), node.replicas.clone()),
-        // The status row of a removed node is stale.
-        leases: unknown.value_or_note(&name("leases"), leases).filter(|_| !removed),
+        leases: unknown.value_or_note(&name("leases"), lease_count(node)),
         build: unknown.value_or_note(&name("build"), node.build.clone()),
         locality: unknown.value_or_note(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
         stores: node.stores.keys().copied().collect(),
+    };
+
+    // Another node may have taken over a removed node's address, and its status row is stale.
+    if removed {
+        status.host = None;
+        status.down_since = None;
+        status.leases = None;
     }
+    status
+}
+
+fn lease_count(node: &Node) -> Fact<u64> {
+    if node.stores.is_empty() {
+        return Fact::unknown("no status row");
+    }
+
+    let total: Option<u64> = node.stores.values().map(|store| store.status.lease_count).sum();
+    total.map_or_else(|| Fact::unknown("a lease count is NULL"), Fact::Known)
 }
 
 fn range_status(health: &RangeHealth) -> RangeStatus {

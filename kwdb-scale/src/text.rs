@@ -1,7 +1,8 @@
 //! Text helpers for messages.
 
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::request::{Inventory, InventoryHost};
+use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::topology::HostName;
 
 /// Returns the goal of a plan, such as `scale-in of n4 (node 4)`.
 pub(crate) fn describe_goal(plan: &Plan) -> String {
@@ -10,21 +11,29 @@ pub(crate) fn describe_goal(plan: &Plan) -> String {
 
 /// Replaces each SQL address of a configured host in `text` with `name (address)`.
 pub(crate) fn with_host_names(text: &str, inventory: &Inventory) -> String {
-    let host = |word: &str| {
-        let at =
-            |entry: &InventoryHost| entry.sql_address.as_ref().unwrap_or(&entry.address).as_str() == word;
-        inventory.hosts.iter().find(|(_, entry)| at(entry)).map(|(name, _)| name)
-    };
-    let put = |word: &str| {
-        let (address, rest) = word.split_at(word.trim_end_matches([':', ',', ';', '.']).len());
-        host(address).map_or_else(|| word.to_owned(), |name| format!("{name} ({address}){rest}"))
-    };
-    text.split(' ').map(put).collect::<Vec<_>>().join(" ")
+    let mut words = Vec::new();
+    for word in text.split(' ') {
+        let (address, punctuation) = word.split_at(word.trim_end_matches([':', ',', ';', '.']).len());
+        words.push(match host_at_sql_address(address, inventory) {
+            Some(name) => format!("{name} ({address}){punctuation}"),
+            None => word.to_owned(),
+        });
+    }
+    words.join(" ")
+}
+
+fn host_at_sql_address<'a>(address: &str, inventory: &'a Inventory) -> Option<&'a HostName> {
+    inventory
+        .hosts
+        .iter()
+        .find(|(_, host)| host.sql_address.as_ref().unwrap_or(&host.address).as_str() == address)
+        .map(|(name, _)| name)
 }
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::topology::{Address, HostName};
+    use kwdb_scale_core::request::InventoryHost;
+    use kwdb_scale_core::topology::Address;
 
     use super::*;
 
