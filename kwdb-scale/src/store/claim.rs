@@ -31,6 +31,7 @@ impl Claim {
                 Ok(())
             }
             Some(Err(lost)) if lost.kind() == PortErrorKind::Denied => {
+                // Forget the lost lock, so that the next call tries to take it again.
                 *self.guard() = None;
                 Err(lost)
             }

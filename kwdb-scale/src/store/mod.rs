@@ -104,9 +104,15 @@ impl Journals for Store {
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
         let Some(shared) = self.shared() else { return self.local.open(id).await };
-        let is_local =
-            self.is_local(id).await || self.is_bypassed && !matches!(shared.first(id).await, Ok(Some(_)));
-        if is_local { self.local.open(id).await } else { Ok(Arc::new(Tagged(shared.open(id).await?))) }
+        if self.is_local(id).await {
+            return self.local.open(id).await;
+        }
+
+        // While the store is bypassed, it is used only for the journals that it already has.
+        if self.is_bypassed && !matches!(shared.first(id).await, Ok(Some(_))) {
+            return self.local.open(id).await;
+        }
+        Ok(Arc::new(Tagged(shared.open(id).await?)))
     }
 
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
@@ -120,6 +126,7 @@ impl Journals for Store {
 #[derive(Debug)]
 struct Lock {
     shared: Arc<dyn SharedStore>,
+    /// The lock of this machine, if the store is bypassed.
     fallback: Option<Arc<dyn OperationLock>>,
     claim: Arc<Mutex<Weak<Claim>>>,
 }
@@ -128,12 +135,14 @@ struct Lock {
 #[deny(clippy::missing_trait_methods)]
 impl OperationLock for Lock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        Ok(Box::new(Tagged(self.shared.acquire(label).await.map_err(with_way_out)?)))
+        let guard = self.shared.acquire(label).await.map_err(with_way_out)?;
+        Ok(Box::new(Tagged(guard)))
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         let Some(local) = &self.fallback else {
-            return Ok(Box::new(Tagged(self.shared.acquire_for_repair(label).await.map_err(with_way_out)?)));
+            let guard = self.shared.acquire_for_repair(label).await.map_err(with_way_out)?;
+            return Ok(Box::new(Tagged(guard)));
         };
 
         let local = local.acquire_for_repair(label).await?;
