@@ -15,12 +15,16 @@ const LONGEST_ENCODED_NAME: usize = 180;
 ///
 /// Operations are ordered by id, so the new one sorts after `older` even if the clock has stepped back.
 pub(crate) fn new_journal_id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {
-    let after = |id: &String| {
-        let time = DateTime::strptime("%Y%m%dT%H%M%S%.fZ", id.split('-').next()?).ok()?;
-        TimeZone::UTC.to_timestamp(time).ok()?.checked_add(SignedDuration::from_millis(1)).ok()
-    };
-    let time = older.iter().filter_map(after).fold(began, Timestamp::max);
+    let time = older.iter().filter_map(|id| time_just_after(id)).fold(began, Timestamp::max);
     format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, encode_name(by))
+}
+
+/// Returns the earliest time that sorts after the one in a journal id.
+fn time_just_after(id: &str) -> Option<Timestamp> {
+    let prefix = id.split('-').next()?;
+    let civil = DateTime::strptime("%Y%m%dT%H%M%S%.fZ", prefix).ok()?;
+    let time = TimeZone::UTC.to_timestamp(civil).ok()?;
+    time.checked_add(SignedDuration::from_millis(1)).ok()
 }
 
 /// Truncates an initiator's name, and replaces everything but letters, digits and `._-@`.

@@ -126,22 +126,27 @@ impl History {
     /// last.
     pub fn last(&self) -> Option<&Past> {
         let unfinished = self.newest_unfinished().ok().flatten().filter(|past| !past.is_running);
-        unfinished.or_else(|| self.operations().filter(|past| !past.is_running).max_by_key(|past| past.last))
+        unfinished.or_else(|| {
+            self.operations().filter(|past| !past.is_running).max_by_key(|past| past.last_record())
+        })
     }
 
     /// Returns all unfinished operations, newest first. An operation counts as finished if a newer one has carried out the same plan.
     pub fn unfinished(&self) -> Vec<&Past> {
         let mut list = self.not_ended();
-        list.retain(|past| {
-            !self.newer_than(&past.id).any(|entry| match entry {
-                Entry::Operation(newer) => {
-                    newer.ledger.plan.id == past.ledger.plan.id
-                        && matches!(newer.ledger.ended, Some(End::Done(_)))
-                }
-                Entry::Damaged(_) => false,
-            })
-        });
+        list.retain(|past| !self.was_carried_out_later(past));
         list
+    }
+
+    /// Returns `true` if a newer operation has completed the same plan.
+    fn was_carried_out_later(&self, past: &Past) -> bool {
+        self.newer_than(&past.id).any(|entry| match entry {
+            Entry::Operation(newer) => {
+                newer.ledger.plan.id == past.ledger.plan.id
+                    && matches!(newer.ledger.ended, Some(End::Done(_)))
+            }
+            Entry::Damaged(_) => false,
+        })
     }
 
     /// Returns the operations that did not end and may have left changes behind. Omits those that never
@@ -171,8 +176,10 @@ impl History {
     /// # Errors
     /// Returns [`Damaged`] if the journal of a newer operation cannot be read.
     pub fn undo_overlaps<'a>(&'a self, of: &'a Past) -> Result<Vec<Overlap>, &'a Damaged> {
-        let unknown = self.damaged().find(|journal| journal.id == of.id);
-        unknown.map_or_else(|| self.overlaps(&of.id, &of.ledger), Err)
+        if let Some(journal) = self.damaged().find(|journal| journal.id == of.id) {
+            return Err(journal);
+        }
+        self.overlaps(&of.id, &of.ledger)
     }
 
     /// Returns the settings that operations after `id` have changed for good.
@@ -193,6 +200,7 @@ impl History {
                 Entry::Damaged(damaged) => return Err(damaged),
                 Entry::Operation(past) => past,
             };
+
             let mut changed = ledger.undo_overlap(&newer.ledger);
             // A finished operation cannot be undone first, so the undo leaves its settings alone instead.
             for name in newer.ledger.lasting_settings() {

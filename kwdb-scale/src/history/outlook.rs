@@ -40,6 +40,12 @@ pub enum Obstacle {
     Damaged(Damaged),
 }
 
+/// The ways in which an unfinished operation can go on.
+struct Choices {
+    can_resume: bool,
+    can_undo: bool,
+}
+
 impl History {
     /// Returns the state of an operation and the possible actions. Performs no I/O.
     ///
@@ -60,7 +66,7 @@ impl History {
         match (why, &ledger.ended) {
             _ if ledger.is_outdated => outlook.cures.extend(manual_cures(ledger)),
             (Some(Why::Running), _) => outlook.cures.push(Cure::WAIT_FOR_RUNNING),
-            (Some(why), _) => self.fill_unfinished(&mut outlook, id, ledger, why, observation),
+            (Some(why), _) => return self.outlook_of_unfinished(id, ledger, why, observation),
             // It cannot be resumed, and a new plan would be refused while another operation is unfinished.
             (None, Some(End::Stopped(_))) if matches!(self.newest_unfinished(), Ok(Some(_))) => {
                 outlook.cures.push(Cure::Person("resume or undo the unfinished operation first".to_owned()));
@@ -70,83 +76,135 @@ impl History {
         outlook
     }
 
-    fn fill_unfinished(
+    fn outlook_of_unfinished(
         &self,
-        outlook: &mut Outlook,
         id: &str,
         ledger: &Ledger,
         why: Why,
         observation: Option<&Observation>,
-    ) {
+    ) -> Outlook {
         let removed = nodes_of_class(observation, NodeClass::Removed);
-        match self.overlaps(id, ledger) {
-            Ok(overlaps) => outlook
-                .obstacles
-                .extend(overlaps.into_iter().map(|overlap| Obstacle::Overlap(overlap.into()))),
-            Err(journal) => outlook.obstacles.push(Obstacle::Damaged(journal.clone())),
-        }
-        let may_undo = outlook.obstacles.is_empty();
-        let ours = &ledger.recommissionable() - &removed;
-        outlook.marked = ours.difference(&ledger.withdrawn).copied().collect();
-        let (can_resume, can_undo) = if ledger.cancel == Some(Cancel::Undo) {
+        let recommissionable = &ledger.recommissionable() - &removed;
+        let marked = recommissionable.difference(&ledger.withdrawn).copied().collect();
+
+        let mut obstacles = self.undo_obstacles(id, ledger);
+        let is_undo_safe = obstacles.is_empty();
+        let choices = if ledger.cancel == Some(Cancel::Undo) {
             // Resuming continues the undo, which cannot be reversed.
-            (may_undo, false)
+            Choices { can_resume: is_undo_safe, can_undo: false }
         } else {
-            let obstacle = match self.is_superseded(id, ledger, &removed) {
-                true => Some(Obstacle::Superseded),
-                false => recommissioned_by_others(ledger, observation).map(Obstacle::Recommissioned),
+            let obstacle = if self.is_superseded(id, ledger, &removed) {
+                Some(Obstacle::Superseded)
+            } else {
+                recommissioned_by_others(ledger, observation).map(Obstacle::Recommissioned)
             };
             // If one of its nodes was recommissioned, the operation can only be undone.
-            let is_void = why == Why::Stopped(StopReason::Recommissioned)
-                || recommissioned_by_others(ledger, observation).is_some();
-            let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
-            let changes_more = ahead.any(|step| matches!(step, Step::Mark { .. } | Step::Join { .. }));
-            let has_left = !changes_more
-                && ours.is_empty()
-                && !(ledger.stopped.is_empty() && ledger.marked.is_disjoint(&removed));
-            let restores =
-                !ledger.restorable().is_empty() || ledger.restorable_certificates().next().is_some();
-            let can_resume = !is_void && obstacle.is_none();
-            outlook.obstacles.extend(obstacle);
-            (can_resume, may_undo && (!can_resume || !has_left || restores))
+            let can_resume = obstacle.is_none() && why != Why::Stopped(StopReason::Recommissioned);
+            obstacles.extend(obstacle);
+
+            let is_undo_useful =
+                !can_resume || !is_removal_final(ledger, &removed) || has_something_to_restore(ledger);
+            Choices { can_resume, can_undo: is_undo_safe && is_undo_useful }
         };
-        let dead = &nodes_of_class(observation, NodeClass::Dead) - &BTreeSet::from_iter(ledger.plan.gone());
-        if can_resume || can_undo && why == Why::Stopped(StopReason::Recommissioned) {
-            outlook.cures.extend(manual_cures(ledger));
-        }
-        if let (Why::Stopped(reason), true) = (why, can_resume && outlook.cures.is_empty()) {
-            let names: Vec<String> = dead.iter().map(|node| ledger.plan.name_of(*node)).collect();
-            if !names.is_empty() {
-                outlook.cures.push(Cure::Person(format!("restart {}, then resume", names.join(", "))));
-            } else if !reason.is_resumable() {
-                outlook.cures.push(Cure::Person("fix the cause, then resume".to_owned()));
-            }
-        }
-        outlook.cures.extend(can_resume.then(|| Cure::Resume(id.to_owned())));
-        outlook.cures.extend(can_undo.then(|| Cure::Undo(id.to_owned())));
-        if let Some(observation) = observation.filter(|observation| {
-            can_resume && !dead.is_empty() && can_replace_dead_nodes(ledger, observation)
-        }) {
-            // All dead nodes must be replaced in one change, including those that this plan already removes.
-            let all = Vec::from_iter(&dead | &(&BTreeSet::from_iter(ledger.plan.gone()) - &removed));
-            outlook.cures.push(Cure::ReplaceIfGone(name_dead_nodes(&all, observation, &ledger.plan.request)));
+
+        let cures = list_cures(choices, id, ledger, why, observation);
+        Outlook { why: Some(why), cures, obstacles, marked }
+    }
+
+    fn undo_obstacles(&self, id: &str, ledger: &Ledger) -> Vec<Obstacle> {
+        match self.overlaps(id, ledger) {
+            Ok(overlaps) => overlaps.into_iter().map(|overlap| Obstacle::Overlap(overlap.into())).collect(),
+            Err(journal) => vec![Obstacle::Damaged(journal.clone())],
         }
     }
 
     fn is_superseded(&self, id: &str, ledger: &Ledger, removed: &BTreeSet<NodeId>) -> bool {
-        let removed_ours = |newer: &Ledger| {
-            let mut hosts = newer
-                .marked
-                .intersection(removed)
-                .filter_map(|node| newer.plan.leaving(*node)?.host.as_ref());
-            hosts.any(|host| ledger.plan.change.add.contains(host))
-        };
-        let mut newer = self.operations().take_while(|past| past.id() != id);
         // After a failure of the journal, the operation may not be in the history.
-        self.get(id).is_some()
-            && (newer.any(|past| removed_ours(past.ledger()))
-                || self.unfinished().iter().all(|past| past.id() != id))
+        if self.get(id).is_none() {
+            return false;
+        }
+
+        let mut newer = self.operations().take_while(|past| past.id() != id);
+        newer.any(|past| has_removed_node_added_by(past.ledger(), ledger, removed))
+            || self.unfinished().iter().all(|past| past.id() != id)
     }
+}
+
+/// Lists the cures for an unfinished operation. What a person must do comes first.
+fn list_cures(
+    choices: Choices,
+    id: &str,
+    ledger: &Ledger,
+    why: Why,
+    observation: Option<&Observation>,
+) -> Vec<Cure> {
+    let Choices { can_resume, can_undo } = choices;
+    let gone = BTreeSet::from_iter(ledger.plan.gone());
+    let other_dead = &nodes_of_class(observation, NodeClass::Dead) - &gone;
+
+    let mut cures = Vec::new();
+    if can_resume || (can_undo && why == Why::Stopped(StopReason::Recommissioned)) {
+        cures.extend(manual_cures(ledger));
+    }
+    if can_resume
+        && cures.is_empty()
+        && let Why::Stopped(reason) = why
+    {
+        cures.extend(default_manual_cure(ledger, reason, &other_dead));
+    }
+
+    if can_resume {
+        cures.push(Cure::Resume(id.to_owned()));
+    }
+    if can_undo {
+        cures.push(Cure::Undo(id.to_owned()));
+    }
+
+    if can_resume
+        && !other_dead.is_empty()
+        && let Some(observation) = observation
+        && can_replace_dead_nodes(ledger, observation)
+    {
+        // All dead nodes must be replaced in one change, including those that this plan already removes.
+        let not_yet_removed = &gone - &nodes_of_class(Some(observation), NodeClass::Removed);
+        let all_dead = Vec::from_iter(&other_dead | &not_yet_removed);
+        cures.push(Cure::ReplaceIfGone(name_dead_nodes(&all_dead, observation, &ledger.plan.request)));
+    }
+    cures
+}
+
+/// Returns what a person must do before resuming, for a stop that recommends nothing itself.
+fn default_manual_cure(ledger: &Ledger, reason: StopReason, dead: &BTreeSet<NodeId>) -> Option<Cure> {
+    if !dead.is_empty() {
+        let names: Vec<String> = dead.iter().map(|node| ledger.plan.name_of(*node)).collect();
+        return Some(Cure::Person(format!("restart {}, then resume", names.join(", "))));
+    }
+    if reason.is_resumable() {
+        return None;
+    }
+    Some(Cure::Person("fix the cause, then resume".to_owned()))
+}
+
+/// Returns `true` if nodes have left, none can be recommissioned, and no step ahead marks or adds another.
+fn is_removal_final(ledger: &Ledger, removed: &BTreeSet<NodeId>) -> bool {
+    let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
+    let changes_more = ahead.any(|step| matches!(step, Step::Mark { .. } | Step::Join { .. }));
+    let can_recommission = !ledger.recommissionable().is_subset(removed);
+    let some_have_left = !ledger.stopped.is_empty() || !ledger.marked.is_disjoint(removed);
+    some_have_left && !can_recommission && !changes_more
+}
+
+fn has_something_to_restore(ledger: &Ledger) -> bool {
+    !ledger.restorable().is_empty() || ledger.restorable_certificates().next().is_some()
+}
+
+/// Returns `true` if `newer` has removed a node from a host that `older` adds.
+fn has_removed_node_added_by(newer: &Ledger, older: &Ledger, removed: &BTreeSet<NodeId>) -> bool {
+    newer
+        .marked
+        .intersection(removed)
+        .filter_map(|node| newer.plan.leaving(*node)?.host.as_ref())
+        .any(|host| older.plan.change.add.contains(host))
 }
 
 fn nodes_of_class(observation: Option<&Observation>, class: NodeClass) -> BTreeSet<NodeId> {

@@ -32,14 +32,11 @@ pub enum Why {
 impl Why {
     /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
     pub(crate) fn from_ledger(ledger: &Ledger) -> Option<Self> {
+        let is_suspended =
+            ledger.suspended.is_some() && !ledger.is_suspending() && ledger.cancel != Some(Cancel::Undo);
+
         match &ledger.ended {
-            None | Some(End::Stopped(_))
-                if ledger.suspended.is_some()
-                    && !ledger.is_suspending()
-                    && ledger.cancel != Some(Cancel::Undo) =>
-            {
-                Some(Self::Suspended)
-            }
+            None | Some(End::Stopped(_)) if is_suspended => Some(Self::Suspended),
             None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
             None => Some(Self::Interrupted),
             Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),
@@ -57,11 +54,11 @@ pub struct Past {
     by: Option<String>,
     pub(super) ledger: Ledger,
     began: Timestamp,
-    pub(super) last: Timestamp,
-    pub(super) seen: Timestamp,
-    pub(super) progressed: Timestamp,
-    pub(super) ran: SignedDuration,
-    pub(super) steps: Vec<PastStep>,
+    last_record: Timestamp,
+    last_seen: Timestamp,
+    last_progress: Timestamp,
+    running_time: SignedDuration,
+    steps: Vec<PastStep>,
     resumed: Vec<Resumption>,
     pub(super) is_running: bool,
     /// The number of its records that pause, stop or undo it.
@@ -108,31 +105,25 @@ impl Past {
     /// nothing.
     pub(crate) async fn read(journals: &dyn Journals, id: &str) -> Result<Option<Self>, PortError> {
         let records = journals.open(id).await?.records().await?;
-        let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(None) };
+        let Some(first) = records.first() else { return Ok(None) };
+        let last = records.last().unwrap_or(first);
+
         let ledger = Ledger::replay(records.iter().map(|r| &r.record))
             .map_err(|e| PortError::new(PortErrorKind::Malformed, e.to_string()))?;
-        let (ran, steps) = running_time_and_steps(&ledger, &records);
-        let resumed = records.iter().filter(|r| r.record.resumes()).map(|r| Resumption {
-            at: r.at,
-            by: match &r.record {
-                Record::ResumedBy { by, .. } | Record::ResumedTo { by, .. } => Some(by.clone()),
-                _ => None,
-            },
-        });
-        let resumed = resumed.collect();
-        let (id, began, last) = (id.to_owned(), first.at, last.at);
-        let progressed = steps.iter().filter_map(|step| step.ended).max().unwrap_or(began);
+        let (running_time, steps) = running_time_and_steps(&ledger, &records);
+        let last_progress = steps.iter().filter_map(|step| step.ended).max().unwrap_or(first.at);
+
         Ok(Some(Self {
-            by: initiator_in_id(&id, &ledger.plan),
-            id,
+            id: id.to_owned(),
+            by: initiator_in_id(id, &ledger.plan),
             ledger,
-            began,
-            last,
-            seen: last,
-            progressed,
-            ran,
+            began: first.at,
+            last_record: last.at,
+            last_seen: last.at,
+            last_progress,
+            running_time,
             steps,
-            resumed,
+            resumed: records.iter().filter_map(as_resumption).collect(),
             is_running: false,
             halts: records.iter().filter(|entry| is_halt(&entry.record)).count(),
         }))
@@ -160,27 +151,27 @@ impl Past {
 
     /// Returns the time at which it ended or stopped. Returns `None` if it is running or was interrupted.
     pub fn ended(&self) -> Option<Timestamp> {
-        self.ledger.ended.as_ref().map(|_| self.last)
+        self.ledger.ended.as_ref().map(|_| self.last_record)
     }
 
     /// Returns the time of its last journal record.
     pub fn last_record(&self) -> Timestamp {
-        self.last
+        self.last_record
     }
 
     /// Returns the time of its last journal record or, for the most recent operation, of its last event.
     pub fn last_seen(&self) -> Timestamp {
-        self.seen
+        self.last_seen
     }
 
     /// Returns the time at which a step last ended or, for the most recent operation, at which data last moved. Resuming is not progress.
     pub fn last_progress(&self) -> Timestamp {
-        self.progressed
+        self.last_progress
     }
 
     /// Returns how long it ran until it was [last seen](Self::last_seen), excluding the time between a stop and a resume.
     pub fn duration(&self) -> SignedDuration {
-        self.ran
+        self.running_time
     }
 
     /// Returns its initiator, such as `ops@bastion`. Returns `None` for older journals.
@@ -208,6 +199,25 @@ impl Past {
         self.halts > earlier.halts
     }
 
+    /// Updates its times from an event at `at`, which may be newer than the journal.
+    pub(super) fn note_event(&mut self, at: Timestamp, last_progress: Option<Timestamp>) {
+        if let Some(last_progress) = last_progress {
+            self.last_progress = self.last_progress.max(last_progress);
+        }
+        if self.ledger.ended.is_some() || at <= self.last_seen {
+            return;
+        }
+
+        let unrecorded = at.duration_since(self.last_seen);
+        self.last_seen = at;
+        self.running_time = self.running_time.saturating_add(unrecorded);
+        if let Some(step) = self.steps.last_mut()
+            && step.ended.is_none()
+        {
+            step.took = step.took.saturating_add(unrecorded);
+        }
+    }
+
     pub(super) fn completion(&self) -> Completion {
         match &self.ledger.ended {
             Some(End::Done(_) | End::Undone(_)) => Completion::Over,
@@ -230,39 +240,64 @@ fn is_halt(record: &Record) -> bool {
 /// Returns an operation's running time and the times of its steps. The time between a stop and a resume is
 /// excluded.
 fn running_time_and_steps(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<PastStep>) {
-    let (mut ran, mut steps) = (SignedDuration::ZERO, Vec::new());
-    let between = |from: Timestamp, to: Timestamp| to.duration_since(from).max(SignedDuration::ZERO);
+    let mut ran = SignedDuration::ZERO;
+    let mut steps = Vec::new();
     // The start of the current step, and the operation's running time at that point.
-    let mut current = None;
-    let mut last: Option<Timestamp> = None;
+    let mut current_step = None;
+    let mut previous_at = None;
+
     for JournalRecord { at, record, .. } in records {
-        let until = match record {
-            Record::ResumedBy { seen, .. } | Record::ResumedTo { seen, .. } => *seen,
-            Record::Resumed => None,
-            _ => Some(*at),
-        };
-        if let (Some(last), Some(until)) = (last, until) {
-            ran = ran.saturating_add(between(last, until));
+        if let Some(since) = previous_at
+            && let Some(until) = ran_until(record, *at)
+        {
+            ran = ran.saturating_add(until.duration_since(since).max(SignedDuration::ZERO));
         }
-        last = Some(*at);
-        if let (Record::StepDone { step, note }, Some((began, before))) = (record, current) {
+        previous_at = Some(*at);
+
+        if let Record::StepDone { step, note } = record
+            && let Some((began, ran_before)) = current_step
+        {
             steps.push(PastStep {
                 what: ledger.plan.describe(*step),
                 began,
                 ended: Some(*at),
-                took: ran.saturating_sub(before),
+                took: ran.saturating_sub(ran_before),
                 note: Some(note.clone()),
             });
         }
         if matches!(record, Record::Admitted | Record::StepDone { .. }) {
-            current = Some((*at, ran));
+            current_step = Some((*at, ran));
         }
     }
-    if let Some((began, before)) = current.filter(|_| ledger.cursor < ledger.plan.steps.len()) {
+
+    if let Some((began, ran_before)) = current_step
+        && ledger.cursor < ledger.plan.steps.len()
+    {
         let what = ledger.plan.describe(ledger.cursor);
-        steps.push(PastStep { what, began, ended: None, took: ran.saturating_sub(before), note: None });
+        steps.push(PastStep { what, began, ended: None, took: ran.saturating_sub(ran_before), note: None });
     }
     (ran, steps)
+}
+
+/// Returns until when the operation is known to have run before a record that was written at `at`.
+fn ran_until(record: &Record, at: Timestamp) -> Option<Timestamp> {
+    match record {
+        Record::ResumedBy { seen, .. } | Record::ResumedTo { seen, .. } => *seen,
+        Record::Resumed => None,
+        _ => Some(at),
+    }
+}
+
+fn as_resumption(entry: &JournalRecord) -> Option<Resumption> {
+    if !entry.record.resumes() {
+        return None;
+    }
+
+    let by = match &entry.record {
+        Record::ResumedBy { by, .. } | Record::ResumedTo { by, .. } => Some(by.clone()),
+        _ => None,
+    };
+    Some(Resumption { at: entry.at, by })
 }
 
 /// Writes a summary: `id`, `plan`, `goal`, `by`, `began`, `resumed`, `ended`, `seconds`, `steps_done`, `steps`, `why` and `end`.
@@ -270,8 +305,18 @@ impl Serialize for Past {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Ledger { plan, cursor, ended, .. } = &self.ledger;
         let summary = serde_json::json!({
-            "id": self.id, "plan": plan.id, "goal": self.goal(), "by": self.by(), "began": self.began, "resumed": self.resumed,
-            "ended": self.ended(), "seconds": self.ran.as_secs(), "steps_done": cursor, "steps": plan.steps.len(), "why": self.why(), "end": ended,
+            "id": self.id,
+            "plan": plan.id,
+            "goal": self.goal(),
+            "by": self.by(),
+            "began": self.began,
+            "resumed": self.resumed,
+            "ended": self.ended(),
+            "seconds": self.running_time.as_secs(),
+            "steps_done": cursor,
+            "steps": plan.steps.len(),
+            "why": self.why(),
+            "end": ended,
         });
         summary.serialize(serializer)
     }

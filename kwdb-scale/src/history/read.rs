@@ -35,11 +35,13 @@ impl History {
     }
 
     /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation counts
-    /// as [unfinished](Self::unfinished). `left` are its operations that have not ended.
-    fn needs_journal(&self, id: &str, left: &[&Past]) -> bool {
-        // The id of a journal contains that of its plan.
-        left.iter()
-            .any(|past| past.id() < id && (id.contains(&past.ledger.plan.id) || !self.has_end_after(past)))
+    /// as [unfinished](Self::unfinished). `not_ended` are its operations that have not ended.
+    fn needs_journal(&self, id: &str, not_ended: &[&Past]) -> bool {
+        not_ended.iter().filter(|past| past.id() < id).any(|older| {
+            // The id of a journal contains that of its plan.
+            let has_same_plan = id.contains(&older.ledger.plan.id);
+            has_same_plan || !self.has_end_after(older)
+        })
     }
 
     /// Reads the [recent](Journals::recent) journals, and those that may have superseded an unfinished one.
@@ -50,15 +52,16 @@ impl History {
     ) -> Result<Self, PortError> {
         let recent = journals.recent(count).await?;
         let mut history = Self::read(journals, recent.clone(), known).await?;
-        let left: Vec<&Past> = history.operations().filter(|past| past.why().is_some()).collect();
-        if left.is_empty() {
+        let not_ended: Vec<&Past> = history.operations().filter(|past| past.why().is_some()).collect();
+        if not_ended.is_empty() {
             return Ok(history);
         }
 
         let mut missing = journals.list().await?;
-        missing.retain(|id| history.needs_journal(id, &left) && !recent.contains(id));
+        missing.retain(|id| history.needs_journal(id, &not_ended) && !recent.contains(id));
         if !missing.is_empty() {
-            history.0.extend(Self::read(journals, missing, known).await?.0);
+            let Self(entries) = Self::read(journals, missing, known).await?;
+            history.0.extend(entries);
             history.0.sort_by(|a, b| b.id().cmp(a.id()));
         }
         Ok(history)
@@ -77,20 +80,10 @@ impl History {
     pub(crate) fn with_last_event(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
         let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
         for entry in &mut self.0 {
-            let past = match entry {
-                Entry::Operation(past) if past.id == id => Arc::make_mut(past),
-                _ => continue,
-            };
-            if let Some(progressed) = last_progress {
-                past.progressed = past.progressed.max(progressed);
-            }
-            if past.ledger.ended.is_none() && at > past.seen {
-                let more = at.duration_since(past.seen);
-                past.seen = at;
-                past.ran = past.ran.saturating_add(more);
-                if let Some(step) = past.steps.last_mut().filter(|step| step.ended.is_none()) {
-                    step.took = step.took.saturating_add(more);
-                }
+            if let Entry::Operation(past) = entry
+                && past.id == id
+            {
+                Arc::make_mut(past).note_event(at, last_progress);
             }
         }
         self
