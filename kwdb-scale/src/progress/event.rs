@@ -104,29 +104,27 @@ impl Snapshot {
     }
 
     pub(crate) fn apply(&mut self, at: Timestamp, progress: &Progress) {
-        let has_advanced = match progress {
-            Progress::StepDone { .. } => true,
-            Progress::Replicas { left, .. } => self.replicas.is_some_and(|(before, _)| *left < before),
-            Progress::Spread { ranges, .. } => self.spread.is_some_and(|(before, _)| *ranges > before),
-            _ => false,
-        };
-        if has_advanced {
+        if self.is_advanced_by(progress) {
             self.last_progress = Some(at);
         }
+
         match progress {
             Progress::Spread { ranges, of } => self.spread = Some((*ranges, *of)),
             Progress::StepStarted { step, of, what } => {
-                (self.step, self.of, self.bytes, self.spread) = (*step, *of, None, None);
-                self.time_series_bytes = None;
-                self.is_upper_bound = false;
-                (self.doing, self.replicas, self.eta, self.waiting_for) =
-                    (Some(what.clone()), None, None, None);
+                self.step = *step;
+                self.of = *of;
+                self.doing = Some(what.clone());
+                self.clear_step_progress();
             }
             Progress::Acting { .. } => self.waiting_for = None,
             Progress::Replicas { left, of, eta, .. } => {
-                (self.replicas, self.eta) = (Some((*left, *of)), *eta);
+                self.replicas = Some((*left, *of));
+                self.eta = *eta;
             }
-            Progress::Bytes { left, of, eta } => (self.bytes, self.eta) = (Some((*left, *of)), *eta),
+            Progress::Bytes { left, of, eta } => {
+                self.bytes = Some((*left, *of));
+                self.eta = *eta;
+            }
             Progress::TimeSeriesBytes { left, of, is_upper_bound } => {
                 self.time_series_bytes = Some((*left, *of));
                 self.is_upper_bound = *is_upper_bound;
@@ -134,14 +132,49 @@ impl Snapshot {
             Progress::Waiting { waiting_for, .. } => self.waiting_for = Some(waiting_for.clone()),
             Progress::Ended { end } => {
                 self.waiting_for = None;
-                (self.end, self.ended) = (Some(end.clone()), Some(at));
+                self.end = Some(end.clone());
+                self.ended = Some(at);
             }
             Progress::WaitReason { reason } => {
-                (self.waiting_for, self.wait_reason) = (Some(reason.to_string()), Some(reason.clone()));
+                self.waiting_for = Some(reason.to_string());
+                self.wait_reason = Some(reason.clone());
             }
             _ => {}
         }
+
+        // A reason is kept only while it describes the current wait.
         self.wait_reason.take_if(|reason| self.waiting_for != Some(reason.to_string()));
+    }
+
+    /// Returns `true` if the event ends a step, or shows that data has moved.
+    fn is_advanced_by(&self, progress: &Progress) -> bool {
+        match progress {
+            Progress::StepDone { .. } => true,
+            Progress::Replicas { left, .. } => self.replicas.is_some_and(|(before, _)| *left < before),
+            Progress::Spread { ranges, .. } => self.spread.is_some_and(|(before, _)| *ranges > before),
+            _ => false,
+        }
+    }
+
+    fn clear_step_progress(&mut self) {
+        self.replicas = None;
+        self.bytes = None;
+        self.time_series_bytes = None;
+        self.is_upper_bound = false;
+        self.spread = None;
+        self.eta = None;
+        self.waiting_for = None;
+    }
+
+    fn write_bytes_and_eta(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some((bytes, _)) = self.bytes {
+            let bound = if self.is_upper_bound { "at most " } else { "" };
+            write!(f, " ({bound}{})", size(bytes))?;
+        }
+        if let Some(eta) = self.eta {
+            write!(f, ", {}", about(eta))?;
+        }
+        Ok(())
     }
 }
 
@@ -155,29 +188,30 @@ impl fmt::Display for Snapshot {
             Some(End::Stopped(stopped)) => return write!(f, ": stopped: {}", stopped.message),
             None => {}
         }
-        match (self.undoing, self.step) {
-            (true, _) => f.write_str(": being undone")?,
-            (false, 0) => f.write_str(": comparing the cluster with the plan")?,
-            (false, step) => write!(f, ": step {step} of {}", self.of)?,
+
+        if self.undoing {
+            f.write_str(": being undone")?;
+        } else if self.step == 0 {
+            f.write_str(": comparing the cluster with the plan")?;
+        } else {
+            write!(f, ": step {} of {}", self.step, self.of)?;
         }
-        match (self.replicas, &self.doing) {
-            (Some((left, of)), _) => {
-                write!(f, ", {left} of {of} replicas left")?;
-                if let Some((bytes, _)) = self.bytes.filter(|_| left > 0) {
-                    write!(f, " ({}{})", if self.is_upper_bound { "at most " } else { "" }, size(bytes))?;
-                }
-                if let Some(eta) = self.eta.filter(|_| left > 0) {
-                    write!(f, ", {}", about(eta))?;
-                }
+
+        if let Some((left, of)) = self.replicas {
+            write!(f, ", {left} of {of} replicas left")?;
+            if left > 0 {
+                self.write_bytes_and_eta(f)?;
             }
-            (None, Some(doing)) => write!(f, ", {doing}")?,
-            (None, None) => {}
+        } else if let Some(doing) = &self.doing {
+            write!(f, ", {doing}")?;
         }
+
         // Omit the reason for a normal wait if the replica counts already show it.
-        match self.waiting_for.as_ref().filter(|_| self.replicas.is_none() || self.wait_reason.is_none()) {
-            Some(what) => write!(f, ", waiting: {what}"),
-            None => Ok(()),
+        let is_wait_shown = self.replicas.is_some() && self.wait_reason.is_some();
+        if !is_wait_shown && let Some(what) = &self.waiting_for {
+            write!(f, ", waiting: {what}")?;
         }
+        Ok(())
     }
 }
 
@@ -200,17 +234,10 @@ pub enum Event {
 impl Event {
     /// Returns a JSON object with the fields of the snapshot, or those of the change and `at`.
     pub fn to_json(&self) -> Value {
-        let (mut value, at) = match self {
-            Self::Snapshot(snapshot) => (json!(snapshot), None),
-            Self::Progress { at, progress } => (json!(progress), Some(at)),
-        };
-        if let Some(map) = value.as_object_mut() {
-            match at {
-                Some(at) => map.insert("at".to_owned(), json!(at)),
-                None => map.insert("event".to_owned(), json!("snapshot")),
-            };
+        match self {
+            Self::Snapshot(snapshot) => with_field(json!(snapshot), "event", json!("snapshot")),
+            Self::Progress { at, progress } => with_field(json!(progress), "at", json!(at)),
         }
-        value
     }
 
     /// Parses the output of [`to_json`](Self::to_json).
@@ -224,6 +251,13 @@ impl Event {
         let at = serde_json::from_value(value.get("at").cloned().unwrap_or_default())?;
         Ok(Self::Progress { at, progress: serde_json::from_value(value)? })
     }
+}
+
+fn with_field(mut object: Value, name: &str, value: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert(name.to_owned(), value);
+    }
+    object
 }
 
 /// Writes [`to_json`](Event::to_json).

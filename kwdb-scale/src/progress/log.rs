@@ -33,6 +33,7 @@ pub(crate) async fn record(
         Ok(Err(error)) => return tracing::warn!(%error, "other processes cannot follow this operation"),
         Err(_) => return,
     };
+
     while let Some(event) = events.recv().await {
         let written = spawn_blocking(move || {
             writer.write(&event);
@@ -59,6 +60,7 @@ impl Writer {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let part = directory.join(format!("{FILE_NAME}.part"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+
         // Lock before the rename, so that no reader sees the file unlocked.
         file.try_lock()?;
         let mut writer = Self { file, length: 0, snapshot: beginning };
@@ -67,6 +69,7 @@ impl Writer {
         Ok(writer)
     }
 
+    /// Empties the log, and writes the current snapshot as its first line.
     fn restart(&mut self) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.seek(SeekFrom::Start(0))?;
@@ -86,8 +89,9 @@ impl Writer {
             Event::Snapshot(snapshot) => self.snapshot = snapshot.clone(),
             Event::Progress { at, progress } => self.snapshot.apply(*at, progress),
         }
-        let begun = if self.length < LONGEST_LOG { Ok(()) } else { self.restart() };
-        if begun.and_then(|()| self.append_line(event)).is_err() {
+
+        let restarted = if self.length < LONGEST_LOG { Ok(()) } else { self.restart() };
+        if restarted.and_then(|()| self.append_line(event)).is_err() {
             // The disk may be full, and a partial line may have been written. Make the next write restart the
             // file.
             self.length = LONGEST_LOG;
@@ -145,12 +149,14 @@ impl Reader {
 
     /// Returns the events that were written since the last call.
     fn read(&mut self) -> io::Result<Vec<Event>> {
+        // A shorter file means that the writer has restarted the log.
         if self.file.metadata()?.len() < self.offset {
             self.offset = 0;
             self.partial_line.clear();
         }
         self.file.seek(SeekFrom::Start(self.offset))?;
         self.offset += self.file.read_to_end(&mut self.partial_line)? as u64;
+
         let complete_length =
             self.partial_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         let lines: Vec<u8> = self.partial_line.drain(..complete_length).collect();
@@ -253,7 +259,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         writer.write(&step(3));
-        let (long, mut most) = ("x".repeat(9_000), 0);
+        let long = "x".repeat(9_000);
+        let mut most = 0;
         for _ in 0..300 {
             writer.write(&note(&long));
             most = most.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
@@ -270,7 +277,8 @@ mod tests {
     #[tokio::test]
     async fn recording_creates_a_missing_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (directory, (sender, events)) = (dir.path().join("new"), mpsc::unbounded_channel());
+        let directory = dir.path().join("new");
+        let (sender, events) = mpsc::unbounded_channel();
         sender.send(step(2)).unwrap();
         drop(sender);
         record(directory.clone(), beginning(), events).await;

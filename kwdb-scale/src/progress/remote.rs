@@ -13,6 +13,8 @@ use super::replay::{self, Source};
 
 /// Number of events between two snapshots. The store keeps 1,000 lines, which must include a snapshot.
 const BETWEEN_SNAPSHOTS: usize = 250;
+/// Maximum number of lines that wait for a store that is down.
+const MOST_PENDING_LINES: usize = 4 * BETWEEN_SNAPSHOTS;
 /// Pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -59,7 +61,9 @@ pub(crate) async fn record(
             }
             lines.push(to_line(&event));
         }
-        lines.drain(..lines.len().saturating_sub(4 * BETWEEN_SNAPSHOTS));
+
+        let excess = lines.len().saturating_sub(MOST_PENDING_LINES);
+        lines.drain(..excess);
     }
 }
 
@@ -84,9 +88,19 @@ impl Reader {
 
     async fn read(&mut self) -> Result<Vec<Event>, PortError> {
         let lines = self.store.events(self.last_line).await?;
-        self.last_line = lines.last().map_or(self.last_line, |(number, _)| *number);
+        if let Some((number, _)) = lines.last() {
+            self.last_line = *number;
+        }
+
         let parse = |(_, line): &(u64, String)| Event::from_json(serde_json::from_str(line).ok()?).ok();
         Ok(lines.iter().filter_map(parse).collect())
+    }
+
+    /// Returns the new events, and `true` if the operation was running before they were read.
+    async fn try_poll(&mut self) -> Result<(Vec<Event>, bool), PortError> {
+        let is_running = self.store.is_running().await?;
+        let events = self.read().await?;
+        Ok((events, is_running))
     }
 
     /// Returns the events of a running operation, or none.
@@ -111,18 +125,17 @@ impl Reader {
 
 impl Source for Reader {
     async fn poll(&mut self) -> (Vec<Event>, bool) {
-        let polled = async { Ok::<_, PortError>((self.store.is_running().await?, self.read().await?)) };
-        match polled.await {
-            Ok((is_running, events)) if self.failing_since.take().is_none() => (events, is_running),
-            Ok((_, events)) => {
-                // The holder's lease may have expired in the outage. Give it time to renew.
-                sleep(2 * RETRY_PAUSE).await;
-                (events, true)
-            }
-            Err(_) => {
-                sleep(RETRY_PAUSE).await;
-                (Vec::new(), self.failing_since.get_or_insert_with(Instant::now).elapsed() < self.patience)
-            }
+        let Ok((events, is_running)) = self.try_poll().await else {
+            sleep(RETRY_PAUSE).await;
+            let outage = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+            return (Vec::new(), outage < self.patience);
+        };
+
+        if self.failing_since.take().is_some() {
+            // The holder's lease may have expired in the outage. Give it time to renew.
+            sleep(2 * RETRY_PAUSE).await;
+            return (events, true);
         }
+        (events, is_running)
     }
 }

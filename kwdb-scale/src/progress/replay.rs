@@ -11,6 +11,9 @@ use super::event::{Event, Events, Snapshot};
 /// The interval at which a follower polls for new events.
 const POLL: Duration = Duration::from_millis(200);
 
+/// Identifies one run of an operation: the id of its journal, and the time of its start or resumption.
+type RunId = (String, Timestamp);
+
 /// An event log that is being followed.
 pub(super) trait Source: Send + 'static {
     /// Returns the new events, and `true` if more may come. That must be checked before the events are read,
@@ -40,39 +43,54 @@ pub(super) fn running_snapshot(events: Vec<Event>) -> Option<Snapshot> {
 }
 
 /// Spawns a task that forwards the last run in `events`, and then those of `source` until that run ends.
-pub(super) fn follow(events: Vec<Event>, mut source: impl Source) -> Option<Events> {
-    let run_of = |event: &Event| match event {
-        Event::Snapshot(snapshot) => Some((snapshot.id.clone(), snapshot.since)),
-        Event::Progress { .. } => None,
-    };
-    let run = events.iter().rev().find_map(run_of);
-    let mut events = events.into_iter().skip_while(|event| run_of(event) != run);
+pub(super) fn follow(events: Vec<Event>, source: impl Source) -> Option<Events> {
+    let run = events.iter().rev().find_map(run_id);
+    let mut events = events.into_iter().skip_while(|event| run_id(event) != run);
     let Some(Event::Snapshot(first)) = events.next() else { return None };
+
     // If the log was truncated during a step, its `StepStarted` event is gone, so recreate it.
     let step = first.doing.clone().map(|what| Event::Progress {
         at: first.since,
         progress: Progress::StepStarted { step: first.step, of: first.of, what },
     });
-    let mut pending: Vec<Event> = step.into_iter().chain(events).collect();
+    let pending = step.into_iter().chain(events).collect();
+
     let (sender, rest) = mpsc::unbounded_channel();
-    tokio::spawn(async move {
-        loop {
-            let (new, is_running) = source.poll().await;
-            for event in pending.drain(..).chain(new) {
-                let is_last = match &event {
-                    Event::Snapshot(_) if run_of(&event) == run => continue,
-                    Event::Snapshot(_) => return,
-                    Event::Progress { progress, .. } => matches!(progress, Progress::Ended { .. }),
-                };
-                if sender.send(event).is_err() || is_last {
-                    return;
-                }
-            }
-            if !is_running || sender.is_closed() {
+    tokio::spawn(forward_run(run, pending, source, sender));
+    Some(Events { first: Some(Event::Snapshot(first)), rest })
+}
+
+/// Sends the changes in `pending` and then those of `source`, until the run ends or nobody listens.
+async fn forward_run(
+    run: Option<RunId>,
+    mut pending: Vec<Event>,
+    mut source: impl Source,
+    sender: mpsc::UnboundedSender<Event>,
+) {
+    loop {
+        let (new, is_running) = source.poll().await;
+        for event in pending.drain(..).chain(new) {
+            let is_last = match &event {
+                Event::Snapshot(_) if run_id(&event) == run => continue,
+                // Another run has begun.
+                Event::Snapshot(_) => return,
+                Event::Progress { progress, .. } => matches!(progress, Progress::Ended { .. }),
+            };
+            if sender.send(event).is_err() || is_last {
                 return;
             }
-            tokio::time::sleep(POLL).await;
         }
-    });
-    Some(Events { first: Some(Event::Snapshot(first)), rest })
+
+        if !is_running || sender.is_closed() {
+            return;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn run_id(event: &Event) -> Option<RunId> {
+    match event {
+        Event::Snapshot(snapshot) => Some((snapshot.id.clone(), snapshot.since)),
+        Event::Progress { .. } => None,
+    }
 }

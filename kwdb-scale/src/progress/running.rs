@@ -73,6 +73,7 @@ impl SharedRun {
     pub(crate) fn publish(&self, at: Timestamp, progress: Progress) {
         let mut live = self.live();
         live.snapshot.apply(at, &progress);
+
         let event = Event::Progress { at, progress };
         if let Some(backlog) = &mut live.backlog {
             backlog.events.push(event.clone());
@@ -80,6 +81,7 @@ impl SharedRun {
                 live.backlog = None;
             }
         }
+
         live.listeners.retain(|listener| listener.send(event.clone()).is_ok());
         live.record(&event);
     }
