@@ -1,18 +1,19 @@
 //! Passes the configuration to the checks that compare it with the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::details::{Configuration, ConfiguredHost, Details};
+use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::request::{Goal, Options, Request};
+use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 
 use crate::cluster::Cluster;
-use crate::spec::Reach;
+use crate::spec::{Reach, Resolved};
 
 /// The deadline for resolving one name.
 const DNS_DEADLINE: Duration = Duration::from_secs(2);
@@ -30,15 +31,15 @@ impl Cluster {
         if let Some(request) = request {
             return check_configuration(observation, &self.details(observation).await, request);
         }
+
         let mut details = Details::default();
         details.configuration = self.configuration(observation).await;
         details.paused_by = self.paused_by(observation).await;
+
+        // The checks need a request, so use one that concerns no host.
         let operation = Goal::ScaleOut { hosts: Vec::new() };
-        check_configuration(
-            observation,
-            &details,
-            &Request { operation, inventory: self.inventory(), options: Options::default() },
-        )
+        let request = Request { operation, inventory: self.inventory(), options: Options::default() };
+        check_configuration(observation, &details, &request)
     }
 
     /// Returns the configuration with its names resolved. Empty for a simulation.
@@ -46,61 +47,78 @@ impl Cluster {
         let mut config = Configuration::default();
         let Some(real) = self.0.access.real() else { return config };
         let spec = &real.resolved;
+
         config.missing_hooks.extend(spec.hooks.iter().flat_map(|hooks| hooks.missing()));
         config.client_certificates = real
             .client_certificates()
             .map(|own| (own.common_name.unwrap_or(own.subject), own.not_after))
             .collect();
         for host in &spec.hosts {
-            let mut configured = ConfiguredHost::default();
-            configured.is_local = matches!(spec.reach.get(&host.name), Some(Reach::Local));
-            configured.uses_deploy_script = spec.deploy.iter().any(|deploy| deploy.name == host.name);
-            configured.sql_listen_address = host.sql_addr.clone().or_else(|| host.listen_addr.clone());
-            configured.listen_address.clone_from(&host.listen_addr);
-            configured.stores = host.stores.iter().map(|store| store.path.clone()).collect();
-            configured.ts_stores.clone_from(&host.ts_store);
-            configured.locality.clone_from(&host.locality);
-            if spec.names_owner.contains(&host.name) && !host.owner.is_service() {
-                let members =
-                    observation.of_class(NodeClass::Member).filter_map(|node| node.address.known().cloned());
-                let mode = observation.start_mode().known().cloned().unwrap_or(StartMode::MultiReplica);
-                let line = host.start(
-                    &mode,
-                    &Vec::from_iter(members.take(5)),
-                    observation.version().known().copied(),
-                );
-                configured.start_command =
-                    Some(line.map_or_else(|_| "kwbase start".to_owned(), |line| line.text()));
-            }
-            config.hosts.insert(host.name.clone(), configured);
+            config.hosts.insert(host.name.clone(), configured_host(host, spec, observation));
         }
         if spec.names_seeds {
             config.seeds.clone_from(&spec.seeds);
         }
+
         let inventory = self.inventory();
         // DNS is needed only to match explicit seeds, or hosts without a known node, with the nodes'
         // addresses.
         if spec.names_seeds || HostMap::new(observation, &inventory).free_hosts().next().is_some() {
-            let hosts =
-                inventory.hosts.values().flat_map(|host| [Some(&host.address), host.sql_address.as_ref()]);
-            let nodes =
-                observation.nodes.values().flat_map(|node| [node.address.known(), node.sql_address.known()]);
-            let names = hosts.chain(nodes).flatten().chain(&config.seeds).map(Address::host);
-            let names: BTreeSet<&str> = names.filter(|name| name.parse::<IpAddr>().is_err()).collect();
-            config.resolved =
-                join_all(names.into_iter().map(async |name| (name.to_owned(), resolve(name).await)))
-                    .await
-                    .into_iter()
-                    .collect();
+            config.resolved = resolve_all_names(&inventory, observation, &config.seeds).await;
         }
         config
     }
 }
 
+fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation) -> ConfiguredHost {
+    let mut configured = ConfiguredHost::default();
+    configured.is_local = matches!(spec.reach.get(&host.name), Some(Reach::Local));
+    configured.uses_deploy_script = spec.deploy.iter().any(|deploy| deploy.name == host.name);
+    configured.sql_listen_address = host.sql_addr.clone().or_else(|| host.listen_addr.clone());
+    configured.listen_address.clone_from(&host.listen_addr);
+    configured.stores = host.stores.iter().map(|store| store.path.clone()).collect();
+    configured.ts_stores.clone_from(&host.ts_store);
+    configured.locality.clone_from(&host.locality);
+
+    if spec.names_owner.contains(&host.name) && !host.owner.is_service() {
+        configured.start_command = Some(start_command(host, observation));
+    }
+    configured
+}
+
+/// Returns the command line that starts a node on the host, and joins it to up to five members.
+fn start_command(host: &KwbaseHost, observation: &Observation) -> String {
+    let members = observation.of_class(NodeClass::Member).filter_map(|node| node.address.known().cloned());
+    let join = Vec::from_iter(members.take(5));
+    let mode = observation.start_mode().known().cloned().unwrap_or(StartMode::MultiReplica);
+    let version = observation.version().known().copied();
+
+    match host.start(&mode, &join, version) {
+        Ok(line) => line.text(),
+        Err(_) => "kwbase start".to_owned(),
+    }
+}
+
+/// Looks up the DNS names in the addresses of the hosts, nodes and seeds.
+async fn resolve_all_names(
+    inventory: &Inventory,
+    observation: &Observation,
+    seeds: &[Address],
+) -> BTreeMap<String, BTreeSet<IpAddr>> {
+    let hosts = inventory.hosts.values().flat_map(|host| [Some(&host.address), host.sql_address.as_ref()]);
+    let nodes = observation.nodes.values().flat_map(|node| [node.address.known(), node.sql_address.known()]);
+    let names = hosts.chain(nodes).flatten().chain(seeds).map(Address::host);
+    let names: BTreeSet<&str> = names.filter(|name| name.parse::<IpAddr>().is_err()).collect();
+
+    let lookups = join_all(names.into_iter().map(async |name| (name.to_owned(), resolve(name).await)));
+    lookups.await.into_iter().collect()
+}
+
 /// Returns the IP addresses of a name, or none if it cannot be resolved.
 pub(crate) async fn resolve(name: &str) -> BTreeSet<IpAddr> {
     let found = tokio::time::timeout(DNS_DEADLINE, tokio::net::lookup_host((name, 0))).await;
-    found.into_iter().flatten().flatten().map(|at| at.ip().to_canonical()).collect()
+    let Ok(Ok(addresses)) = found else { return BTreeSet::new() };
+    addresses.map(|address| address.ip().to_canonical()).collect()
 }
 
 #[cfg(test)]

@@ -19,21 +19,22 @@ impl Cluster {
         observation: &Observation,
         request: &Request,
     ) -> Error {
-        let is_back = |cure: &Cure| matches!(cure, Cure::Recommission(_));
-        let takes_back = refusal.cures.iter().any(is_back);
+        let is_recommission = |cure: &Cure| matches!(cure, Cure::Recommission(_));
+        let advises_recommission = refusal.cures.iter().any(is_recommission);
+
         match self.first_cure(observation).await {
-            Some((wait @ Cure::Wait(_), _)) if takes_back => {
-                refusal.cures.retain(|cure| !is_back(cure));
+            Some((wait @ Cure::Wait(_), _)) if advises_recommission => {
+                refusal.cures.retain(|cure| !is_recommission(cure));
                 refusal.cures.push(wait);
             }
             Some((first @ (Cure::Resume(_) | Cure::Undo(_)), starting)) => {
-                let joins = starting.iter().any(|host| request.operation.joining().contains(host));
-                if joins {
+                let adds_same_host = starting.iter().any(|host| request.operation.joining().contains(host));
+                if adds_same_host {
                     // Do not advise removing the host's files or process: they belong to the unfinished
                     // operation.
                     refusal.cures.retain(|cure| !matches!(cure, Cure::Person(_)));
                 }
-                if joins || takes_back {
+                if adds_same_host || advises_recommission {
                     refusal.cures.insert(0, first);
                 }
             }
@@ -47,17 +48,23 @@ impl Cluster {
         if matches!(self.progress().await, Ok(Some(_))) {
             return Some((Cure::WAIT_FOR_RUNNING, Vec::new()));
         }
+
         let history = self.recent_history().await.ok()?.only(observation.cluster_id.known()?);
         let past = history.newest_unfinished().ok()??;
         let ledger = past.ledger();
+
         let is_leaving =
             |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.class == NodeClass::Leaving);
         let starting: Vec<HostName> =
             ledger.started.iter().filter(|host| !ledger.joined.contains_key(*host)).cloned().collect();
-        if past.why() != Some(Why::Running) && starting.is_empty() && !ledger.marked.iter().any(is_leaving) {
+        let comes_first =
+            past.why() == Some(Why::Running) || !starting.is_empty() || ledger.marked.iter().any(is_leaving);
+        if !comes_first {
             return None;
         }
+
         let mut cures = history.outlook(past, Some(observation)).cures.into_iter();
-        Some((cures.find(|cure| matches!(cure, Cure::Wait(_) | Cure::Resume(_) | Cure::Undo(_)))?, starting))
+        let first = cures.find(|cure| matches!(cure, Cure::Wait(_) | Cure::Resume(_) | Cure::Undo(_)))?;
+        Some((first, starting))
     }
 }

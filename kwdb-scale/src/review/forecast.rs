@@ -27,7 +27,8 @@ impl Cluster {
     pub(crate) async fn estimate_cost(&self, observation: &Observation, plan: &Plan) -> Forecast {
         let mut measured = Measured::by(self.recent_removals(&plan.cluster_id).await);
         self.measure_data(observation, plan, &mut measured).await;
-        forecast(observation, plan, Some(&measured.with_clock(self.server_clock_speed(observation).await)))
+        let clock_speed = self.server_clock_speed(observation).await;
+        forecast(observation, plan, Some(&measured.with_clock(clock_speed)))
     }
 
     /// Records the sizes that the cluster reports within [`MEASURING_DEADLINE`].
@@ -50,6 +51,7 @@ impl Cluster {
     async fn recent_removals(&self, cluster: &ClusterId) -> Vec<Former> {
         let journals = &self.0.journals;
         let ids = journals.recent(RECENT_JOURNALS).await.unwrap_or_default();
+
         let mut found = Vec::new();
         for id in ids.iter().rev().take(RECENT_JOURNALS) {
             let Ok(journal) = journals.open(id).await else { continue };
@@ -64,10 +66,11 @@ impl Cluster {
     async fn server_clock_speed(&self, observation: &Observation) -> f64 {
         let ports = self.ports();
         let clock = &ports.clock;
-        match &observation.server_time {
-            Fact::Known(theirs) if clock.now().duration_since(*theirs).abs() > LARGEST_CLOCK_OFFSET => {}
-            _ => return 1.0,
+        let Fact::Known(server_time) = &observation.server_time else { return 1.0 };
+        if clock.now().duration_since(*server_time).abs() <= LARGEST_CLOCK_OFFSET {
+            return 1.0;
         }
+
         let read_clocks = async || {
             let answer = ports.facts.fetch(&observation.gateway, &Query::Cluster).await;
             answer.ok().map(|answer| (clock.now(), answer.server_time))
@@ -75,6 +78,7 @@ impl Cluster {
         let Some((ours, theirs)) = read_clocks().await else { return 1.0 };
         clock.sleep_until(ours.checked_add(CLOCK_SAMPLE_INTERVAL).unwrap_or(ours)).await;
         let Some((ours_now, theirs_now)) = read_clocks().await else { return 1.0 };
+
         let speed =
             theirs_now.duration_since(theirs).as_secs_f64() / ours_now.duration_since(ours).as_secs_f64();
         // Network latency distorts the measurement, so treat a speed near 1 as exactly 1.

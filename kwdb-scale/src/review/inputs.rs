@@ -59,11 +59,13 @@ impl Cluster {
         let (change, _) = resolve(observation, request);
         let leaving = change.remove.into_iter().collect();
         let gateways = gateways(observation, request, &leaving);
+
         // The checks test stopping a node with the ports that an operation would use. An error in creating
         // them can be ignored, because observing has already reported it.
-        let ports = match leaving.is_empty() || gateways.is_empty() || request.operation.is_gone() {
-            true => self.ports(),
-            false => self.acting(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()),
+        let ports = if leaving.is_empty() || gateways.is_empty() || request.operation.is_gone() {
+            self.ports()
+        } else {
+            self.acting(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
         };
 
         // Checks ask how a removed node ended only to decide whether its data may be deleted.
@@ -91,7 +93,8 @@ impl Cluster {
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         // If the journals cannot be read, assume that a removed node died and was not stopped by an
         // operation. That is the safe assumption.
-        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed)
+        if has_removed
+            && let Some(cluster) = observation.cluster_id.known()
             && let Ok(history) = self.history_of(cluster).await
         {
             details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
@@ -100,8 +103,11 @@ impl Cluster {
 
     /// Returns the id of the operation whose pause has switched balancing off.
     pub(super) async fn paused_by(&self, observation: &Observation) -> Option<String> {
-        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
-        threshold.filter(|value| !is_default(REBALANCE_THRESHOLD, value, None))?;
+        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten()?;
+        if is_default(REBALANCE_THRESHOLD, threshold, None) {
+            return None;
+        }
+
         let history = self.recent_history().await.ok()?.only(observation.cluster_id.known()?);
         let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
         history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned())
@@ -113,22 +119,22 @@ impl Cluster {
         observation: &Observation,
         request: &Request,
     ) -> Vec<Finding> {
-        let (mut findings, deadline) = (Vec::new(), self.0.access.observe_deadline());
-        let late = || {
-            vec![Finding::new(
-                "custom-check",
-                Severity::Refuse,
-                format!("a check of this program did not finish within {deadline:?}"),
-            )]
-        };
+        let deadline = self.0.access.observe_deadline();
+
+        let mut findings = Vec::new();
         for check in &self.0.extras.checks {
-            findings.extend(
-                tokio::time::timeout(deadline, check(observation, request)).await.unwrap_or_else(|_| late()),
-            );
+            match tokio::time::timeout(deadline, check(observation, request)).await {
+                Ok(found) => findings.extend(found),
+                Err(_) => {
+                    let message = format!("a check of this program did not finish within {deadline:?}");
+                    findings.push(Finding::new("custom-check", Severity::Refuse, message));
+                }
+            }
         }
         findings
     }
 
+    /// Turns the warnings of the checks that the caller has named into refusals.
     pub(crate) fn escalate_warnings(&self, findings: &mut [Finding]) {
         for finding in findings {
             if finding.severity == Severity::Warn && self.0.extras.refuse.contains(&finding.check) {

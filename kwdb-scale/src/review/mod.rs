@@ -91,8 +91,12 @@ impl Cluster {
     /// but the configuration does not allow making them.
     pub async fn review<'a>(&self, change: impl Into<ReviewRequest<'a>>) -> Result<Review, Error> {
         let ReviewRequest { change, patience, on_wait } = change.into();
-        let mut review = self.review_within(&self.request_for(change)?, patience, on_wait).await?;
-        if let Some(plan) = review.plan.as_ref().filter(|plan| !plan.is_empty()) {
+        let request = self.request_for(change)?;
+        let mut review = self.review_within(&request, patience, on_wait).await?;
+
+        if let Some(plan) = &review.plan
+            && !plan.is_empty()
+        {
             review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
             if !plan.gone().is_empty() {
                 // Observe again, because the review's observation assumes that these operations are already
@@ -100,6 +104,7 @@ impl Cluster {
                 review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
             }
         }
+
         review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
         Ok(review)
     }
@@ -121,7 +126,8 @@ impl Cluster {
     /// # Errors
     /// See [`plan`](Self::plan).
     pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
-        self.review_within(&self.request_for(change.into())?, patience, |_| {}).await?.into_plan()
+        let request = self.request_for(change.into())?;
+        self.review_within(&request, patience, |_| {}).await?.into_plan()
     }
 
     /// Adds the configuration to a change.
@@ -130,6 +136,7 @@ impl Cluster {
         let mut extra = goal.extra_options();
         extra.hooks = self.configured_hooks();
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
+
         if !request.options.certificates.is_present() {
             self.0.access.may_certify(request.operation.joining())?;
         }
@@ -141,8 +148,11 @@ impl Cluster {
         if !request.operation.extra_options().unlisted_gone {
             return self.observe_with(Some(request)).await;
         }
+
         // If unlisted nodes are dead, the request becomes a removal of dead nodes, which needs other facts.
-        self.observe_with(Some(&for_observation(request, &self.observe().await?))).await
+        let observation = self.observe().await?;
+        let request = for_observation(request, &observation);
+        self.observe_with(Some(&request)).await
     }
 
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
@@ -162,6 +172,7 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
+
         let request = request.clone();
         Ok(Review {
             request,
@@ -187,7 +198,8 @@ impl Cluster {
             Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| Plan(plan)),
             Err(refusal) => {
                 let cures = |finding: &Finding| Cure::of_assessed(assessment, finding, observation, request);
-                Err(self.refusal_error(Refusal::new(refusal.findings, cures), observation, request).await)
+                let refusal = Refusal::new(refusal.findings, cures);
+                Err(self.refusal_error(refusal, observation, request).await)
             }
         }
     }

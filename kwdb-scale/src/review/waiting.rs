@@ -26,12 +26,15 @@ impl Cluster {
     ) -> Result<Review, Error> {
         let clock = self.ports().clock;
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
+
         loop {
             let review = self.review_once(request).await?;
             let mut refusals: Vec<Finding> = review.assessment.refusals().cloned().collect();
             if refusals.is_empty() || !refusals.iter().all(Finding::may_pass) || clock.now() >= until {
                 return Ok(review);
             }
+
+            // A full review runs commands on hosts, so poll with SQL alone until these refusals clear.
             while !refusals.is_empty() && clock.now() < until {
                 waiting(&refusals);
                 self.pause_between_polls(&*clock, until).await;
@@ -54,6 +57,7 @@ impl Cluster {
         let observing =
             tokio::time::timeout(self.0.access.observe_deadline(), observe(&*facts, None, &options));
         let Ok(Ok(observation)) = observing.await else { return Vec::new() };
+
         let still_applies =
             |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
         assess_with(&observation, &Details::default(), request, self.policy())
