@@ -45,19 +45,24 @@ impl Cluster {
     /// See [`progress`](Self::progress). Also returns [`Error::Port`] if the operation runs on a machine that
     /// shares only a custom lock with this one.
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
-        let local =
-            || self.open_event_log()?.map_or(Ok(None), Reader::follow).map_err(|e| self.event_log_error(&e));
         if let Some(store) = self.store() {
             // Wait for a store that is down as long as the operation does.
             let patience = self.policy().stall_after.unsigned_abs().saturating_add(OUTAGE_NOTICED);
-            return self.shared_or_local(remote::Reader::new(store).follow(patience).await, local);
+            let shared = remote::Reader::new(store).follow(patience).await;
+            return self.shared_or_local(shared, || self.follow_locally());
         }
-        let events = local()?;
+
+        let events = self.follow_locally()?;
         if events.is_none() && self.runs_out_of_sight().await {
             let error = PortError::new(PortErrorKind::Unsupported, NOT_SHARED);
             return Err(Error::port("the operation cannot be followed", error));
         }
         Ok(events)
+    }
+
+    fn follow_locally(&self) -> Result<Option<Events>, Error> {
+        let Some(reader) = self.open_event_log()? else { return Ok(None) };
+        reader.follow().map_err(|e| self.event_log_error(&e))
     }
 
     /// Prefers the store, because an operation of this machine may have lost the lock.

@@ -1,7 +1,6 @@
 //! A running operation and its result.
 
 use std::fmt;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
@@ -198,22 +197,29 @@ impl Operation {
             last_progress: Some(progressed),
             ..Snapshot::new(id, &ledger.plan, began, clock.now())
         };
+
         let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
-        tracing::info!(parent: &span, operation = %snapshot.id, goal = %snapshot.goal, by = snapshot.by, %began, "an operation runs");
+        tracing::info!(
+            parent: &span,
+            operation = %snapshot.id,
+            goal = %snapshot.goal,
+            by = snapshot.by,
+            %began,
+            "an operation runs"
+        );
+
         let mut recorders = Vec::new();
-        let mut channel = || {
-            let (sender, events) = mpsc::unbounded_channel();
-            recorders.push(sender);
-            events
-        };
-        let local_log = cluster.journal_directory().map(Path::to_owned).map(|directory| {
-            pause_request::remove_request_file(&directory);
-            tokio::spawn(progress::record(directory, snapshot.clone(), channel()))
+        let local_log = cluster.journal_directory().map(|directory| {
+            // A request to pause that is still there was meant for an earlier run.
+            pause_request::remove_request_file(directory);
+            let events = add_recorder(&mut recorders);
+            tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
         });
-        let shared_log = cluster
-            .store()
-            .cloned()
-            .map(|store| tokio::spawn(progress::remote::record(store, snapshot.clone(), channel())));
+        let shared_log = cluster.store().map(|store| {
+            let events = add_recorder(&mut recorders);
+            tokio::spawn(progress::remote::record(store.clone(), snapshot.clone(), events))
+        });
+
         let (end, ended) = watch::channel(None);
         let shared = Arc::new(SharedRun {
             live: Mutex::new(LiveProgress {
@@ -229,6 +235,7 @@ impl Operation {
             task: Mutex::default(),
             is_undo,
         });
+
         let task = Task {
             operation,
             lock,
@@ -260,8 +267,10 @@ impl Operation {
         let end = End::Done(Vec::new());
         let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
         snapshot.apply(now, &Progress::Ended { end: end.clone() });
+
         let mut ledger = Ledger::new(plan);
         ledger.ended = Some(end.clone());
+
         let (_, ended) = watch::channel(Some(end));
         let live = Mutex::new(LiveProgress {
             snapshot,
@@ -308,10 +317,13 @@ impl Operation {
         let first = match live.backlog.take() {
             None => live.snapshot.clone(),
             Some(backlog) => {
-                backlog.events.into_iter().for_each(|event| drop(sender.send(event)));
+                for event in backlog.events {
+                    let _ = sender.send(event);
+                }
                 backlog.beginning
             }
         };
+
         if live.snapshot.end.is_none() {
             live.listeners.push(sender);
         }
@@ -444,10 +456,12 @@ impl Operation {
     pub async fn undo(&self) -> Result<Proof, Stopped> {
         let was_running = self.ask_to_undo();
         let end = self.await_end().await;
-        let has_begun = self.ledger().cancel == Some(Cancel::Undo) && was_running;
+        let undo_has_begun = self.ledger().cancel == Some(Cancel::Undo) && was_running;
+
         match end {
             End::Undone(lines) => Ok(Proof { lines, is_undo: true }),
-            End::Stopped(ref stopped) if !has_begun && !stopped.reason.is_final() => {
+            // The task stopped without taking the request, so the undo needs a run of its own.
+            End::Stopped(ref stopped) if !undo_has_begun && !stopped.reason.is_final() => {
                 match self.start_undo().await {
                     Ok(undo) => undo.wait().await,
                     Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.explain_stop(end).await }),
@@ -463,6 +477,7 @@ impl Operation {
         if live.snapshot.end.is_some() {
             return false;
         }
+
         live.snapshot.undoing = true;
         let snapshot = Event::Snapshot(live.snapshot.clone());
         live.record(&snapshot);
@@ -471,7 +486,8 @@ impl Operation {
     }
 
     async fn start_undo(&self) -> Result<Self, Error> {
-        let (history, id) = (self.0.cluster.journalled().await?, self.id());
+        let history = self.0.cluster.journalled().await?;
+        let id = self.id();
         let past = history.get(&id).ok_or_else(|| {
             Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
         })?;
@@ -479,26 +495,31 @@ impl Operation {
     }
 
     async fn explain_stop(&self, end: End) -> Stopped {
-        let (id, cluster) = (self.id(), &self.0.cluster);
-        let outlook = self.0.outlook.get_or_init(|| async {
-            let mut ledger = Ledger::clone(&self.ledger());
-            ledger.ended = Some(end.clone());
-            let why = Why::from_ledger(&ledger);
-            let history =
-                tokio::time::timeout(OPTIONAL_READ_DEADLINE, cluster.history_of(&ledger.plan.cluster_id))
-                    .await;
-            let history = history.ok().and_then(Result::ok).unwrap_or_default();
-            // If it was paused or interrupted before it marked a node, the outlook needs no observation.
-            let depends = why.is_some_and(|why| {
-                !matches!(why, Why::Paused | Why::Interrupted) || !ledger.marked.is_empty()
-            });
-            // Do not observe after a panic: the port would probably panic again.
-            let depends = depends && why != Some(Why::Stopped(StopReason::Panicked));
-            let observation = if depends { cluster.observe_briefly().await } else { None };
-            Arc::new(history.outlook_of(&id, &ledger, why, observation.as_ref()))
-        });
-        let outlook = outlook.await.clone();
+        let id = self.id();
+        let outlook = self.0.outlook.get_or_init(|| self.read_outlook(&id, &end)).await.clone();
         Stopped { id, end, outlook, cause: None }
+    }
+
+    /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be read.
+    async fn read_outlook(&self, id: &str, end: &End) -> Arc<Outlook> {
+        let mut ledger = Ledger::clone(&self.ledger());
+        ledger.ended = Some(end.clone());
+        let why = Why::from_ledger(&ledger);
+
+        let cluster = &self.0.cluster;
+        let reading = cluster.history_of(&ledger.plan.cluster_id);
+        let history = tokio::time::timeout(OPTIONAL_READ_DEADLINE, reading).await;
+        let history = history.ok().and_then(Result::ok).unwrap_or_default();
+
+        let observation = match why {
+            None => None,
+            // If it was paused or interrupted before it marked a node, the outlook needs no observation.
+            Some(Why::Paused | Why::Interrupted) if ledger.marked.is_empty() => None,
+            // Do not observe after a panic: the port would probably panic again.
+            Some(Why::Stopped(StopReason::Panicked)) => None,
+            Some(_) => cluster.observe_briefly().await,
+        };
+        Arc::new(history.outlook_of(id, &ledger, why, observation.as_ref()))
     }
 
     async fn await_end(&self) -> End {
@@ -513,4 +534,11 @@ impl Operation {
             })
         })
     }
+}
+
+/// Adds a channel for an event log, and returns its receiving end.
+fn add_recorder(recorders: &mut Vec<mpsc::UnboundedSender<Event>>) -> mpsc::UnboundedReceiver<Event> {
+    let (sender, events) = mpsc::unbounded_channel();
+    recorders.push(sender);
+    events
 }

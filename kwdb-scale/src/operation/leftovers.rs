@@ -30,6 +30,7 @@ impl Cluster {
         if history.not_ended().iter().all(|past| past.ledger().certified.is_empty()) {
             return Ok(Vec::new());
         }
+
         let lock = self.lock("what older operations have left", false).await?;
         // Read the history again under the lock, because another process may have run an operation meanwhile.
         let history = lock.unlock_on_error(async { self.history_of(&self.id().await?).await }).await?;
@@ -42,9 +43,10 @@ impl Cluster {
         let ports = self.ports();
         let mut found = Vec::new();
         let Some(certificates) = &ports.certificates else { return found };
+
         for past in history.not_ended().into_iter().filter(|past| !past.ledger().certified.is_empty()) {
-            for (host, remains) in clean_certificates(past.ledger(), &**certificates, ports.clock.now()).await
-            {
+            let by_host = clean_certificates(past.ledger(), &**certificates, ports.clock.now()).await;
+            for (host, remains) in by_host {
                 let (what, why) = match remains {
                     Remains::Removed(what) => (what, None),
                     Remains::Left { what, why } => (what, Some(why)),
@@ -73,15 +75,18 @@ pub struct Leftover {
 
 impl fmt::Display for Leftover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (plan, host) = (&self.by.ledger().plan.id, &self.host);
+        let plan = &self.by.ledger().plan.id;
+        let host = &self.host;
         let what = if self.what.is_empty() { "unknown files".to_owned() } else { self.what.join(", ") };
+
         match &self.why {
             None => {
                 write!(f, "removed what plan {plan} had left for the certificates of host {host}: {what}")
             }
             Some(why) => write!(
                 f,
-                "warning: of the certificates that plan {plan} made for host {host}, {what} is left, with private keys: {why}"
+                "warning: of the certificates that plan {plan} made for host {host}, {what} is left, \
+                 with private keys: {why}"
             ),
         }
     }

@@ -85,8 +85,9 @@ impl Cluster {
         }
 
         let lock = self.ports().lock;
-        let guard = if is_repair { lock.acquire_for_repair(label) } else { lock.acquire(label) };
-        guard.await.map(|guard| Arc::new(HeldLock(guard.into()))).map_err(|e| self.lock_error(e))
+        let acquiring = if is_repair { lock.acquire_for_repair(label) } else { lock.acquire(label) };
+        let guard = acquiring.await.map_err(|e| self.lock_error(e))?;
+        Ok(Arc::new(HeldLock(guard.into())))
     }
 
     /// Keeps trying to hold the store's lock for a repair that bypasses the store, and reports each change.
@@ -106,7 +107,8 @@ impl Cluster {
             let state = match claim.hold_lock(&**store).await {
                 Ok(()) => OTHERS_ARE_OUT,
                 Err(error) if error.kind() == PortErrorKind::Denied => {
-                    "warning: another process has the store's lock, and may change the cluster; this repair continues"
+                    "warning: another process has the store's lock, and may change the cluster; \
+                     this repair continues"
                 }
                 Err(_) => "warning: the store cannot be used, so only this machine is locked",
             };
@@ -120,21 +122,20 @@ impl Cluster {
 
     /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.
     pub(super) fn lock_error(&self, error: PortError) -> Error {
-        match self.running() {
-            _ if error.kind() != PortErrorKind::Denied => {
-                Error::port("cannot take the operation lock", error)
-            }
-            Ok(Some(running)) => {
-                let by = running.by.as_deref().unwrap_or("somebody");
-                let since = running.since.strftime("%Y-%m-%d %H:%M:%SZ");
-                let why = format!(
-                    "another operation is running: {running}; started by {by}, {since} (process {}); wait for it or stop it",
-                    running.pid
-                );
-                Error::Busy(PortError::new(PortErrorKind::Denied, why))
-            }
-            _ => Error::Busy(error),
+        let running = self.running();
+        if error.kind() != PortErrorKind::Denied {
+            return Error::port("cannot take the operation lock", error);
         }
+        let Ok(Some(running)) = running else { return Error::Busy(error) };
+
+        let by = running.by.as_deref().unwrap_or("somebody");
+        let since = running.since.strftime("%Y-%m-%d %H:%M:%SZ");
+        let why = format!(
+            "another operation is running: {running}; started by {by}, {since} (process {}); \
+             wait for it or stop it",
+            running.pid
+        );
+        Error::Busy(PortError::new(PortErrorKind::Denied, why))
     }
 
     pub(super) fn execution_error(&self, error: ExecuteError) -> Error {

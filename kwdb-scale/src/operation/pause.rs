@@ -72,8 +72,14 @@ impl Cluster {
             }
         }
 
-        // Each action of the operation has a deadline.
+        self.await_pause_record(past).await
+    }
+
+    /// Waits until the journal has the request or an end. Each action of the operation has a deadline, so
+    /// this needs none.
+    async fn await_pause_record(&self, past: &Past) -> Result<(), Error> {
         loop {
+            // Ask before reading the journal, so that the last records of an operation are not missed.
             let is_running = self.running_here_as(past).is_some()
                 || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id());
             let now =
@@ -82,6 +88,7 @@ impl Cluster {
             if now.is_some_and(|now| now.ledger().is_suspending() || has_ended(&now)) {
                 return Ok(());
             }
+
             if !is_running {
                 return Err(cannot_pause(match self.store() {
                     Some(_) => "its process has died or is cut off; pause it again to take it over",
@@ -109,6 +116,7 @@ impl Cluster {
         let file = directory.join(FILE_NAME);
         fs::write(&file, "")
             .map_err(|e| cannot_pause(format!("{} cannot be written: {e}", file.display())))?;
+
         let confirmed = async {
             while file.exists() && matches!(self.running(), Ok(Some(_))) {
                 sleep(POLL).await;
@@ -116,6 +124,9 @@ impl Cluster {
         };
         let result = timeout(CONFIRMATION_DEADLINE, confirmed).await;
         remove_request_file(directory);
-        result.map_err(|_| cannot_pause("its process does not react, and may be an older release; stop it with Ctrl-C, then pause again"))
+
+        let why = "its process does not react, and may be an older release; stop it with Ctrl-C, \
+                   then pause again";
+        result.map_err(|_| cannot_pause(why))
     }
 }

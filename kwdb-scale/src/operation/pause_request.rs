@@ -31,11 +31,13 @@ pub(super) fn cannot_pause(why: impl Into<String>) -> Error {
 }
 
 pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
-    match (ledger.plan.gone().is_empty(), ledger.cancel) {
-        (false, _) => Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish")),
-        (_, Some(Cancel::Undo)) => Err(cannot_pause("it is being undone; let the undo finish")),
-        _ => Ok(()),
+    if !ledger.plan.gone().is_empty() {
+        return Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish"));
     }
+    if ledger.cancel == Some(Cancel::Undo) {
+        return Err(cannot_pause("it is being undone; let the undo finish"));
+    }
+    Ok(())
 }
 
 /// Removes the request file. Returns `true` if there was one.
@@ -51,13 +53,16 @@ pub(super) async fn listen_for_requests(
     canceller: &Canceller,
 ) -> Infallible {
     let local = async {
-        while let Some(directory) = directory.map(Path::to_owned) {
+        let Some(directory) = directory else { return };
+        loop {
             sleep(POLL).await;
+            let directory = directory.to_owned();
             if spawn_blocking(move || remove_request_file(&directory)).await.unwrap_or(false) {
                 canceller.suspend_at(Timestamp::MIN);
             }
         }
     };
+
     let remote = async {
         let Some(store) = store else { return };
         while !matches!(store.is_pause_requested().await, Ok(true)) {
@@ -65,6 +70,7 @@ pub(super) async fn listen_for_requests(
         }
         canceller.suspend_at(Timestamp::MIN);
     };
+
     join(local, remote).await;
     std::future::pending().await
 }

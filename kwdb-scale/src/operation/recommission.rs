@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use kwdb_scale_core::execute::{Owed, hook_node};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::ports::HookRunner as _;
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::ports::{Clock, Gateway, HookRunner, PortError, PortErrorKind};
+use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use crate::access::no_journal;
@@ -35,8 +35,13 @@ impl Cluster {
         // mark.
         let lock = match self.lock("recommission", true).await {
             Err(busy @ Error::Busy(_)) => return Err(busy),
-            lock => lock.inspect_err(|error| tracing::warn!(%error, "recommissioning without the lock")).ok(),
+            Err(error) => {
+                tracing::warn!(%error, "recommissioning without the lock");
+                None
+            }
+            Ok(lock) => Some(lock),
         };
+
         let result = self.clear_marks(nodes).await;
         if let Some(lock) = lock {
             lock.unlock().await;
@@ -46,66 +51,97 @@ impl Cluster {
 
     async fn clear_marks(&self, nodes: &[NodeId]) -> Result<(), Error> {
         let ports = self.ports();
-        let (inventory, policy) = (self.inventory(), self.policy());
         let observation = self.observe().await?;
-        let gateway = observation
-            .of_class(NodeClass::Member)
-            .filter(|n| !nodes.contains(&n.id) && n.is_healthy() == Fact::Known(true))
-            .filter_map(|n| observation.gateway_of(n, &inventory))
-            .min_by_key(|g| (g.host.is_none(), g.node))
-            .ok_or_else(|| {
-                let why = "no other live member is known";
-                Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why))
-            })?;
+        let Some(gateway) = choose_gateway(&observation, &self.inventory(), nodes) else {
+            let why = "no other live member is known";
+            return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
+        };
+
         let acting = self.acting(std::slice::from_ref(&gateway), no_journal()).await?;
-        let deadline = policy.act_deadline;
-        let done = acting.control.recommission(&gateway, nodes, deadline.unsigned_abs()).await;
-        done.map_err(|e| Error::port("recommission failed", e))?;
-        // The decommissioning flag spreads by gossip, so poll until it is seen as cleared.
-        let until = ports.clock.now().checked_add(deadline).unwrap_or(Timestamp::MAX);
+        let deadline = self.policy().act_deadline.unsigned_abs();
+        let result = acting.control.recommission(&gateway, nodes, deadline).await;
+        result.map_err(|e| Error::port("recommission failed", e))?;
+
+        let after = self.await_cleared_marks(nodes, &*ports.clock).await?;
+        self.run_joined_hooks(nodes, &after).await
+    }
+
+    /// Polls until an observation shows no mark on the nodes, because the flag spreads by gossip.
+    async fn await_cleared_marks(&self, nodes: &[NodeId], clock: &dyn Clock) -> Result<Observation, Error> {
+        let policy = self.policy();
+        let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);
+
         loop {
-            let after = self.observe().await?;
-            let is_marked =
-                |id: &&NodeId| after.nodes.get(id).is_none_or(|n| n.decommissioning != Fact::Known(false));
-            let left: Vec<String> = nodes.iter().filter(is_marked).map(|id| id.0.to_string()).collect();
-            let now = ports.clock.now();
+            let observation = self.observe().await?;
+            let marked = nodes.iter().filter(|id| may_be_marked(&observation, **id));
+            let left: Vec<String> = marked.map(|id| id.0.to_string()).collect();
+
+            let now = clock.now();
             if left.is_empty() {
-                return self.run_joined_hooks(nodes, &after).await;
+                return Ok(observation);
             }
             if now >= until {
                 let why = format!("still marked after recommission: {}", left.join(", "));
                 return Err(Error::port("recommission", PortError::new(PortErrorKind::Deadline, why)));
             }
-            ports.clock.sleep_until(now.checked_add(policy.poll).unwrap_or(until).min(until)).await;
+            clock.sleep_until(now.checked_add(policy.poll).unwrap_or(until).min(until)).await;
         }
     }
 
     /// Runs the `joined` hook for recommissioned nodes.
     async fn run_joined_hooks(&self, nodes: &[NodeId], observation: &Observation) -> Result<(), Error> {
-        let Some(hooks) =
-            self.0.extras.hooks.as_ref().filter(|_| self.configured_hooks().contains(&Hook::Joined))
-        else {
+        let Some(hooks) = &self.0.extras.hooks else { return Ok(()) };
+        if !self.configured_hooks().contains(&Hook::Joined) {
             return Ok(());
-        };
+        }
+
         let inventory = self.inventory();
         let mut failed = Vec::new();
         for node in nodes.iter().filter_map(|id| observation.nodes.get(id)) {
-            let owed =
-                node.address.as_ref().map(|address| (address, Owed::by(observation, node.id, address)));
-            let error = match owed {
-                Fact::Known((address, Fact::Known(Owed::Hook(Hook::Joined)))) => {
-                    let target = hook_node(node.id, address, inventory.host_at(address), &inventory);
-                    hooks.run(Hook::Joined, &target).await.err().map(|error| error.chain())
-                }
-                Fact::Known((_, Fact::Unknown(why))) | Fact::Unknown(why) => Some(why),
-                Fact::Known(_) => None,
-            };
-            failed.extend(error.map(|why| format!("{}: {why}", node.id)));
+            if let Err(why) = run_joined_hook_if_owed(hooks, node, observation, &inventory).await {
+                failed.push(format!("{}: {why}", node.id));
+            }
         }
+
         if failed.is_empty() {
             return Ok(());
         }
         let what = "the nodes are recommissioned, but the joined hook failed, so do its work by hand";
         Err(Error::port(what, PortError::new(PortErrorKind::CommandFailed, failed.join("; "))))
+    }
+}
+
+/// Chooses a healthy member other than `excluded`. Prefers one on a configured host, then the lowest id.
+fn choose_gateway(observation: &Observation, inventory: &Inventory, excluded: &[NodeId]) -> Option<Gateway> {
+    observation
+        .of_class(NodeClass::Member)
+        .filter(|node| !excluded.contains(&node.id) && node.is_healthy() == Fact::Known(true))
+        .filter_map(|node| observation.gateway_of(node, inventory))
+        .min_by_key(|gateway| (gateway.host.is_none(), gateway.node))
+}
+
+fn may_be_marked(observation: &Observation, id: NodeId) -> bool {
+    observation.nodes.get(&id).is_none_or(|node| node.decommissioning != Fact::Known(false))
+}
+
+/// Runs the hook if it matches the node's state. Fails if the hook does, or if that state is unknown.
+async fn run_joined_hook_if_owed(
+    hooks: &dyn HookRunner,
+    node: &Node,
+    observation: &Observation,
+    inventory: &Inventory,
+) -> Result<(), String> {
+    let address = match node.address.as_ref() {
+        Fact::Known(address) => address,
+        Fact::Unknown(why) => return Err(why),
+    };
+
+    match Owed::by(observation, node.id, address) {
+        Fact::Known(Owed::Hook(Hook::Joined)) => {
+            let target = hook_node(node.id, address, inventory.host_at(address), inventory);
+            hooks.run(Hook::Joined, &target).await.map_err(|error| error.chain())
+        }
+        Fact::Known(_) => Ok(()),
+        Fact::Unknown(why) => Err(why),
     }
 }

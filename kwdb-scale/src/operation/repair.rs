@@ -40,16 +40,20 @@ impl Cluster {
         observation: &Observation,
         lock: Arc<HeldLock>,
     ) {
-        let (ledger, cluster) = (repair.ledger(), self.clone());
+        let ledger = repair.ledger();
+        let has_begun = ledger.cursor > 0 || ledger.attempted;
         let is_removed = |id| observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
-        if ledger.cursor > 0 || ledger.attempted || ledger.plan.gone().iter().all(is_removed) {
+        if has_begun || ledger.plan.gone().iter().all(is_removed) {
             return;
         }
+
         // The caller holds the lock, so no other operation is running.
         let history = self.history_of(&ledger.plan.cluster_id).await.unwrap_or_default();
         let mut others: Vec<Past> = history.unfinished().into_iter().cloned().collect();
         others.retain(|past| past.id() != id && past.ledger().hinders_repair(observation));
+
         let ledgers = others.iter().map(|past| past.ledger().clone()).collect();
+        let cluster = self.clone();
         let undo = async move {
             let mut notes = Vec::new();
             for past in others {
@@ -69,6 +73,7 @@ impl Cluster {
             }
             Ok::<_, Error>(undo.run().await)
         };
+
         let failure = match tokio::time::timeout(UNDO_DEADLINE, undo).await {
             Ok(Ok(End::Undone(lines))) => {
                 return format!("the {} was ended first: {}", past.goal(), lines.join("; "));

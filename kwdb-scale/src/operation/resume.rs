@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::Operation as CoreOperation;
-use kwdb_scale_core::execute::Purpose;
+use kwdb_scale_core::execute::{Ledger, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
-use kwdb_scale_core::ports::{PortError, PortErrorKind, Ports};
+use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
 use kwdb_scale_local::operator;
 
 use super::handle::{Operation, Run};
@@ -14,7 +14,7 @@ use super::lock::HeldLock;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
-use crate::history::{Past, Why};
+use crate::history::{History, Past, Why};
 use crate::review::CheckInputs;
 
 /// The options of [`Cluster::resume_with`]. The default resumes the operation as it was planned.
@@ -98,27 +98,7 @@ impl Cluster {
     /// revert changes of a newer operation, or with [`ErrorReason::JournalDamaged`] if those are unknown.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
         let history = self.history_of(&past.ledger().plan.cluster_id).await?;
-        let refuse = |reason: ErrorReason, why: String| {
-            let error = PortError::new(PortErrorKind::Denied, why).with_tag(reason);
-            Error::port(format!("operation {} is not undone", past.id()), error)
-        };
-        let overlaps = history.undo_overlaps(past).map_err(|damaged| {
-            refuse(
-                ErrorReason::JournalDamaged,
-                format!("the changes of a newer operation are unknown: {}", damaged.why),
-            )
-        })?;
-        if let Some(overlap) = overlaps.first() {
-            let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
-            return Err(refuse(
-                ErrorReason::UndoRefused,
-                format!(
-                    "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
-                    overlap.by.id(),
-                    changed.join(", ")
-                ),
-            ));
-        }
+        must_not_revert_newer(past, &history)?;
         self.run_again(past, Some(Purpose::Undo), ResumeOptions::default()).await
     }
 
@@ -132,12 +112,14 @@ impl Cluster {
         let by = options.by.unwrap_or_else(operator);
         let ledger = past.ledger();
         self.must_be_cluster(&ledger.plan.cluster_id).await?;
-        if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
+        let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
+        if ends_pause && let Some(request) = ledger.next_removal() {
             self.check_again(&request, &[], true).await?;
         }
+
         // A recommission during an outage of the store undoes the operation that set the mark.
         let is_repair = ledger.plan.request.operation.is_gone()
-            || self.bypasses_store() && purpose == Some(Purpose::Undo);
+            || (self.bypasses_store() && purpose == Some(Purpose::Undo));
         let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
         if options.needs_listed_state {
             lock.unlock_on_error(self.must_be_as_listed(past)).await?;
@@ -148,6 +130,7 @@ impl Cluster {
         if let Some(observation) = &observation {
             self.make_way_for_repair(&mut operation, past.id(), observation, lock.clone()).await;
         }
+
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
@@ -159,12 +142,19 @@ impl Cluster {
         if options.ignore_streams {
             operation.ignore_streams();
         }
-        let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
-        let (clock, means) = (ports.clock, ports.control.means());
-        Ok(Operation::spawn(
-            Run { id, operation, lock, clock, means, began, progressed, by, notes: Vec::new() },
-            self,
-        ))
+
+        let run = Run {
+            id: past.id().to_owned(),
+            operation,
+            lock,
+            clock: ports.clock,
+            means: ports.control.means(),
+            began: past.began(),
+            progressed: past.last_progress(),
+            by,
+            notes: Vec::new(),
+        };
+        Ok(Operation::spawn(run, self))
     }
 
     /// Fails if the operation was halted after it was listed. The caller holds the lock, so that cannot change.
@@ -190,7 +180,10 @@ impl Cluster {
         by: &str,
         lock: Arc<HeldLock>,
     ) -> Result<Reopened, Error> {
-        let (ledger, journal) = (past.ledger(), self.open_journal(past.id()).await?);
+        let ledger = past.ledger();
+        let journal = self.open_journal(past.id()).await?;
+
+        // Settings that a newer operation has changed for good must not be restored.
         let mut ceded = Vec::new();
         if !ledger.saved.is_empty() {
             ceded = self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());
@@ -198,24 +191,55 @@ impl Cluster {
 
         // Other operations may have changed the members since the plan was made.
         let observation = self.observe_briefly().await;
-        let leaving = ledger.plan.change.remove.iter().copied().collect();
-        let members = observation.as_ref().map(|now| gateways(now, &ledger.plan.request, &leaving));
-        let members =
-            members.filter(|members| !members.is_empty()).unwrap_or_else(|| ledger.gateways.clone());
+        let members = current_gateways(ledger, observation.as_ref());
         let ports = self.acting(&members, journal).await?;
-        let (held, by) = (Ports { lock, ..ports.clone() }, history::sanitize_name(by));
-        let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
+
+        let held = Ports { lock, ..ports.clone() };
+        let by = history::sanitize_name(by);
+        let seen = (past.last_seen() > past.last_record()).then_some(past.last_seen());
         let operation = match purpose {
             Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,
             None => CoreOperation::resume_by(held, by, seen).await,
         };
         let mut operation = operation.map_err(|e| self.execution_error(e))?;
+
         operation.cede_settings(ceded);
         if let Some(observation) = &observation {
             operation.see_members(observation);
         }
         Ok(Reopened { operation, ports, observation })
     }
+}
+
+/// Fails if an undo of `past` would revert changes of a newer operation, or if those are unknown.
+fn must_not_revert_newer(past: &Past, history: &History) -> Result<(), Error> {
+    let overlaps = history.undo_overlaps(past).map_err(|damaged| {
+        let why = format!("the changes of a newer operation are unknown: {}", damaged.why);
+        cannot_undo(past, ErrorReason::JournalDamaged, why)
+    })?;
+    let Some(overlap) = overlaps.first() else { return Ok(()) };
+
+    let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
+    let why = format!(
+        "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
+        overlap.by.id(),
+        changed.join(", ")
+    );
+    Err(cannot_undo(past, ErrorReason::UndoRefused, why))
+}
+
+fn cannot_undo(past: &Past, reason: ErrorReason, why: String) -> Error {
+    let error = PortError::new(PortErrorKind::Denied, why).with_tag(reason);
+    Error::port(format!("operation {} is not undone", past.id()), error)
+}
+
+/// Returns the remaining members that the observation shows, or else those that the journal has.
+fn current_gateways(ledger: &Ledger, observation: Option<&Observation>) -> Vec<Gateway> {
+    let Some(observation) = observation else { return ledger.gateways.clone() };
+
+    let leaving = ledger.plan.change.remove.iter().copied().collect();
+    let members = gateways(observation, &ledger.plan.request, &leaving);
+    if members.is_empty() { ledger.gateways.clone() } else { members }
 }
 
 /// An operation that has been resumed, and has not run yet.

@@ -1,13 +1,16 @@
 //! Starts a plan, and shuts the running operation down.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::Operation as CoreOperation;
+use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::plan::Step;
-use kwdb_scale_core::ports::{Journal, Ports, SettingsControl};
+use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
+use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_local::operator;
 
 use super::handle::{Operation, Run};
@@ -49,6 +52,7 @@ impl Cluster {
             validate_plan(&order.plan, None)?;
             return Ok(Operation::already_done(order.plan, Timestamp::now(), self));
         }
+
         let (lock, history) = self.check_and_lock(&order, true).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
         Ok(Operation::spawn(run, self))
@@ -58,15 +62,19 @@ impl Cluster {
     async fn create_run(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
         let notes = self.remove_leftovers(history).await.iter().map(ToString::to_string).collect();
         let Start { plan, consent, by } = order;
+
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
         let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
         let id = history::new_journal_id(&plan, began, &by, &older);
         let journal = self.open_journal(&id).await?;
+
         let ports = Ports { lock: lock.clone(), ..self.acting(&plan.gateways, journal).await? };
-        let (clock, means) = (ports.clock.clone(), ports.control.means());
+        let clock = ports.clock.clone();
+        let means = ports.control.means();
         let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
         let mut operation = operation.map_err(|e| self.execution_error(e))?;
+
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
@@ -76,8 +84,10 @@ impl Cluster {
             needs_stopped: true,
         }));
         if operation.ledger().plan.request.operation.is_gone() {
-            self.make_way_for_repair(&mut operation, &id, &self.observe().await?, lock.clone()).await;
+            let observation = self.observe().await?;
+            self.make_way_for_repair(&mut operation, &id, &observation, lock.clone()).await;
         }
+
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
 
@@ -86,24 +96,28 @@ impl Cluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
-        self.check_and_lock(order, false).await?.0.unlock().await;
+        let (lock, _) = self.check_and_lock(order, false).await?;
+        lock.unlock().await;
         Ok(())
     }
 
-    /// Checks that a plan may start, and takes the lock. With `configuration`, also compares the configuration
+    /// Checks that a plan may start, and takes the lock. With `compares_configuration`, also compares the configuration
     /// with the cluster.
     async fn check_and_lock(
         &self,
         order: &Start,
-        configuration: bool,
+        compares_configuration: bool,
     ) -> Result<(Arc<HeldLock>, History), Error> {
         let Start { plan, consent, .. } = order;
         validate_plan(plan, None)?;
         self.must_be_cluster(&plan.cluster_id).await?;
-        if let Some(wanted) = plan.consent().filter(|wanted| consent.as_ref() != Some(wanted)) {
+        if let Some(wanted) = plan.consent()
+            && consent.as_ref() != Some(&wanted)
+        {
             return Err(Error::Consent { plan: plan.id.clone(), wanted });
         }
         self.must_have_planned_hooks(&plan.request)?;
+
         let is_repair = plan.request.operation.is_gone();
         if self.bypasses_store() && !is_repair {
             let message =
@@ -111,59 +125,67 @@ impl Cluster {
             let cure = "leave out the journal directory, and wait for the store if it is down";
             return Err(Error::refused("store", message, cure, vec![Cure::Person(cure.to_owned())]));
         }
+
         let certified = plan.steps.iter().filter_map(|step| match step {
             Step::Certify { host, .. } => Some(host),
             _ => None,
         });
         self.0.access.may_certify(certified)?;
-        self.check_again(&plan.request, &plan.findings, configuration).await?;
+        self.check_again(&plan.request, &plan.findings, compares_configuration).await?;
+
         // Read the journals under the lock, because a running operation's journal looks like an interrupted
         // one's.
         let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
-        let history = async {
-            let history = self.history_of(&plan.cluster_id).await?;
-            if let Some(past) = history.newest_unfinished().map_err(damage_error)?.filter(|_| !is_repair) {
-                self.must_have_nothing_to_restore(past, &*self.ports().settings).await?;
-            }
-            if !is_repair {
-                self.must_have_no_local_operation(&history).await?;
-            }
-            Ok(history)
-        };
-        let history = lock.unlock_on_error(history).await?;
+        let history = lock.unlock_on_error(self.check_history(&plan.cluster_id, is_repair)).await?;
         Ok((lock, history))
+    }
+
+    /// Reads the history, and fails if an older operation must be dealt with first. A repair is held back
+    /// only by a journal that cannot be read.
+    async fn check_history(&self, cluster: &ClusterId, is_repair: bool) -> Result<History, Error> {
+        let history = self.history_of(cluster).await?;
+        let unfinished = history.newest_unfinished().map_err(damage_error)?;
+        if is_repair {
+            return Ok(history);
+        }
+
+        if let Some(past) = unfinished {
+            self.must_have_nothing_to_restore(past, &*self.ports().settings).await?;
+        }
+        self.must_have_no_local_operation(&history).await?;
+        Ok(history)
     }
 
     /// Refuses a plan that was made with other hooks.
     fn must_have_planned_hooks(&self, request: &Request) -> Result<(), Error> {
-        let (planned, configured) = (request.operation.extra_options().hooks, self.configured_hooks());
+        let planned = request.operation.extra_options().hooks;
+        let configured = self.configured_hooks();
         if planned == configured {
             return Ok(());
         }
-        let [planned, configured] = [planned, configured].map(|hooks| match hooks.is_empty() {
-            true => "none".to_owned(),
-            false => hooks.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
-        });
+
+        let planned = describe_hooks(&planned);
+        let configured = describe_hooks(&configured);
         let message = format!("the plan's hooks ({planned}) differ from the configured ones ({configured})");
         let cure = "make the plan again, or configure its hooks";
         Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]))
     }
 
-    /// Repeats the caller's checks and, if `configuration` is `true`, the checks of the configuration. Their
+    /// Repeats the caller's checks and, if `compares_configuration` is `true`, the checks of the configuration. Their
     /// refusals are returned as an error, before the operation and its preflight start.
     pub(super) async fn check_again(
         &self,
         request: &Request,
         planned: &[Finding],
-        configuration: bool,
+        compares_configuration: bool,
     ) -> Result<(), Error> {
-        let (observation, mut findings) = if !self.0.extras.checks.is_empty()
-            || !self.0.extras.refuse.is_empty()
-        {
+        let has_custom_rules = !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty();
+        let (observation, mut findings) = if has_custom_rules {
             let observation = self.observe_with(Some(request)).await?;
-            let findings = [planned.to_vec(), self.run_custom_checks(&observation, request).await].concat();
+            let mut findings = planned.to_vec();
+            findings.extend(self.run_custom_checks(&observation, request).await);
             (observation, findings)
-        } else if configuration
+        } else if compares_configuration
             && self.0.access.real().is_some()
             && let Ok(observation) = self.observe().await
         {
@@ -172,12 +194,12 @@ impl Cluster {
             // The preflight refuses a cluster that cannot be read.
             return Ok(());
         };
+
         findings.extend(self.compare_configuration(&observation, Some(request)).await);
         self.escalate_warnings(&mut findings);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
-            return Err(Error::Refused(Refusal::new(findings, |finding| {
-                Cure::of(finding, &observation, request)
-            })));
+            let refusal = Refusal::new(findings, |finding| Cure::of(finding, &observation, request));
+            return Err(Error::Refused(refusal));
         }
         Ok(())
     }
@@ -191,7 +213,8 @@ impl Cluster {
         let Some(store) = &self.0.extras.store else { return Ok(()) };
         for past in history.unfinished() {
             if store.is_local(past.id()).await {
-                let (id, goal) = (past.id().to_owned(), past.goal());
+                let id = past.id().to_owned();
+                let goal = past.goal();
                 let message =
                     format!("the {goal} has not ended, and only this machine has its journal ({id})");
                 let cures = vec![Cure::Resume(id.clone()), Cure::Undo(id)];
@@ -214,20 +237,13 @@ impl Cluster {
     ) -> Result<(), Error> {
         let mut left = Vec::new();
         for (name, saved) in past.ledger().restorable() {
-            let mut now = None;
-            for gateway in &past.ledger().gateways {
-                if let Ok(value) = settings.get(&gateway.sql_address, &name).await {
-                    now = Some(value);
-                    break;
-                }
-            }
-            // An operator may have restored it by hand. If it cannot be read, assume that it is still
-            // changed.
-            if now.is_none_or(|now| now.as_deref() == Some(saved.ours.as_str())) {
+            // An operator may have restored it by hand.
+            if setting_still_equals(&name, &saved.ours, settings, &past.ledger().gateways).await {
                 let old = saved.old.as_deref().unwrap_or("what it was");
                 left.push(format!("{name} is {} and must be restored to {old}", saved.ours));
             }
         }
+
         if left.is_empty() {
             return Ok(());
         }
@@ -250,4 +266,26 @@ impl Cluster {
             let _ = operation.shutdown().await;
         }
     }
+}
+
+/// Returns `true` if the first gateway that answers reports `value` for the setting, or if none answers.
+async fn setting_still_equals(
+    name: &str,
+    value: &str,
+    settings: &dyn SettingsControl,
+    gateways: &[Gateway],
+) -> bool {
+    for gateway in gateways {
+        if let Ok(current) = settings.get(&gateway.sql_address, name).await {
+            return current.as_deref() == Some(value);
+        }
+    }
+    true
+}
+
+fn describe_hooks(hooks: &BTreeSet<Hook>) -> String {
+    if hooks.is_empty() {
+        return "none".to_owned();
+    }
+    hooks.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -44,19 +44,23 @@ impl Cluster {
         if let Some(journal) = history.damaged().next() {
             return Err(damage_error(journal));
         }
+
         let mut list = history.unfinished();
         list.retain(|past| past.why() != Some(Why::Running));
         let observation = if list.is_empty() { None } else { self.observe_briefly().await };
-        let unfinished = |past: &Past| {
+
+        let mut unfinished = Vec::new();
+        for past in list {
             let outlook = history.outlook(past, observation.as_ref());
-            Some(Unfinished {
-                why: outlook.why?,
+            let Some(why) = outlook.why else { continue };
+            unfinished.push(Unfinished {
+                why,
                 cures: outlook.cures,
                 past: past.clone(),
                 cluster: self.clone(),
-            })
-        };
-        Ok(list.into_iter().filter_map(unfinished).collect())
+            });
+        }
+        Ok(unfinished)
     }
 }
 
