@@ -50,7 +50,7 @@ pub(crate) struct Certificates {
     pub(crate) owner: Option<String>,
     pub(crate) keep_ca_key: bool,
     /// The path of the cluster's `ca.crt` on this machine.
-    trusted: PathBuf,
+    cluster_ca_crt: PathBuf,
 }
 
 impl CertificatesSpec {
@@ -68,42 +68,34 @@ impl CertificatesSpec {
             return Err(what.to_owned());
         }
         let Some(certs) = certs else {
-            let what = "[certificates] without certs in [cluster]; name the directory with the cluster's ca.crt there";
+            let what = "[certificates] without certs in [cluster]; name the directory with the cluster's \
+                        ca.crt there";
             return Err(what.to_owned());
         };
-        if let Some(host) = spec.ca_host.as_ref().filter(|h| !hosts.iter().any(|k| k.name == **h)) {
+        if let Some(host) = &spec.ca_host
+            && !hosts.iter().any(|known| known.name == *host)
+        {
             return Err(format!(
                 "[certificates]: ca_host '{host}' is not one of the [[host]] tables; add it"
             ));
         }
-        let ca_crt = spec.ca_crt.unwrap_or_else(|| spec.ca_key.with_file_name("ca.crt"));
-        // With `ca_host`, the paths are on that host, so `base` does not apply.
-        let place =
-            |path: PathBuf| if spec.ca_host.is_none() { local_directory(&base.join(path)) } else { path };
-        let (ca_key, ca_crt) = (place(spec.ca_key), place(ca_crt));
-        if let Some(path) = [&ca_key, &ca_crt].into_iter().find(|p| !p.is_absolute()) {
-            return Err(format!(
-                "[certificates]: '{}' is a path on host {}; use an absolute path",
-                path.display(),
-                spec.ca_host.as_ref().map_or("", HostName::as_str)
-            ));
-        }
+
+        let ca_key = self.resolve_ca_path(base, &self.ca_key)?;
+        let ca_crt = spec.ca_crt.unwrap_or_else(|| self.ca_key.with_file_name("ca.crt"));
+        let ca_crt = self.resolve_ca_path(base, &ca_crt)?;
+
         for name in &spec.names {
             check_name(name).map_err(|why| format!("[certificates]: names: {why}"))?;
         }
-        if let Some(owner) = &spec.owner {
-            let word = |w: &str| {
-                !w.is_empty()
-                    && !w.starts_with('-')
-                    && w.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-            };
-            if !owner.split_once(':').is_some_and(|(user, group)| word(user) && word(group)) {
-                let shown = owner.escape_debug();
-                return Err(format!(
-                    "[certificates]: owner = '{shown}' is not user:group; write, for example, kaiwudb:kaiwudb"
-                ));
-            }
+        if let Some(owner) = &spec.owner
+            && !is_user_and_group(owner)
+        {
+            let shown = owner.escape_debug();
+            return Err(format!(
+                "[certificates]: owner = '{shown}' is not user:group; write, for example, kaiwudb:kaiwudb"
+            ));
         }
+
         Ok(Certificates {
             ca_host: spec.ca_host,
             ca_key,
@@ -112,9 +104,33 @@ impl CertificatesSpec {
             names: spec.names,
             owner: spec.owner,
             keep_ca_key: spec.keep_ca_key,
-            trusted: certs.join("ca.crt"),
+            cluster_ca_crt: certs.join("ca.crt"),
         })
     }
+
+    /// Returns the absolute path of one of the CA's files.
+    fn resolve_ca_path(&self, base: &Path, path: &Path) -> Result<PathBuf, String> {
+        // With `ca_host`, the path is on that host, so `base` does not apply.
+        let path = if self.ca_host.is_none() { local_directory(&base.join(path)) } else { path.to_owned() };
+        if !path.is_absolute() {
+            return Err(format!(
+                "[certificates]: '{}' is a path on host {}; use an absolute path",
+                path.display(),
+                self.ca_host.as_ref().map_or("", HostName::as_str)
+            ));
+        }
+        Ok(path)
+    }
+}
+
+fn is_user_and_group(owner: &str) -> bool {
+    owner.split_once(':').is_some_and(|(user, group)| is_account_name(user) && is_account_name(group))
+}
+
+fn is_account_name(name: &str) -> bool {
+    !name.is_empty()
+        && !name.starts_with('-')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 impl Certificates {
@@ -126,8 +142,8 @@ impl Certificates {
         }
         std::fs::File::open(&self.ca_key).map(drop).map_err(|e| {
             format!(
-                "ca_key {} cannot be read on this machine: {e}; name the CA's private key, and set ca_host if \
-                 it is on another machine",
+                "ca_key {} cannot be read on this machine: {e}; name the CA's private key, and set \
+                 ca_host if it is on another machine",
                 self.ca_key.display()
             )
         })
@@ -139,9 +155,10 @@ impl Certificates {
         hosts: &[KwbaseHost],
         transport: &Arc<dyn HostTransport>,
     ) -> Result<Authority, PortError> {
-        let (key, crt) = (self.ca_key.display().to_string(), self.ca_crt.display().to_string());
-        let known = self.ca_host.as_ref().and_then(|name| hosts.iter().find(|h| h.name == *name));
-        let issuer: Arc<dyn CertificateIssuer> = match known {
+        let key = self.ca_key.display().to_string();
+        let crt = self.ca_crt.display().to_string();
+        let ca_host = self.ca_host.as_ref().and_then(|name| hosts.iter().find(|host| host.name == *name));
+        let issuer: Arc<dyn CertificateIssuer> = match ca_host {
             Some(host) => {
                 let mut host = host.clone();
                 host.program = self.program.clone().unwrap_or(host.program);
@@ -153,16 +170,20 @@ impl Certificates {
                 Arc::new(IssueOnHost::new(Arc::new(LocalTransport::any_host()), host, key, crt)?)
             }
         };
-        let pem = std::fs::read_to_string(&self.trusted).map_err(|e| {
-            let text =
-                format!("{} cannot be read: {e}; put the cluster's ca.crt there", self.trusted.display());
+
+        let pem = std::fs::read_to_string(&self.cluster_ca_crt).map_err(|e| {
+            let text = format!(
+                "{} cannot be read: {e}; put the cluster's ca.crt there",
+                self.cluster_ca_crt.display()
+            );
             PortError::new(PortErrorKind::Config, text)
         })?;
+
         let mut authority = Authority::new(issuer);
         authority.extra_names.clone_from(&self.names);
         authority.owner.clone_from(&self.owner);
         authority.keep_ca_key = self.keep_ca_key;
-        authority.trusted.insert(format!("this program by {}", self.trusted.display()), pem);
+        authority.trusted.insert(format!("this program by {}", self.cluster_ca_crt.display()), pem);
         Ok(authority)
     }
 }

@@ -1,6 +1,7 @@
 //! `[hooks]`: commands that run when nodes join and leave.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -17,7 +18,7 @@ use super::policy::LONGEST;
 use crate::hooks::{DEADLINE, HookResult, Hooks};
 
 /// The time that a command may take to end after its deadline.
-const TERMINATION: Duration = Duration::from_secs(10);
+const TERMINATION_GRACE: Duration = Duration::from_secs(10);
 
 /// Commands that run on this machine, without a shell, as the [`Hooks`] of a cluster: `[hooks]` in `cluster.toml`.
 ///
@@ -50,38 +51,50 @@ impl fmt::Debug for HooksSpec {
 
 impl HooksSpec {
     /// Validates the commands. A program with a relative directory is resolved against `base`. Returns `None` if there is no command.
-    pub(super) fn resolve(&self, base: &Path, secrets: Vec<String>) -> Result<Option<Commands>, String> {
+    pub(super) fn resolve(
+        &self,
+        base: &Path,
+        password_variables: Vec<String>,
+    ) -> Result<Option<Commands>, String> {
+        let configured =
+            [(Hook::Joined, &self.joined), (Hook::Leaving, &self.leaving), (Hook::Removed, &self.removed)];
         let mut commands = BTreeMap::new();
-        for (hook, words) in
-            [(Hook::Joined, &self.joined), (Hook::Leaving, &self.leaving), (Hook::Removed, &self.removed)]
-        {
-            let Some(mut words) = words.clone() else { continue };
-            if words.iter().any(|word| word.contains('\0')) {
-                return Err(format!(
-                    "[hooks]: {hook} contains a NUL character, which no argument can have; remove it"
-                ));
-            }
-            let Some(program) = words.first_mut().filter(|program| !program.is_empty()) else {
-                return Err(format!(
-                    "[hooks]: {hook} names no program; write {hook} = [\"program\", \"argument\"], or leave it out"
-                ));
-            };
-            if program.contains('/') {
-                *program = base.join(&*program).display().to_string();
-            }
-            commands.insert(hook, words);
+        for (hook, words) in configured {
+            let Some(words) = words else { continue };
+            commands.insert(hook, resolve_command(hook, words.clone(), base)?);
         }
+
         let deadline = match self.deadline {
             None => DEADLINE,
             Some(deadline) if deadline.is_positive() && deadline <= LONGEST => deadline.unsigned_abs(),
             Some(deadline) => {
                 return Err(format!(
-                    "[hooks]: deadline = \"{deadline:#}\" is out of range; expected a positive duration of at most one year"
+                    "[hooks]: deadline = \"{deadline:#}\" is out of range; expected a positive duration \
+                     of at most one year"
                 ));
             }
         };
-        Ok((!commands.is_empty()).then_some(Commands { commands, deadline, secrets }))
+        Ok((!commands.is_empty()).then_some(Commands { commands, deadline, password_variables }))
     }
+}
+
+/// Validates one command, and resolves a program with a relative directory against `base`.
+fn resolve_command(hook: Hook, mut words: Vec<String>, base: &Path) -> Result<Vec<String>, String> {
+    if words.iter().any(|word| word.contains('\0')) {
+        return Err(format!(
+            "[hooks]: {hook} contains a NUL character, which no argument can have; remove it"
+        ));
+    }
+    let Some(program) = words.first_mut().filter(|program| !program.is_empty()) else {
+        return Err(format!(
+            "[hooks]: {hook} names no program; write {hook} = [\"program\", \"argument\"], or leave it out"
+        ));
+    };
+
+    if program.contains('/') {
+        *program = base.join(&*program).display().to_string();
+    }
+    Ok(words)
 }
 
 /// The validated commands.
@@ -90,7 +103,7 @@ pub(crate) struct Commands {
     commands: BTreeMap<Hook, Vec<String>>,
     deadline: Duration,
     /// The environment variables that hold passwords.
-    secrets: Vec<String>,
+    password_variables: Vec<String>,
 }
 
 impl fmt::Debug for Commands {
@@ -102,22 +115,17 @@ impl fmt::Debug for Commands {
 impl Commands {
     /// Returns the hooks whose program is not an executable file.
     pub(crate) fn missing(&self) -> impl Iterator<Item = Hook> {
-        let is_executable = |file: &Path| {
-            file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-        };
         let path = std::env::var_os("PATH").unwrap_or_default();
-        // If `program` is an absolute path, `join` ignores the directory from `PATH`.
-        let exists =
-            move |program: &String| std::env::split_paths(&path).any(|dir| is_executable(&dir.join(program)));
         self.commands
             .iter()
-            .filter(move |(_, words)| !words.first().is_some_and(&exists))
+            .filter(move |(_, words)| !words.first().is_some_and(|program| program_exists(program, &path)))
             .map(|(hook, _)| *hook)
     }
 
     async fn run(&self, hook: Hook, node: &HookNode) -> HookResult {
         let words = self.commands.get(&hook).ok_or("it is not configured")?;
         let mut command = Command::new(words).deadline(self.deadline);
+
         let variables = [
             ("KWSCALE_HOOK", hook.to_string()),
             ("KWSCALE_HOST", node.host.as_ref().map(ToString::to_string).unwrap_or_default()),
@@ -127,8 +135,18 @@ impl Commands {
             ("KWSCALE_GONE", node.is_gone.to_string()),
         ];
         command.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
-        Ok(run_hook(command, &self.secrets).await?)
+
+        Ok(run_hook(command, &self.password_variables).await?)
     }
+}
+
+fn program_exists(program: &str, search_path: &OsStr) -> bool {
+    // If `program` is an absolute path, `join` ignores the directory from `PATH`.
+    std::env::split_paths(search_path).any(|dir| is_executable(&dir.join(program)))
+}
+
+fn is_executable(file: &Path) -> bool {
+    file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
 #[async_trait]
@@ -150,6 +168,6 @@ impl Hooks for Commands {
     }
 
     fn deadline(&self) -> Duration {
-        self.deadline.saturating_add(TERMINATION)
+        self.deadline.saturating_add(TERMINATION_GRACE)
     }
 }

@@ -198,7 +198,7 @@ impl std::fmt::Debug for HostSpec {
 }
 
 /// Returns the host's own value if it is set, and otherwise the default.
-fn either<T: Clone + Default + PartialEq>(own: &T, default: &T) -> T {
+fn own_or_default<T: Clone + Default + PartialEq>(own: &T, default: &T) -> T {
     if *own == T::default() { default.clone() } else { own.clone() }
 }
 
@@ -222,93 +222,108 @@ impl HostSpec {
         Self { transport: Some(Transport::Custom), ..Self::local(name, address) }
     }
 
-    /// Fills the unset fields from `defaults`. Skips defaults that apply only to another transport, method or
-    /// owner than the host's.
-    pub(super) fn with_defaults(&self, defaults: &Self) -> Self {
-        let mut env = defaults.env.clone();
-        env.extend(self.env.clone());
-        let transport = either(&self.transport, &defaults.transport);
-        let method = either(&self.method, &defaults.method);
+    /// Returns `defaults` without those that apply only to another transport, method or owner than the host's.
+    fn applicable_defaults(&self, defaults: &Self) -> Self {
         let mut defaults = defaults.clone();
-        if transport != Some(Transport::Ssh) {
-            (defaults.ssh, defaults.sudo) = (None, None);
+
+        if self.transport.or(defaults.transport) != Some(Transport::Ssh) {
+            defaults.ssh = None;
+            defaults.sudo = None;
         }
-        if method == Some(Method::DeploySh) {
+
+        if self.method.or(defaults.method) == Some(Method::DeploySh) {
             defaults.owner = None;
         } else {
-            (defaults.install_dir, defaults.ca_dir, defaults.root) = (None, None, None);
-            (defaults.keep_ca_key, defaults.all_seeds) = (None, None);
+            defaults.install_dir = None;
+            defaults.ca_dir = None;
+            defaults.root = None;
+            defaults.keep_ca_key = None;
+            defaults.all_seeds = None;
         }
-        let owner = either(&self.owner, &defaults.owner);
+
+        let owner = self.owner.or(defaults.owner);
         if owner != Some(OwnerKind::Systemd) {
             defaults.unit = None;
         }
         if owner != Some(OwnerKind::Container) {
-            (defaults.engine, defaults.container) = (None, None);
+            defaults.engine = None;
+            defaults.container = None;
         }
+        defaults
+    }
+
+    /// Fills the unset fields from the `defaults` that apply to this host.
+    pub(super) fn with_defaults(&self, defaults: &Self) -> Self {
+        let defaults = self.applicable_defaults(defaults);
+        let mut env = defaults.env.clone();
+        env.extend(self.env.clone());
+
         Self {
             name: self.name.clone(),
-            transport,
-            ssh: either(&self.ssh, &defaults.ssh),
-            sudo: either(&self.sudo, &defaults.sudo),
-            program: either(&self.program, &defaults.program),
-            exec_prefix: either(&self.exec_prefix, &defaults.exec_prefix),
-            certs_dir: either(&self.certs_dir, &defaults.certs_dir),
-            stores: either(&self.stores, &defaults.stores),
-            listen_addr: either(&self.listen_addr, &defaults.listen_addr),
-            advertise_addr: either(&self.advertise_addr, &defaults.advertise_addr),
-            sql_addr: either(&self.sql_addr, &defaults.sql_addr),
-            advertise_sql_addr: either(&self.advertise_sql_addr, &defaults.advertise_sql_addr),
-            http_addr: either(&self.http_addr, &defaults.http_addr),
-            brpc_addr: either(&self.brpc_addr, &defaults.brpc_addr),
-            locality: either(&self.locality, &defaults.locality),
-            attrs: either(&self.attrs, &defaults.attrs),
-            cache: either(&self.cache, &defaults.cache),
-            max_sql_memory: either(&self.max_sql_memory, &defaults.max_sql_memory),
-            max_offset: either(&self.max_offset, &defaults.max_offset),
-            ts_store: either(&self.ts_store, &defaults.ts_store),
-            use_raft_store: either(&self.use_raft_store, &defaults.use_raft_store),
-            pid_file: either(&self.pid_file, &defaults.pid_file),
-            extra_flags: either(&self.extra_flags, &defaults.extra_flags),
+            transport: own_or_default(&self.transport, &defaults.transport),
+            ssh: own_or_default(&self.ssh, &defaults.ssh),
+            sudo: own_or_default(&self.sudo, &defaults.sudo),
+            program: own_or_default(&self.program, &defaults.program),
+            exec_prefix: own_or_default(&self.exec_prefix, &defaults.exec_prefix),
+            certs_dir: own_or_default(&self.certs_dir, &defaults.certs_dir),
+            stores: own_or_default(&self.stores, &defaults.stores),
+            listen_addr: own_or_default(&self.listen_addr, &defaults.listen_addr),
+            advertise_addr: own_or_default(&self.advertise_addr, &defaults.advertise_addr),
+            sql_addr: own_or_default(&self.sql_addr, &defaults.sql_addr),
+            advertise_sql_addr: own_or_default(&self.advertise_sql_addr, &defaults.advertise_sql_addr),
+            http_addr: own_or_default(&self.http_addr, &defaults.http_addr),
+            brpc_addr: own_or_default(&self.brpc_addr, &defaults.brpc_addr),
+            locality: own_or_default(&self.locality, &defaults.locality),
+            attrs: own_or_default(&self.attrs, &defaults.attrs),
+            cache: own_or_default(&self.cache, &defaults.cache),
+            max_sql_memory: own_or_default(&self.max_sql_memory, &defaults.max_sql_memory),
+            max_offset: own_or_default(&self.max_offset, &defaults.max_offset),
+            ts_store: own_or_default(&self.ts_store, &defaults.ts_store),
+            use_raft_store: own_or_default(&self.use_raft_store, &defaults.use_raft_store),
+            pid_file: own_or_default(&self.pid_file, &defaults.pid_file),
+            extra_flags: own_or_default(&self.extra_flags, &defaults.extra_flags),
             env,
-            background: either(&self.background, &defaults.background),
-            output_file: either(&self.output_file, &defaults.output_file),
-            method,
-            install_dir: either(&self.install_dir, &defaults.install_dir),
-            ca_dir: either(&self.ca_dir, &defaults.ca_dir),
-            keep_ca_key: either(&self.keep_ca_key, &defaults.keep_ca_key),
-            all_seeds: either(&self.all_seeds, &defaults.all_seeds),
-            root: either(&self.root, &defaults.root),
-            owner,
-            unit: either(&self.unit, &defaults.unit),
-            engine: either(&self.engine, &defaults.engine),
-            container: either(&self.container, &defaults.container),
+            background: own_or_default(&self.background, &defaults.background),
+            output_file: own_or_default(&self.output_file, &defaults.output_file),
+            method: own_or_default(&self.method, &defaults.method),
+            install_dir: own_or_default(&self.install_dir, &defaults.install_dir),
+            ca_dir: own_or_default(&self.ca_dir, &defaults.ca_dir),
+            keep_ca_key: own_or_default(&self.keep_ca_key, &defaults.keep_ca_key),
+            all_seeds: own_or_default(&self.all_seeds, &defaults.all_seeds),
+            root: own_or_default(&self.root, &defaults.root),
+            owner: own_or_default(&self.owner, &defaults.owner),
+            unit: own_or_default(&self.unit, &defaults.unit),
+            engine: own_or_default(&self.engine, &defaults.engine),
+            container: own_or_default(&self.container, &defaults.container),
         }
     }
 
     /// Returns the host's own `kwbase` settings, without the cluster's certificate directory.
     pub(crate) fn as_kwbase(&self) -> KwbaseHost {
-        self.kwbase(HostName::new(self.shown()), Path::new("/"), None)
+        self.resolve_kwbase(HostName::new(self.display_name()), Path::new("/"), None)
     }
 
     /// Returns the name for messages. Every host has a name once it is [validated](super::Resolved::of).
-    fn shown(&self) -> &str {
+    fn display_name(&self) -> &str {
         self.name.as_ref().map_or("?", HostName::as_str)
     }
 
-    pub(super) fn reach(&self) -> Result<Reach, String> {
+    /// Validates and returns the transport with its settings.
+    pub(super) fn resolve_reach(&self) -> Result<Reach, String> {
         let transport = self.transport.unwrap_or_default();
         if transport != Transport::Ssh && (self.ssh.is_some() || self.sudo.is_some()) {
             return Err(format!(
-                "[[host]] host {}: ssh and sudo are for hosts with transport = \"ssh\"; add that, or leave them out",
-                self.shown()
+                "[[host]] host {}: ssh and sudo are for hosts with transport = \"ssh\"; add that, or \
+                 leave them out",
+                self.display_name()
             ));
         }
+
         Ok(match transport {
             Transport::Local => Reach::Local,
             Transport::Custom => Reach::Custom,
             Transport::Ssh => Reach::Ssh {
-                destination: self.ssh.clone().unwrap_or_else(|| self.shown().to_owned()),
+                destination: self.ssh.clone().unwrap_or_else(|| self.display_name().to_owned()),
                 sudo: match self.sudo.clone() {
                     None | Some(Sudo::Root(false)) => None,
                     Some(Sudo::Root(true)) => Some(None),
@@ -318,41 +333,47 @@ impl HostSpec {
         })
     }
 
-    fn is_scripted(&self) -> bool {
+    fn uses_deploy_script(&self) -> bool {
         self.method == Some(Method::DeploySh)
     }
 
+    /// Fails if any of `keys` is set, because they need a `setting` that the host lacks. Each key comes with
+    /// whether it is set.
+    fn reject_keys_that_need(&self, setting: &str, keys: &[(&str, bool)]) -> Result<(), String> {
+        let Some((key, _)) = keys.iter().find(|(_, is_set)| *is_set) else { return Ok(()) };
+        let name = self.display_name();
+        Err(format!("[[host]] host {name}: {key} is for hosts with {setting}; add that, or leave it out"))
+    }
+
     /// Validates and returns the `deploy.sh` settings. Returns `None` if the host uses another method.
-    pub(super) fn deploy(&self) -> Result<Option<DeployHost>, String> {
-        let name = self.shown();
-        if !self.is_scripted() {
-            let given = [
+    pub(super) fn resolve_deploy(&self) -> Result<Option<DeployHost>, String> {
+        let name = self.display_name();
+        if !self.uses_deploy_script() {
+            let script_keys = [
                 ("install_dir", self.install_dir.is_some()),
                 ("ca_dir", self.ca_dir.is_some()),
                 ("keep_ca_key", self.keep_ca_key.is_some()),
                 ("all_seeds", self.all_seeds.is_some()),
                 ("root", self.root.is_some()),
             ];
-            return match given.iter().find(|(_, given)| *given) {
-                None => Ok(None),
-                Some((key, _)) => Err(format!(
-                    "[[host]] host {name}: {key} is for hosts with method = \"deploy.sh\"; add that, or leave it out"
-                )),
-            };
+            self.reject_keys_that_need("method = \"deploy.sh\"", &script_keys)?;
+            return Ok(None);
         }
+
         let Some(install_dir) = &self.install_dir else {
             return Err(format!(
-                "[[host]] host {name}: method = \"deploy.sh\" without install_dir; name the directory that holds \
-                 deploy.sh"
+                "[[host]] host {name}: method = \"deploy.sh\" without install_dir; name the directory \
+                 that holds deploy.sh"
             ));
         };
         if self.owner.is_some() || self.unit.is_some() || self.engine.is_some() || self.container.is_some() {
             return Err(format!(
-                "[[host]] host {name}: with method = \"deploy.sh\" the owner is always unit {}; leave owner, unit, \
-                 engine and container out",
+                "[[host]] host {name}: with method = \"deploy.sh\" the owner is always unit {}; leave \
+                 owner, unit, engine and container out",
                 deploy::UNIT
             ));
         }
+
         let host = DeployHost {
             ca_dir: self.ca_dir.clone(),
             keep_ca_key: self.keep_ca_key.unwrap_or(false),
@@ -365,75 +386,76 @@ impl HostSpec {
     }
 
     /// Validates and returns the mechanism that starts and stops the node's process.
-    pub(super) fn owner(&self) -> Result<Owner, String> {
-        let name = self.shown();
-        let stray = |keys: &[(&str, &Option<String>)], owner: &str| match keys
-            .iter()
-            .find(|(_, value)| value.is_some())
-        {
-            None => Ok(()),
-            Some((key, _)) => Err(format!(
-                "[[host]] host {name}: {key} is for hosts with owner = \"{owner}\"; add that, or leave it out"
-            )),
-        };
-        if self.is_scripted() {
+    pub(super) fn resolve_owner(&self) -> Result<Owner, String> {
+        if self.uses_deploy_script() {
             return Ok(Owner::Systemd { unit: deploy::UNIT.to_owned() });
         }
+
         let owner = self.owner.unwrap_or_default();
         if owner != OwnerKind::Systemd {
-            stray(&[("unit", &self.unit)], "systemd")?;
+            self.reject_keys_that_need("owner = \"systemd\"", &[("unit", self.unit.is_some())])?;
         }
         if owner != OwnerKind::Container {
-            stray(&[("engine", &self.engine), ("container", &self.container)], "container")?;
+            let keys = [("engine", self.engine.is_some()), ("container", self.container.is_some())];
+            self.reject_keys_that_need("owner = \"container\"", &keys)?;
         }
+
         Ok(match owner {
             OwnerKind::Quit => Owner::Quit,
             OwnerKind::Pid => Owner::Pid,
             OwnerKind::Systemd => {
                 Owner::Systemd { unit: self.unit.clone().unwrap_or_else(|| deploy::UNIT.to_owned()) }
             }
-            OwnerKind::Container => Owner::Container {
-                engine: self.engine.clone().unwrap_or_else(|| "docker".to_owned()),
-                name: self.container.clone().ok_or_else(|| {
-                    format!(
-                        "[[host]] host {name}: owner = \"container\" without container; write the container's name"
-                    )
-                })?,
-            },
+            OwnerKind::Container => self.container_owner()?,
         })
+    }
+
+    fn container_owner(&self) -> Result<Owner, String> {
+        let Some(container) = self.container.clone() else {
+            let name = self.display_name();
+            return Err(format!(
+                "[[host]] host {name}: owner = \"container\" without container; write the container's name"
+            ));
+        };
+        let engine = self.engine.clone().unwrap_or_else(|| "docker".to_owned());
+        Ok(Owner::Container { engine, name: container })
+    }
+
+    /// Chooses the host's certificate directory: its own `certs_dir`, or else the cluster's.
+    fn security(&self, base: &Path, cluster_certs: Option<&Path>) -> Security {
+        let certs_dir = match (self.certs_dir.as_deref(), cluster_certs) {
+            // An absolute path may be one of another machine.
+            (Some(dir), _) if dir.is_absolute() => dir.display().to_string(),
+            (Some(dir), _) => local_directory(&base.join(dir)).display().to_string(),
+            // `deploy.sh` always uses its own fixed certificate directory.
+            (None, Some(_)) if self.uses_deploy_script() => {
+                format!("{}{}", self.root.as_deref().unwrap_or_default(), deploy::CERTS_DIR)
+            }
+            (None, Some(dir)) => dir.display().to_string(),
+            (None, None) => return Security::Insecure,
+        };
+        Security::Certs { certs_dir }
     }
 
     /// Returns the host's `kwbase` settings. Relative paths are resolved against `base`. `certs` is the
     /// cluster's certificate directory, which is the default for the host's.
-    pub(super) fn kwbase(&self, name: HostName, base: &Path, certs: Option<&Path>) -> KwbaseHost {
-        let security = match (self.certs_dir.as_deref(), certs) {
-            // `deploy.sh` always uses its own fixed certificate directory.
-            (None, Some(_)) if self.is_scripted() => Security::Certs {
-                certs_dir: format!("{}{}", self.root.as_deref().unwrap_or_default(), deploy::CERTS_DIR),
-            },
-            // An absolute path may be one of another machine.
-            (Some(dir), _) if Path::new(dir).is_absolute() => {
-                Security::Certs { certs_dir: Path::new(dir).display().to_string() }
-            }
-            (Some(dir), _) => {
-                Security::Certs { certs_dir: local_directory(&base.join(dir)).display().to_string() }
-            }
-            (None, Some(dir)) => Security::Certs { certs_dir: dir.display().to_string() },
-            (None, None) => Security::Insecure,
-        };
+    pub(super) fn resolve_kwbase(&self, name: HostName, base: &Path, certs: Option<&Path>) -> KwbaseHost {
         let spec = self.clone();
-        let mut host = KwbaseHost::new(name, security);
+        let mut host = KwbaseHost::new(name, self.security(base, certs));
+
         host.program = spec.program.unwrap_or_else(|| PROGRAM.to_owned());
         host.exec_prefix = spec.exec_prefix;
         if let Some(stores) = spec.stores {
             host.stores = stores;
         }
+
         host.listen_addr = spec.listen_addr;
         host.advertise_addr = spec.advertise_addr;
         host.sql_addr = spec.sql_addr;
         host.advertise_sql_addr = spec.advertise_sql_addr;
         host.http_addr = spec.http_addr;
         host.brpc_addr = spec.brpc_addr;
+
         host.locality = spec.locality;
         host.attrs = spec.attrs;
         host.cache = spec.cache;
@@ -441,6 +463,7 @@ impl HostSpec {
         host.max_offset = spec.max_offset;
         host.ts_store = spec.ts_store;
         host.use_raft_store = spec.use_raft_store.unwrap_or(false);
+
         host.pid_file = spec.pid_file;
         host.extra_flags = spec.extra_flags;
         host.env = spec.env;

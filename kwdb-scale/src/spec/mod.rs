@@ -147,7 +147,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// The positions of the tables in `cluster.toml`, for line numbers in errors.
 #[derive(Default, Deserialize)]
-struct Places {
+struct TableSpans {
     cluster: Option<Spanned<IgnoredAny>>,
     sql: Option<Spanned<IgnoredAny>>,
     ssh: Option<Spanned<IgnoredAny>>,
@@ -161,35 +161,55 @@ struct Places {
     host: Vec<Spanned<IgnoredAny>>,
 }
 
+impl TableSpans {
+    /// Returns the byte offset at which a part of the configuration begins, if the file has it.
+    fn offset_of(&self, place: &Place) -> Option<usize> {
+        let span = match place {
+            Place::Cluster => self.cluster.as_ref()?.span(),
+            Place::Sql => self.sql.as_ref()?.span(),
+            Place::Ssh => self.ssh.as_ref()?.span(),
+            Place::Certificates => self.certificates.as_ref()?.span(),
+            Place::Hooks => self.hooks.as_ref()?.span(),
+            Place::Store => self.store.as_ref()?.span(),
+            Place::Defaults => self.defaults.as_ref()?.span(),
+            Place::Policy(name) => self.policy.keys().find(|key| key.get_ref() == name)?.span(),
+            Place::Host(index) => self.host.get(*index)?.span(),
+        };
+        Some(span.start)
+    }
+}
+
 /// The path and text of a `cluster.toml`, for locating errors.
 pub(crate) struct Source {
     pub(crate) file: PathBuf,
     text: String,
-    places: Places,
+    spans: TableSpans,
 }
 
 impl Source {
     /// Adds the file name and the line number to a validation error.
     pub(crate) fn error(&self, wrong: Wrong) -> SpecError {
-        let table = |table: &Option<Spanned<IgnoredAny>>| table.as_ref().map(|t| t.span().start);
-        let places = &self.places;
-        let start = match &wrong.place {
-            Place::Cluster => table(&places.cluster),
-            Place::Sql => table(&places.sql),
-            Place::Ssh => table(&places.ssh),
-            Place::Certificates => table(&places.certificates),
-            Place::Hooks => table(&places.hooks),
-            Place::Store => table(&places.store),
-            Place::Defaults => table(&places.defaults),
-            Place::Policy(key) => places.policy.keys().find(|k| k.get_ref() == key).map(|k| k.span().start),
-            Place::Host(index) => places.host.get(*index).map(|h| h.span().start),
-        };
-        self.error_at(start, wrong.what)
+        self.error_at(self.spans.offset_of(&wrong.place), wrong.what)
     }
 
-    fn error_at(&self, start: Option<usize>, what: String) -> SpecError {
-        let line = |at: usize| self.text.get(..at).map_or(1, |before| before.matches('\n').count() + 1);
-        SpecError::in_file(&self.file, start.map(line), what)
+    /// Explains an error of the TOML parser, with the file name and the line number.
+    fn parse_error(&self, error: &toml::de::Error) -> SpecError {
+        let offset = error.span().map(|span| span.start);
+        let index = self.lines_before(offset.unwrap_or_default());
+        let line = self.text.lines().nth(index).unwrap_or_default();
+
+        let message = plain::one_line_message(error);
+        self.error_at(offset, plain::explain_parse_error(&message, line))
+    }
+
+    fn error_at(&self, offset: Option<usize>, what: String) -> SpecError {
+        let line = offset.map(|offset| self.lines_before(offset) + 1);
+        SpecError::in_file(&self.file, line, what)
+    }
+
+    /// Counts the lines that end before a byte offset.
+    fn lines_before(&self, offset: usize) -> usize {
+        self.text.get(..offset).unwrap_or_default().matches('\n').count()
     }
 }
 
@@ -219,7 +239,8 @@ impl ClusterSpec {
     /// Returns a [`SpecError`] with the file, the line, the reason and the remedy if the file is unreadable or invalid.
     pub fn read(file: impl AsRef<Path>) -> Result<Self, SpecError> {
         let (spec, source) = read(file.as_ref())?;
-        Resolved::of(&spec, &directory_of(&source.file), Some(&source.file)).map_err(|w| source.error(w))?;
+        let base = directory_of(&source.file);
+        Resolved::of(&spec, &base, Some(&source.file)).map_err(|wrong| source.error(wrong))?;
         Ok(spec)
     }
 }
@@ -235,18 +256,15 @@ pub(crate) fn read(file: &Path) -> Result<(ClusterSpec, Source), SpecError> {
 
 fn parse(file: &Path, text: String) -> Result<(ClusterSpec, Source), SpecError> {
     // Ignore errors here: parsing the `ClusterSpec` below reports them.
-    let places: Places = toml::from_str(&text).unwrap_or_default();
-    let source = Source { file: file.to_owned(), text, places };
+    let spans: TableSpans = toml::from_str(&text).unwrap_or_default();
+    let source = Source { file: file.to_owned(), text, spans };
+
+    // Validate `[policy]` on its own first, so that an error has the line of its key.
     let policy =
-        source.places.policy.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
-    policy::policy_of(&policy).map_err(|wrong| source.error(wrong))?;
-    let spec = toml::from_str(&source.text).map_err(|e| {
-        let message = e.message().split_whitespace().collect::<Vec<_>>().join(" ");
-        let start = e.span().map(|s| s.start);
-        let before = source.text.get(..start.unwrap_or_default()).unwrap_or_default();
-        let line = source.text.lines().nth(before.matches('\n').count()).unwrap_or_default();
-        source.error_at(start, plain::plain(&message, line))
-    })?;
+        source.spans.policy.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
+    policy::from_table(&policy).map_err(|wrong| source.error(wrong))?;
+
+    let spec = toml::from_str(&source.text).map_err(|error| source.parse_error(&error))?;
     Ok((spec, source))
 }
 

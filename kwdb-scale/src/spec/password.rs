@@ -35,6 +35,7 @@ pub(super) fn password(
             )
         })?,
     };
+
     if text.is_empty() {
         return Err(format!("{table}: the password of {key} is empty; give one, or leave it out"));
     }

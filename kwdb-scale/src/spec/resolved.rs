@@ -8,7 +8,7 @@ use kwdb_scale_core::kwbase::{KwbaseHost, Security};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::secret::Secret;
-use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_core::topology::{Address, HostName, Locality};
 use kwdb_scale_sql::PostgresStore;
 
 use super::certificates::Certificates;
@@ -16,7 +16,7 @@ use super::hooks::Commands;
 use super::password::password;
 use super::paths::local_directory;
 use super::sql::Sql;
-use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, Wrong, policy};
+use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpec, Wrong, policy};
 
 /// The transport of a host, with its settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -64,7 +64,7 @@ pub(crate) struct Resolved {
 
 /// The hosts that have been validated so far.
 #[derive(Default)]
-struct Hosts {
+struct ResolvedHosts {
     kwbase: Vec<KwbaseHost>,
     reach: BTreeMap<HostName, Reach>,
     deploy: Vec<DeployHost>,
@@ -85,32 +85,28 @@ impl Resolved {
         has_credentials: bool,
     ) -> Result<Self, Wrong> {
         let access = &spec.cluster;
-        let certs = certs(access, base, has_credentials).map_err(Wrong::at(Place::Cluster))?;
+        let certs = certs_directory(access, base, has_credentials).map_err(Wrong::at(Place::Cluster))?;
         let certs_on_hosts = match (&certs, access.secure) {
             (Some(dir), _) => Some(dir.clone()),
             (None, true) => Some(PathBuf::from(deploy::CERTS_DIR)),
             (None, false) => None,
         };
-        if spec.defaults.name.is_some() {
-            let what = "[defaults]: name is for a [[host]]; leave it out";
-            return Err(Wrong { place: Place::Defaults, what: what.to_owned() });
-        }
-        let mut hosts = Hosts::default();
-        for (index, host) in spec.host.iter().enumerate() {
-            let host = host.with_defaults(&spec.defaults);
-            hosts.add(&host, base, certs_on_hosts.as_deref()).map_err(Wrong::at(Place::Host(index)))?;
-        }
-        let seeds = seeds(access, &hosts).map_err(Wrong::at(Place::Cluster))?;
-        let (ssh_config, sudo_password) = ssh(spec, base, &hosts).map_err(Wrong::at(Place::Ssh))?;
+        let hosts = ResolvedHosts::resolve(spec, base, certs_on_hosts.as_deref())?;
+        let seeds = resolve_seeds(access, &hosts).map_err(Wrong::at(Place::Cluster))?;
+        check_control_host(access, &hosts).map_err(Wrong::at(Place::Cluster))?;
+
+        let ssh_config = ssh_config_path(&spec.ssh, base).map_err(Wrong::at(Place::Ssh))?;
+        let sudo_password = read_sudo_password(&spec.ssh, base, &hosts).map_err(Wrong::at(Place::Ssh))?;
         let certificates = spec
             .certificates
             .as_ref()
-            .map(|c| c.resolve(base, access.secure, certs.as_deref(), &hosts.kwbase))
+            .map(|certificates| certificates.resolve(base, access.secure, certs.as_deref(), &hosts.kwbase))
             .transpose()
             .map_err(Wrong::at(Place::Certificates))?;
         let sql = spec.sql.resolve(base, access.secure, has_credentials).map_err(Wrong::at(Place::Sql))?;
         policy::check(&spec.policy)?;
-        let journal = journal(access, file.is_some()).map_err(Wrong::at(Place::Cluster))?;
+
+        let journal = journal_directory(access, file.is_some()).map_err(Wrong::at(Place::Cluster))?;
         let nodes = seeds.iter().cloned().chain(hosts.kwbase.iter().filter_map(KwbaseHost::sql_address));
         let store = spec
             .store
@@ -118,23 +114,14 @@ impl Resolved {
             .map(|store| store.resolve(base, nodes))
             .transpose()
             .map_err(Wrong::at(Place::Store))?;
-        let store_password = spec.store.as_ref().and_then(|store| store.password_env.as_ref());
-        let secrets = spec.sql.password_env.iter().chain(&spec.ssh.sudo_password_env).chain(store_password);
+        let hooks = spec.hooks.resolve(base, password_variables(spec)).map_err(Wrong::at(Place::Hooks))?;
+
         Ok(Self {
             file: file.map(Path::to_owned),
-            label: access
-                .label
-                .clone()
-                .unwrap_or_else(|| "cluster".to_owned())
-                .replace(char::is_control, " "),
+            label: access.label.as_deref().unwrap_or("cluster").replace(char::is_control, " "),
             seeds,
             names_seeds: access.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
-            names_owner: Vec::from_iter(
-                spec.host
-                    .iter()
-                    .filter(|host| host.owner.or(spec.defaults.owner).is_some())
-                    .filter_map(|host| host.name.clone()),
-            ),
+            names_owner: hosts_with_explicit_owner(spec),
             secure: access.secure,
             certs,
             control_host: access.control_host.clone(),
@@ -148,7 +135,7 @@ impl Resolved {
             ssh_config,
             sudo_password,
             certificates,
-            hooks: spec.hooks.resolve(base, secrets.cloned().collect()).map_err(Wrong::at(Place::Hooks))?,
+            hooks,
             store,
         })
     }
@@ -169,21 +156,24 @@ impl Resolved {
     /// Returns another host that uses the same certificate directory on the same machine. New certificates
     /// for one would overwrite the other's.
     pub(crate) fn shares_certificates(&self, name: &HostName) -> Option<&HostName> {
-        let dir = |host: &KwbaseHost| match &host.security {
-            Security::Certs { certs_dir } => Some(certs_dir.trim_end_matches('/').to_owned()),
-            Security::Insecure => None,
-        };
-        // A custom transport may connect anywhere, so assume that each of its hosts is a separate machine.
-        let machine = |host: &KwbaseHost| match self.reach.get(&host.name) {
+        let own = self.hosts.iter().find(|host| host.name == *name)?;
+        let location = self.certificate_location(own)?;
+
+        let mut others = self.hosts.iter().filter(|host| host.name != own.name);
+        let other = others.find(|host| self.certificate_location(host).as_ref() == Some(&location))?;
+        Some(&other.name)
+    }
+
+    /// Returns the machine and the directory of a secure host's certificates. This machine is `None`.
+    fn certificate_location<'a>(&self, host: &'a KwbaseHost) -> Option<(Option<String>, &'a str)> {
+        let Security::Certs { certs_dir } = &host.security else { return None };
+        let machine = match self.reach.get(&host.name) {
             Some(Reach::Ssh { destination, .. }) => Some(destination.clone()),
+            // A custom transport may connect anywhere, so assume that each of its hosts is a separate machine.
             Some(Reach::Custom) => Some(format!("custom {}", host.name)),
             Some(Reach::Local) | None => None,
         };
-        let own = self.hosts.iter().find(|h| h.name == *name)?;
-        let same = |h: &&KwbaseHost| {
-            h.name != own.name && dir(h) == dir(own) && dir(h).is_some() && machine(h) == machine(own)
-        };
-        self.hosts.iter().find(same).map(|h| &h.name)
+        Some((machine, certs_dir.trim_end_matches('/')))
     }
 
     /// Returns the hosts in the form that planning uses.
@@ -199,13 +189,33 @@ impl Resolved {
     }
 }
 
-fn certs(access: &AccessSpec, base: &Path, has_credentials: bool) -> Result<Option<PathBuf>, String> {
+/// Returns the names of the environment variables that hold passwords.
+fn password_variables(spec: &ClusterSpec) -> Vec<String> {
+    let of_store = spec.store.as_ref().and_then(|store| store.password_env.as_ref());
+    let variables = [spec.sql.password_env.as_ref(), spec.ssh.sudo_password_env.as_ref(), of_store];
+    variables.into_iter().flatten().cloned().collect()
+}
+
+fn hosts_with_explicit_owner(spec: &ClusterSpec) -> Vec<HostName> {
+    spec.host
+        .iter()
+        .filter(|host| host.owner.or(spec.defaults.owner).is_some())
+        .filter_map(|host| host.name.clone())
+        .collect()
+}
+
+/// Returns the directory with `ca.crt` and the client certificates, if the configuration names one.
+fn certs_directory(
+    access: &AccessSpec,
+    base: &Path,
+    has_credentials: bool,
+) -> Result<Option<PathBuf>, String> {
     match (access.secure, &access.certs) {
         (true, Some(dir)) => Ok(Some(local_directory(&base.join(dir)))),
         (true, None) if has_credentials => Ok(None),
         (true, None) => {
             Err("[cluster]: secure = true without certs; name the directory that holds ca.crt and \
-                             client.<user>.crt and .key"
+                 client.<user>.crt and .key"
                 .to_owned())
         }
         (false, Some(_)) => {
@@ -217,7 +227,7 @@ fn certs(access: &AccessSpec, base: &Path, has_credentials: bool) -> Result<Opti
 
 /// Returns the directory of the journals and the lock. Clusters that share it would block each other, so
 /// without a `cluster.toml` the default includes the label.
-fn journal(access: &AccessSpec, has_file: bool) -> Result<PathBuf, String> {
+fn journal_directory(access: &AccessSpec, has_file: bool) -> Result<PathBuf, String> {
     let default = PathBuf::from("kwscale-journal");
     match (&access.journal, &access.label) {
         (Some(given), _) => Ok(given.clone()),
@@ -225,13 +235,14 @@ fn journal(access: &AccessSpec, has_file: bool) -> Result<PathBuf, String> {
         (None, Some(label)) if !label.is_empty() => {
             Ok(default.join(label.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "-")))
         }
-        (None, _) => Err("[cluster]: neither label nor journal; give the cluster a label of its own, under which the journals of its \
-                          operations are kept"
+        (None, _) => Err("[cluster]: neither label nor journal; give the cluster a label of its own, \
+                          under which the journals of its operations are kept"
             .to_owned()),
     }
 }
 
-fn seeds(access: &AccessSpec, hosts: &Hosts) -> Result<Vec<Address>, String> {
+/// Validates and returns the SQL addresses to connect to first: `seeds`, or else those of all hosts.
+fn resolve_seeds(access: &AccessSpec, hosts: &ResolvedHosts) -> Result<Vec<Address>, String> {
     let seeds = match &access.seeds {
         Some(seeds) if !seeds.is_empty() => seeds.clone(),
         _ => hosts.kwbase.iter().filter_map(KwbaseHost::sql_address).collect(),
@@ -240,89 +251,126 @@ fn seeds(access: &AccessSpec, hosts: &Hosts) -> Result<Vec<Address>, String> {
         return Err("[cluster]: no seeds and no [[host]]; name at least one SQL address of a node in seeds"
             .to_owned());
     }
+
     for seed in seeds.iter().map(Address::as_str) {
         if let Some(odd) = seed.chars().find(|c| !c.is_ascii_graphic() || *c == ',') {
             let seed = seed.escape_debug();
             return Err(format!(
-                "[cluster]: the seed '{seed}' contains {odd:?}; write each as \"host:port\", in quotes of its own"
+                "[cluster]: the seed '{seed}' contains {odd:?}; write each as \"host:port\", in quotes of \
+                 its own"
             ));
         }
     }
-    if let Some(seed) = seeds.iter().find(|s| s.port().is_none_or(|p| p == 0) || s.host().is_empty()) {
+    if let Some(seed) = seeds.iter().find(|seed| !has_host_and_port(seed)) {
         return Err(format!("[cluster]: the seed '{seed}' is not an SQL address; write host:port"));
     }
-    match &access.control_host {
-        Some(control) if !hosts.reach.contains_key(control) => {
-            Err(format!("[cluster]: control_host '{control}' is not one of the [[host]] tables; add it"))
-        }
-        _ => Ok(seeds),
-    }
+    Ok(seeds)
 }
 
-fn ssh(spec: &ClusterSpec, base: &Path, hosts: &Hosts) -> Result<(Option<PathBuf>, Option<Secret>), String> {
-    let config = match &spec.ssh.config {
-        None => None,
-        Some(config) if config.as_os_str().is_empty() || base.join(config).is_dir() => {
-            return Err(format!(
-                "[ssh]: config = \"{}\" is not the path of a file; name the ssh_config, or leave config out for ssh's own",
-                config.display().to_string().escape_debug()
-            ));
-        }
-        // If the file does not exist, `ssh` reports that.
-        Some(config) => Some(base.join(config)),
-    };
-    let (file, variable) = (spec.ssh.sudo_password_file.clone(), spec.ssh.sudo_password_env.clone());
+fn has_host_and_port(address: &Address) -> bool {
+    address.port().is_some_and(|port| port != 0) && !address.host().is_empty()
+}
+
+fn check_control_host(access: &AccessSpec, hosts: &ResolvedHosts) -> Result<(), String> {
+    if let Some(control) = &access.control_host
+        && !hosts.reach.contains_key(control)
+    {
+        return Err(format!("[cluster]: control_host '{control}' is not one of the [[host]] tables; add it"));
+    }
+    Ok(())
+}
+
+fn ssh_config_path(ssh: &SshSpec, base: &Path) -> Result<Option<PathBuf>, String> {
+    let Some(config) = &ssh.config else { return Ok(None) };
+    let path = base.join(config);
+
+    // If the file does not exist, `ssh` reports that.
+    if config.as_os_str().is_empty() || path.is_dir() {
+        return Err(format!(
+            "[ssh]: config = \"{}\" is not the path of a file; name the ssh_config, or leave config out \
+             for ssh's own",
+            config.display().to_string().escape_debug()
+        ));
+    }
+    Ok(Some(path))
+}
+
+fn read_sudo_password(ssh: &SshSpec, base: &Path, hosts: &ResolvedHosts) -> Result<Option<Secret>, String> {
+    let file = ssh.sudo_password_file.clone();
+    let variable = ssh.sudo_password_env.clone();
     let password = password("[ssh]", "sudo_password", base, file, variable)?;
-    let uses_sudo = |reach: &Reach| matches!(reach, Reach::Ssh { sudo: Some(_), .. });
-    if password.is_some() && !hosts.reach.values().any(uses_sudo) {
-        return Err("[ssh]: a password for sudo, but no [[host]] has both transport = \"ssh\" and sudo; add sudo = true there, \
-                    or leave it out"
-            .to_owned());
+
+    let uses_sudo = hosts.reach.values().any(|reach| matches!(reach, Reach::Ssh { sudo: Some(_), .. }));
+    if password.is_some() && !uses_sudo {
+        let what = "[ssh]: a password for sudo, but no [[host]] has both transport = \"ssh\" and sudo; \
+                    add sudo = true there, or leave it out";
+        return Err(what.to_owned());
     }
-    Ok((config, password))
+    Ok(password)
 }
 
-impl Hosts {
+impl ResolvedHosts {
+    /// Validates every `[[host]]`, with `[defaults]` applied.
+    fn resolve(spec: &ClusterSpec, base: &Path, certs: Option<&Path>) -> Result<Self, Wrong> {
+        if spec.defaults.name.is_some() {
+            let what = "[defaults]: name is for a [[host]]; leave it out";
+            return Err(Wrong { place: Place::Defaults, what: what.to_owned() });
+        }
+
+        let mut hosts = Self::default();
+        for (index, host) in spec.host.iter().enumerate() {
+            let host = host.with_defaults(&spec.defaults);
+            hosts.add(&host, base, certs).map_err(Wrong::at(Place::Host(index)))?;
+        }
+        Ok(hosts)
+    }
+
+    /// Validates a host, by itself and against the earlier ones, and adds it.
     fn add(&mut self, spec: &HostSpec, base: &Path, certs: Option<&Path>) -> Result<(), String> {
         let Some(name) = spec.name.clone() else {
             return Err("[[host]]: the name is missing; write, for example, name = \"n1\"".to_owned());
         };
-        if name.as_str().starts_with('-')
-            || name.as_str().chars().any(|c| c.is_control() || c.is_whitespace())
-        {
-            return Err(format!(
-                "[[host]]: the name '{}' cannot be used on a command line; use letters, digits, dots and dashes",
-                name.as_str().escape_debug()
-            ));
+        check_name_fits_command_line(&name)?;
+        if let Some(locality) = &spec.locality {
+            check_locality(&name, locality)?;
         }
-        if let Some(locality) = &spec.locality
-            && let Some((key, _)) =
-                locality.tiers().iter().find(|(key, value)| key.is_empty() || value.is_empty())
-        {
-            return Err(format!(
-                "[[host]] host {name}: locality = \"{}\": each tier is key=value; write, for example, {}=north",
-                locality.to_string().escape_debug(),
-                if key.is_empty() { "region" } else { key }
-            ));
-        }
-        let reach = spec.reach()?;
-        let deploy = spec.deploy()?;
-        let owner = spec.owner()?;
-        let mut host = spec.kwbase(name.clone(), base, certs);
+
+        let reach = spec.resolve_reach()?;
+        let deploy = spec.resolve_deploy()?;
+        let owner = spec.resolve_owner()?;
+        let mut host = spec.resolve_kwbase(name.clone(), base, certs);
         host.owner = owner;
         host.validate().map_err(|e| format!("[[host]] {e}"))?;
-        if self.reach.contains_key(&name) {
+
+        self.check_name_is_unambiguous(&name)?;
+        self.check_rpc_address(&host)?;
+
+        self.reach.insert(name, reach);
+        self.deploy.extend(deploy);
+        self.kwbase.push(host);
+        Ok(())
+    }
+
+    fn check_name_is_unambiguous(&self, name: &HostName) -> Result<(), String> {
+        if self.reach.contains_key(name) {
             return Err(format!("[[host]]: the name '{name}' appears twice; give each a name of its own"));
         }
         if name.as_str().chars().all(|c| c.is_ascii_digit()) {
             return Err(format!(
-                "[[host]]: the name '{name}' is a number, which commands treat as a node id; give it another name"
+                "[[host]]: the name '{name}' is a number, which commands treat as a node id; give it \
+                 another name"
             ));
         }
+        Ok(())
+    }
+
+    /// Checks that the host has a usable RPC address, which no earlier host has.
+    fn check_rpc_address(&self, host: &KwbaseHost) -> Result<(), String> {
+        let name = &host.name;
         let Some(address) = host.rpc_address() else {
             return Err(format!(
-                "[[host]] host {name}: neither advertise_addr nor listen_addr names a host, so its node cannot be found \
-                 by its address; write advertise_addr = \"host:port\""
+                "[[host]] host {name}: neither advertise_addr nor listen_addr names a host, so its node \
+                 cannot be found by its address; write advertise_addr = \"host:port\""
             ));
         };
         if address.port() == Some(0) {
@@ -330,15 +378,38 @@ impl Hosts {
                 "[[host]] host {name}: {address} has port 0, where no node can be reached; write its port"
             ));
         }
-        if let Some(other) = self.kwbase.iter().find(|h| h.rpc_address().as_ref() == Some(&address)) {
+
+        if let Some(other) = self.kwbase.iter().find(|other| other.rpc_address().as_ref() == Some(&address)) {
             return Err(format!(
                 "[[host]]: hosts {} and {name} have the same address; give each its own",
                 other.name
             ));
         }
-        self.reach.insert(name, reach);
-        self.deploy.extend(deploy);
-        self.kwbase.push(host);
         Ok(())
     }
+}
+
+fn check_name_fits_command_line(name: &HostName) -> Result<(), String> {
+    let name = name.as_str();
+    if name.starts_with('-') || name.chars().any(|c| c.is_control() || c.is_whitespace()) {
+        return Err(format!(
+            "[[host]]: the name '{}' cannot be used on a command line; use letters, digits, dots and dashes",
+            name.escape_debug()
+        ));
+    }
+    Ok(())
+}
+
+fn check_locality(name: &HostName, locality: &Locality) -> Result<(), String> {
+    for (key, value) in locality.tiers() {
+        if key.is_empty() || value.is_empty() {
+            return Err(format!(
+                "[[host]] host {name}: locality = \"{}\": each tier is key=value; write, for example, \
+                 {}=north",
+                locality.to_string().escape_debug(),
+                if key.is_empty() { "region" } else { key }
+            ));
+        }
+    }
+    Ok(())
 }

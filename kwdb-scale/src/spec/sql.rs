@@ -57,6 +57,8 @@ pub(crate) struct Sql {
 }
 
 impl SqlSpec {
+    /// Validates the table and reads the password. With `has_credentials`, the caller supplies credentials in
+    /// memory, so the table need not name any.
     pub(super) fn resolve(&self, base: &Path, secure: bool, has_credentials: bool) -> Result<Sql, String> {
         let user = self.user.clone().unwrap_or_else(|| "root".to_owned());
         if user.is_empty() || user.contains(['/', '\0']) {
@@ -64,33 +66,43 @@ impl SqlSpec {
                 "[sql]: user = '{user}' is not a valid user name; write root or another admin"
             ));
         }
+
         let password =
             password("[sql]", "password", base, self.password_file.clone(), self.password_env.clone())?;
         if password.is_some() && !secure {
             let what = "[sql]: a password on an insecure cluster, which never asks for one; leave it out";
             return Err(what.to_owned());
         }
+
         let client_certificate = self.client_certificate.unwrap_or(password.is_none());
         if secure && !has_credentials && !client_certificate && password.is_none() {
             let what =
                 "[sql]: client_certificate = false without a password; give password_file or password_env";
             return Err(what.to_owned());
         }
-        let time = |name: &str, given: Option<SignedDuration>, default: u64| match given {
-            None => Ok(Duration::from_secs(default)),
-            Some(d) => Duration::try_from(d).ok().filter(|d| !d.is_zero()).ok_or_else(|| {
-                format!("[sql]: {name} = {d:#} is not positive; expected a value such as \"30s\"")
-            }),
-        };
+
         Ok(Sql {
             user,
             password,
             client_certificate,
             server_name: self.server_name.clone(),
-            connect_timeout: time("connect_timeout", self.connect_timeout, 5)?,
-            statement_timeout: time("statement_timeout", self.statement_timeout, 15)?,
-            deadline: time("deadline", self.deadline, 30)?,
-            observe_deadline: time("observe_deadline", self.observe_deadline, 120)?,
+            connect_timeout: resolve_timeout("connect_timeout", self.connect_timeout, 5)?,
+            statement_timeout: resolve_timeout("statement_timeout", self.statement_timeout, 15)?,
+            deadline: resolve_timeout("deadline", self.deadline, 30)?,
+            observe_deadline: resolve_timeout("observe_deadline", self.observe_deadline, 120)?,
         })
+    }
+}
+
+/// Returns the `given` timeout, which must be positive, or else the default.
+fn resolve_timeout(
+    key: &str,
+    given: Option<SignedDuration>,
+    default_seconds: u64,
+) -> Result<Duration, String> {
+    let Some(given) = given else { return Ok(Duration::from_secs(default_seconds)) };
+    match Duration::try_from(given) {
+        Ok(timeout) if !timeout.is_zero() => Ok(timeout),
+        _ => Err(format!("[sql]: {key} = {given:#} is not positive; expected a value such as \"30s\"")),
     }
 }

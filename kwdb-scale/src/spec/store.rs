@@ -49,10 +49,9 @@ pub struct StoreSpec {
 impl StoreSpec {
     /// Creates the settings with all defaults.
     pub fn new(name: impl Into<String>, address: impl Into<Address>) -> Self {
-        let (name, address) = (name.into(), address.into());
         Self {
-            name,
-            address,
+            name: name.into(),
+            address: address.into(),
             user: None,
             database: None,
             password_file: None,
@@ -65,7 +64,7 @@ impl StoreSpec {
         }
     }
 
-    /// `nodes` are the SQL addresses of the cluster.
+    /// Validates the table and creates the store. `nodes` are the SQL addresses of the cluster.
     pub(super) fn resolve(
         &self,
         base: &Path,
@@ -73,11 +72,12 @@ impl StoreSpec {
     ) -> Result<PostgresStore, String> {
         if nodes.any(|node| node == self.address) {
             return Err(format!(
-                "[store]: {} is a node of this KWDB cluster, which would fail just when the store is needed; use a \
-                 PostgreSQL server",
+                "[store]: {} is a node of this KWDB cluster, which would fail just when the store is \
+                 needed; use a PostgreSQL server",
                 self.address
             ));
         }
+
         let mut builder = PostgresStore::builder(&self.name, self.address.clone());
         if let Some(user) = &self.user {
             builder = builder.user(user);
@@ -85,11 +85,12 @@ impl StoreSpec {
         if let Some(database) = &self.database {
             builder = builder.database(database);
         }
-        if let Some(password) =
-            password("[store]", "password", base, self.password_file.clone(), self.password_env.clone())?
-        {
+        let password =
+            password("[store]", "password", base, self.password_file.clone(), self.password_env.clone())?;
+        if let Some(password) = password {
             builder = builder.password(password);
         }
+
         builder = match (self.tls, self.tls_credentials(base)?) {
             (Some(false), Some(_)) => {
                 return Err("[store]: ca with tls = false; leave one of them out".to_owned());
@@ -106,7 +107,7 @@ impl StoreSpec {
             if self.client_cert.is_some() || self.client_key.is_some() || self.server_name.is_some() {
                 return Err(
                     "[store]: client_cert, client_key and server_name need ca; name the server's CA, or \
-                            the system's, such as /etc/ssl/certs/ca-certificates.crt",
+                     the system's, such as /etc/ssl/certs/ca-certificates.crt",
                 );
             }
             return Ok(None);
