@@ -64,61 +64,33 @@ pub(crate) fn no_journal() -> Arc<dyn Journal> {
 }
 
 impl Access {
-    /// Reads the files that the configuration names, and the `ssh_config`. Does not connect. `last` lists the
-    /// SQL addresses of the last operation's members.
+    /// Reads the files that the configuration names, and the `ssh_config`. Does not connect. `last_members`
+    /// lists the SQL addresses of the last operation's members.
     pub(crate) async fn of(
         resolved: Resolved,
         credentials: Option<Secure>,
         custom: Option<Arc<dyn HostTransport>>,
-        last: Vec<Address>,
+        last_members: Vec<Address>,
     ) -> Result<Self, Error> {
-        let wrong = |what: String| Error::Spec(resolved.error(what));
         let credentials = match (credentials, &resolved.certs) {
             (Some(given), _) => Some(given),
-            (None, Some(dir)) => Some(security(dir, &resolved.sql)),
+            (None, Some(dir)) => Some(sql_credentials(dir, &resolved.sql)),
             (None, None) => None,
         };
-        // If no seed answers, fall back to the configured hosts, then to the members of the last operation.
-        let mut seeds = resolved.seeds.clone();
-        for other in resolved.hosts.iter().filter_map(KwbaseHost::sql_address).chain(last) {
-            if !seeds.contains(&other) {
-                seeds.push(other);
-            }
-        }
-        let mut builder = SqlSource::builder(seeds)
-            .user(resolved.sql.user.clone())
-            .connect_timeout(resolved.sql.connect_timeout)
-            // Without a quorum, nodes accept connections but never answer. With the default connect timeout,
-            // such a node is skipped after at most 8 s.
-            .startup_timeout(STARTUP_TIMEOUT)
-            .statement_timeout(resolved.sql.statement_timeout)
-            .deadline(resolved.sql.deadline);
-        if let Some(secure) = credentials.clone().filter(|_| resolved.secure) {
-            builder = builder.security(secure);
-        }
+
         // Nothing has connected yet, so any error here comes from the configuration or a file that it names.
-        let sql = builder.build().map_err(|e| wrong(e.chain()))?;
-        let transport: Arc<dyn HostTransport> =
-            Arc::new(Hosts::of(&resolved, custom).await.map_err(|e| wrong(e.chain()))?);
-        let mut kwbase =
-            Kwbase::new(transport.clone(), resolved.hosts.clone()).map_err(|e| wrong(e.to_string()))?;
-        kwbase = kwbase.with_clock(Arc::new(SystemClock::new())).with_facts(Arc::new(sql.clone()));
-        if let Some(control) = &resolved.control_host {
-            kwbase = kwbase.with_control_host(control.clone()).map_err(|e| wrong(e.to_string()))?;
-        }
-        if let Some(certificates) = &resolved.certificates {
-            let authority = certificates.authority(&resolved.hosts, &transport);
-            kwbase = kwbase.with_authority(authority.map_err(|e| wrong(e.chain()))?);
-        }
-        let commands =
-            DeployScript::new(kwbase, resolved.deploy.clone()).map_err(|e| wrong(format!("[[host]] {e}")))?;
+        let spec_error = |what: String| Error::Spec(resolved.error(what));
+        let sql = build_sql_source(&resolved, credentials.as_ref(), last_members).map_err(spec_error)?;
+        let transport = Hosts::of(&resolved, custom).await.map_err(|e| spec_error(e.chain()))?;
+        let commands = build_commands(&resolved, Arc::new(transport), &sql).map_err(spec_error)?;
+
         Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved })))
     }
 
     /// Returns the ports for observing the cluster. They have no journal.
     pub(crate) fn reading(&self) -> Ports {
         match self {
-            Self::Real(real) => real.ports(no_journal()),
+            Self::Real(real) => real.command_line_ports(no_journal()),
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => simulated.ports(no_journal()),
         }
@@ -132,7 +104,7 @@ impl Access {
         journal: Arc<dyn Journal>,
     ) -> Result<Ports, Error> {
         match self {
-            Self::Real(real) => real.acting(gateways, journal).await,
+            Self::Real(real) => real.acting_ports(gateways, journal).await,
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => Ok(simulated.ports(journal)),
         }
@@ -197,7 +169,7 @@ impl Access {
     /// Fails if certificates for these hosts could not be made, or would replace those of another host.
     pub(crate) fn may_certify<'a>(&self, hosts: impl IntoIterator<Item = &'a HostName>) -> Result<(), Error> {
         match self {
-            Self::Real(real) => real.may_certify(hosts),
+            Self::Real(real) => real.check_can_certify(hosts),
             #[cfg(feature = "sim")]
             Self::Simulated(_) => Ok(()),
         }
@@ -218,7 +190,7 @@ impl Real {
     }
 
     /// Returns ports that perform every action with the command line on hosts.
-    fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
+    fn command_line_ports(&self, journal: Arc<dyn Journal>) -> Ports {
         Ports {
             facts: Arc::new(self.sql.clone()),
             settings: Arc::new(self.sql.clone()),
@@ -232,8 +204,9 @@ impl Real {
         }
     }
 
+    /// Returns the ports for changing the cluster, over the interface that `control` selects.
     #[cfg(feature = "rpc")]
-    async fn acting(&self, gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
+    async fn acting_ports(&self, gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
         use kwdb_scale_rpc::{AdminRpc, Prefer};
 
         use crate::spec::Control;
@@ -245,35 +218,37 @@ impl Real {
         // If `deploy.sh` manages any host, decommission through the hosts so that the script takes part.
         let prefer = Prefer::new(builder.build(), self.commands.clone())
             .with_marks_on_hosts(!self.resolved.deploy.is_empty());
-        let whose = match &self.resolved.file {
+
+        let origin = match &self.resolved.file {
             Some(_) => "in the configuration file",
             None => "in the configuration",
         };
         let chosen = match self.resolved.control {
-            Control::CommandLine => prefer.by_commands(&format!("control = \"command-line\" {whose}")),
+            Control::CommandLine => prefer.by_commands(&format!("control = \"command-line\" {origin}")),
             Control::Rpc => {
-                prefer.demand(gateways, &format!("control = \"rpc\" {whose}")).await.map_err(|e| {
+                prefer.demand(gateways, &format!("control = \"rpc\" {origin}")).await.map_err(|e| {
                     Error::port("the admin RPC is not available, but control = \"rpc\" requires it", e)
                 })?
             }
             Control::Auto => prefer.choose(gateways).await,
         };
+
         Ok(Ports {
             control: chosen.control,
             queue: chosen.queue,
             lifecycle: chosen.lifecycle,
-            ..self.ports(journal)
+            ..self.command_line_ports(journal)
         })
     }
 
     #[cfg(not(feature = "rpc"))]
-    async fn acting(&self, _gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
+    async fn acting_ports(&self, _gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
         if self.resolved.control == crate::spec::Control::Rpc {
-            let what = "[cluster]: control = \"rpc\", and this program was built without the admin RPC; build kwdb-scale with its \
-                        feature rpc, or write \"auto\"";
+            let what = "[cluster]: control = \"rpc\", and this program was built without the admin RPC; \
+                        build kwdb-scale with its feature rpc, or write \"auto\"";
             return Err(Error::Spec(self.resolved.error(what)));
         }
-        Ok(self.ports(journal))
+        Ok(self.command_line_ports(journal))
     }
 
     /// Returns the credentials for the admin RPC, which needs root's client certificate regardless of the SQL
@@ -287,28 +262,80 @@ impl Real {
         })
     }
 
-    fn may_certify<'a>(&self, hosts: impl IntoIterator<Item = &'a HostName>) -> Result<(), Error> {
+    fn check_can_certify<'a>(&self, hosts: impl IntoIterator<Item = &'a HostName>) -> Result<(), Error> {
         let mut hosts = hosts.into_iter().peekable();
         if hosts.peek().is_none() {
             return Ok(());
         }
-        if let Some((host, other)) = hosts.find_map(|h| Some((h, self.resolved.shares_certificates(h)?))) {
-            return Err(Error::Spec(self.resolved.error(format!(
-                "hosts {host} and {other} share a certificate directory on one machine, so certificates for \
-                 {host} would replace those of {other}; give {host} a certs_dir of its own, or do not request \
-                 certificates"
-            ))));
+
+        for host in hosts {
+            if let Some(other) = self.resolved.shares_certificates(host) {
+                return Err(Error::Spec(self.resolved.error(format!(
+                    "hosts {host} and {other} share a certificate directory on one machine, so certificates \
+                     for {host} would replace those of {other}; give {host} a certs_dir of its own, or do \
+                     not request certificates"
+                ))));
+            }
         }
-        match &self.resolved.certificates {
-            Some(certificates) => certificates
-                .must_have_key()
-                .map_err(|why| Error::Spec(self.resolved.error(format!("[certificates]: {why}")))),
-            None => Ok(()),
-        }
+
+        let Some(certificates) = &self.resolved.certificates else { return Ok(()) };
+        certificates
+            .must_have_key()
+            .map_err(|why| Error::Spec(self.resolved.error(format!("[certificates]: {why}"))))
     }
 }
 
-fn security(dir: &std::path::Path, sql: &Sql) -> Secure {
+fn build_sql_source(
+    resolved: &Resolved,
+    credentials: Option<&Secure>,
+    last_members: Vec<Address>,
+) -> Result<SqlSource, String> {
+    // If no seed answers, fall back to the configured hosts, then to the members of the last operation.
+    let mut seeds = resolved.seeds.clone();
+    for other in resolved.hosts.iter().filter_map(KwbaseHost::sql_address).chain(last_members) {
+        if !seeds.contains(&other) {
+            seeds.push(other);
+        }
+    }
+
+    let mut builder = SqlSource::builder(seeds)
+        .user(resolved.sql.user.clone())
+        .connect_timeout(resolved.sql.connect_timeout)
+        // Without a quorum, nodes accept connections but never answer. With the default connect timeout,
+        // such a node is skipped after at most 8 s.
+        .startup_timeout(STARTUP_TIMEOUT)
+        .statement_timeout(resolved.sql.statement_timeout)
+        .deadline(resolved.sql.deadline);
+    if resolved.secure
+        && let Some(secure) = credentials
+    {
+        builder = builder.security(secure.clone());
+    }
+    builder.build().map_err(|e| e.chain())
+}
+
+fn build_commands(
+    resolved: &Resolved,
+    transport: Arc<dyn HostTransport>,
+    sql: &SqlSource,
+) -> Result<Commands, String> {
+    let mut kwbase = Kwbase::new(transport.clone(), resolved.hosts.clone())
+        .map_err(|e| e.to_string())?
+        .with_clock(Arc::new(SystemClock::new()))
+        .with_facts(Arc::new(sql.clone()));
+    if let Some(control) = &resolved.control_host {
+        kwbase = kwbase.with_control_host(control.clone()).map_err(|e| e.to_string())?;
+    }
+    if let Some(certificates) = &resolved.certificates {
+        let authority = certificates.authority(&resolved.hosts, &transport).map_err(|e| e.chain())?;
+        kwbase = kwbase.with_authority(authority);
+    }
+
+    DeployScript::new(kwbase, resolved.deploy.clone()).map_err(|e| format!("[[host]] {e}"))
+}
+
+/// Returns the credentials of the SQL user, with the certificates in `dir`.
+fn sql_credentials(dir: &std::path::Path, sql: &Sql) -> Secure {
     let mut secure = if sql.client_certificate {
         Secure::certs_dir(dir, &sql.user)
     } else {

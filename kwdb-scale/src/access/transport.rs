@@ -34,37 +34,33 @@ impl Hosts {
         resolved: &Resolved,
         custom: Option<Arc<dyn HostTransport>>,
     ) -> Result<Self, PortError> {
-        let with = |wanted: fn(&Reach) -> bool| {
-            resolved.reach.iter().filter(move |(_, reach)| wanted(reach)).map(|(name, _)| name)
-        };
-        let missing = |name: &HostName, what: &str| {
-            PortError::new(PortErrorKind::Config, format!("[[host]] host {name}: {what}"))
-        };
         if custom.is_none()
-            && let Some(name) = with(|reach| *reach == Reach::Custom).next()
+            && let Some(name) = hosts_reached_by(resolved, |reach| *reach == Reach::Custom).next()
         {
-            let what = "transport = \"custom\" is for programs that bring a transport of their own by ClusterBuilder::transport; elsewhere \
-                        write \"ssh\" or \"local\"";
-            return Err(missing(name, what));
+            let what = "transport = \"custom\" is for programs that bring a transport of their own by \
+                        ClusterBuilder::transport; elsewhere write \"ssh\" or \"local\"";
+            return Err(host_config_error(name, what));
         }
         #[cfg(not(feature = "ssh"))]
-        if let Some(name) = with(|reach| matches!(reach, Reach::Ssh { .. })).next() {
-            let what = "transport = \"ssh\", and this program was built without SSH; build kwdb-scale with its feature ssh";
-            return Err(missing(name, what));
+        if let Some(name) = hosts_reached_by(resolved, |reach| matches!(reach, Reach::Ssh { .. })).next() {
+            let what = "transport = \"ssh\", and this program was built without SSH; build kwdb-scale \
+                        with its feature ssh";
+            return Err(host_config_error(name, what));
         }
+
         Ok(Self {
-            local: LocalTransport::new(with(|reach| *reach == Reach::Local).cloned()),
+            local: LocalTransport::new(hosts_reached_by(resolved, |reach| *reach == Reach::Local).cloned()),
             #[cfg(feature = "ssh")]
-            ssh: ssh::SshHosts::of(resolved).await?,
+            ssh: ssh::SshHosts::look_up(resolved).await?,
             custom,
             reach: resolved.reach.clone(),
         })
     }
 
-    fn to(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
+    fn transport_for(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
         match (self.reach.get(host), &self.custom) {
             #[cfg(feature = "ssh")]
-            (Some(Reach::Ssh { .. }), _) => self.ssh.to(host),
+            (Some(Reach::Ssh { .. }), _) => self.ssh.transport_for(host),
             (Some(Reach::Custom), Some(custom)) => Ok(custom.as_ref()),
             // The local transport also returns the error for an unknown host.
             _ => Ok(&self.local),
@@ -72,26 +68,34 @@ impl Hosts {
     }
 }
 
+fn hosts_reached_by(resolved: &Resolved, is_wanted: fn(&Reach) -> bool) -> impl Iterator<Item = &HostName> {
+    resolved.reach.iter().filter(move |(_, reach)| is_wanted(reach)).map(|(name, _)| name)
+}
+
+fn host_config_error(name: &HostName, what: &str) -> PortError {
+    PortError::new(PortErrorKind::Config, format!("[[host]] host {name}: {what}"))
+}
+
 #[async_trait]
 impl HostTransport for Hosts {
     async fn connect(&self, host: &HostName) -> Result<(), PortError> {
-        self.to(host)?.connect(host).await
+        self.transport_for(host)?.connect(host).await
     }
 
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
-        self.to(host)?.run(host, command).await
+        self.transport_for(host)?.run(host, command).await
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        self.to(host)?.spawn(host, detached).await
+        self.transport_for(host)?.spawn(host, detached).await
     }
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], mode: u32) -> Result<(), PortError> {
-        self.to(host)?.put(host, path, content, mode).await
+        self.transport_for(host)?.put(host, path, content, mode).await
     }
 
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError> {
-        self.to(host)?.get(host, path, max).await
+        self.transport_for(host)?.get(host, path, max).await
     }
 
     async fn probe(
@@ -100,7 +104,7 @@ impl HostTransport for Hosts {
         address: &Address,
         deadline: Duration,
     ) -> Result<PortState, PortError> {
-        self.to(host)?.probe(host, address, deadline).await
+        self.transport_for(host)?.probe(host, address, deadline).await
     }
 
     async fn wait_idle(&self) -> Result<(), PortError> {
@@ -122,13 +126,14 @@ mod ssh {
 
     use futures_util::stream::{self, StreamExt as _};
     use kwdb_scale_core::ports::{HostTransport, PortError, PortErrorKind};
+    use kwdb_scale_core::secret::Secret;
     use kwdb_scale_core::topology::HostName;
     use kwdb_scale_ssh::{Privilege, SshConfig, SshFault, SshHost, SshTransport};
 
     use crate::spec::{Reach, Resolved};
 
     /// Number of hosts that are looked up in the `ssh_config` concurrently.
-    const AT_ONCE: usize = 8;
+    const CONCURRENT_LOOKUPS: usize = 8;
 
     /// The hosts that are reached over SSH.
     #[derive(Clone, Debug)]
@@ -139,30 +144,28 @@ mod ssh {
     }
 
     impl SshHosts {
-        pub(super) async fn of(resolved: &Resolved) -> Result<Self, PortError> {
-            let read = match &resolved.ssh_config {
+        /// Looks every SSH host up in the `ssh_config`.
+        pub(super) async fn look_up(resolved: &Resolved) -> Result<Self, PortError> {
+            let config = &match &resolved.ssh_config {
                 Some(file) => SshConfig::in_file(file),
                 None => SshConfig::of_user(),
             };
-            let read = &read;
+
             let mut lookups = Vec::new();
             for (name, reach) in &resolved.reach {
                 let Reach::Ssh { destination, sudo } = reach else { continue };
-                let privilege = match (sudo, &resolved.sudo_password) {
-                    (None, _) => Privilege::AsIs,
-                    (Some(user), None) => Privilege::Sudo { user: user.clone() },
-                    (Some(user), Some(password)) => {
-                        Privilege::SudoPassword { user: user.clone(), password: password.clone() }
-                    }
-                };
-                lookups.push(async move { (name, host(read, name, destination, privilege).await) });
+                let privilege = privilege_for(sudo.as_ref(), resolved.sudo_password.as_ref());
+                lookups.push(async move { (name, look_up_host(config, name, destination, privilege).await) });
             }
             // Each lookup spawns `ssh -G`, so limit how many run at once.
-            let found: Vec<_> = stream::iter(lookups).buffered(AT_ONCE).collect().await;
-            let (mut usable, mut unusable) = (Vec::new(), BTreeMap::new());
+            let found: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
+
+            let mut usable = Vec::new();
+            let mut unusable = BTreeMap::new();
             for (name, found) in found {
                 match found {
                     Ok(host) => usable.push((name.clone(), host)),
+                    // A fault of the `ssh_config` as a whole concerns every host.
                     Err(e) if SshFault::of(&e) == Some(SshFault::SshConfig) => return Err(e),
                     Err(e) => {
                         unusable.insert(name.clone(), (e.kind(), e.chain()));
@@ -172,7 +175,7 @@ mod ssh {
             Ok(Self { transport: SshTransport::new(usable)?, unusable })
         }
 
-        pub(super) fn to(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
+        pub(super) fn transport_for(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
             match self.unusable.get(host) {
                 Some((kind, why)) => Err(PortError::new(*kind, why)),
                 None => Ok(&self.transport),
@@ -180,14 +183,25 @@ mod ssh {
         }
     }
 
+    /// Returns the privilege that commands run with. `sudo` is as in [`Reach::Ssh`].
+    fn privilege_for(sudo: Option<&Option<String>>, password: Option<&Secret>) -> Privilege {
+        match (sudo, password) {
+            (None, _) => Privilege::AsIs,
+            (Some(user), None) => Privilege::Sudo { user: user.clone() },
+            (Some(user), Some(password)) => {
+                Privilege::SudoPassword { user: user.clone(), password: password.clone() }
+            }
+        }
+    }
+
     /// Looks a host up in the `ssh_config`, and checks that the transport supports its settings.
-    async fn host(
-        read: &SshConfig,
+    async fn look_up_host(
+        config: &SshConfig,
         name: &HostName,
         destination: &str,
         privilege: Privilege,
     ) -> Result<SshHost, PortError> {
-        let host = read.host(destination).await?.privilege(privilege);
+        let host = config.host(destination).await?.privilege(privilege);
         SshTransport::new([(name.clone(), host.clone())])?;
         Ok(host)
     }
