@@ -9,10 +9,10 @@ use kwdb_scale_core::start_command::{BACKGROUND, StartCommand};
 use kwdb_scale_core::topology::{Address, HostName, Locality, NodeClass};
 
 use super::text;
-use crate::spec::{HostSpec, OwnerKind, Sudo, Transport};
+use crate::spec::{CertificatesSpec, HostSpec, OwnerKind, Sudo, Transport};
 
 /// Flags that apply to a single start, and are not copied.
-const ONCE: [&str; 6] = [
+const ONE_START_FLAGS: [&str; 6] = [
     "help",
     "import-filename",
     "import-password",
@@ -21,8 +21,9 @@ const ONCE: [&str; 6] = [
     "upgrade-complete",
 ];
 
-const RELATIVE: &str = "relative to the directory in which the node was started; write the absolute path";
-const INSIDE: &str = "inside its container";
+const RELATIVE_PATH_NOTE: &str =
+    "relative to the directory in which the node was started; write the absolute path";
+const CONTAINER_PATH_NOTE: &str = "inside its container";
 
 /// The drafted configuration of a host, with notes on what could not be determined.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,14 +32,14 @@ pub(super) struct HostDraft {
     /// Comments for the reader, without the leading `#`.
     pub(super) notes: Vec<String>,
     /// The path of the CA's key, if commands on the host can read one.
-    pub(super) ca_key: Option<String>,
-    is_contained: bool,
+    ca_key: Option<String>,
+    is_in_container: bool,
     surroundings: Surroundings,
 }
 
 /// The mechanism that keeps a node's process running.
 #[derive(Clone, Debug, PartialEq)]
-enum Keeper {
+enum ProcessKeeper {
     /// A unit of systemd.
     Unit(String),
     Container,
@@ -47,15 +48,17 @@ enum Keeper {
 }
 
 /// Returns the owner of a node's process.
-fn keeper(facts: &HostFacts, own: &NodeProcess) -> Option<Keeper> {
+fn find_keeper(facts: &HostFacts, process: &NodeProcess) -> Option<ProcessKeeper> {
     let machine = facts.machine.as_deref()?;
-    let unit = machine.unit.known().and_then(Option::as_ref);
-    let is_installers = unit.is_some_and(|unit| unit.main_pid == Some(own.pid));
-    Some(match (&own.unit, &own.container) {
-        _ if is_installers => Keeper::Unit(UNIT.to_owned()),
-        (Some(unit), _) => Keeper::Unit(unit.clone()),
-        (None, Some(_)) => Keeper::Container,
-        (None, None) => Keeper::Nothing,
+    let installer_unit = machine.unit.known().and_then(Option::as_ref);
+    if installer_unit.is_some_and(|unit| unit.main_pid == Some(process.pid)) {
+        return Some(ProcessKeeper::Unit(UNIT.to_owned()));
+    }
+
+    Some(match (&process.unit, &process.container) {
+        (Some(unit), _) => ProcessKeeper::Unit(unit.clone()),
+        (None, Some(_)) => ProcessKeeper::Container,
+        (None, None) => ProcessKeeper::Nothing,
     })
 }
 
@@ -66,15 +69,23 @@ fn needs_sudo(facts: &HostFacts) -> bool {
     })
 }
 
+fn has_readable_ca_key(directory: &CertificateDirectory) -> bool {
+    directory.files.iter().any(|file| file.name == "ca.key" && matches!(file.sha256, Some(Fact::Known(_))))
+}
+
+fn looks_like_secret(variable: &str) -> bool {
+    ["PASSWORD", "SECRET", "TOKEN"].iter().any(|word| variable.to_uppercase().contains(word))
+}
+
 /// Returns a note that becomes a valid setting when it is uncommented.
-fn line(setting: &str, why: &str) -> String {
+fn suggested_setting(setting: &str, why: &str) -> String {
     format!("{setting}  # {}", why.replace(char::is_control, " "))
 }
 
 impl HostDraft {
     /// Drafts the host of a node. Returns `None` if the node's address is unknown, because the host could not
     /// be matched to it.
-    pub(super) fn of(
+    pub(super) fn for_node(
         name: HostName,
         node: &Node,
         command: Option<&StartCommand>,
@@ -82,102 +93,126 @@ impl HostDraft {
         is_here: bool,
     ) -> Option<Self> {
         let address = node.address.known()?;
-        let mut found = Self {
-            host: HostSpec {
-                name: Some(name.clone()),
-                advertise_addr: Some(address.clone()),
-                ..HostSpec::default()
-            },
-            notes: Vec::new(),
-            ca_key: None,
-            is_contained: false,
-            surroundings: Surroundings::default(),
-        };
-        if is_here {
-            found.host.transport = Some(Transport::Local);
-        } else {
-            found.host.transport = Some(Transport::Ssh);
-            // `ssh` defaults to the host's name.
-            found.host.ssh = Some(address.host().to_owned()).filter(|host| host != name.as_str());
-        }
-        match node.class {
-            NodeClass::Dead => found.notes.push(format!("{} is down", node.id)),
-            NodeClass::Leaving => found.notes.push(format!("{} is leaving the cluster", node.id)),
-            _ => {}
-        }
-        if let Some(Fact::Unknown(why)) = facts {
-            let why = why.replace(char::is_control, " ");
-            found.notes.push(format!("The host could not be inspected: {why}"));
-        }
+        let mut draft = Self::new(name, address, is_here);
+        draft.note_problems(node, facts);
 
-        let mut kept = None;
-        if let Some(Fact::Known(facts)) = facts
+        let facts = facts.and_then(Fact::known);
+        let mut keeper = None;
+        if let Some(facts) = facts
             && let Some(process) = facts.process_at(address)
         {
-            kept = keeper(facts, process);
-            found.surroundings = facts.surroundings(process);
+            keeper = find_keeper(facts, process);
+            draft.surroundings = facts.surroundings(process);
         }
-        if let Some(service) = &found.surroundings.service {
-            found.notes.push(format!(
+        if let Some(service) = &draft.surroundings.service {
+            draft.notes.push(format!(
                 "The node runs in {service}, which a scale-in does not stop: {}",
                 service.cure()
             ));
         }
 
-        let command = command.filter(|command| !command.args.is_empty());
-        let composed = facts
-            .and_then(Fact::known)
-            .zip(command)
-            .and_then(|(facts, command)| facts.command_on_machine(command));
-        match (command, composed) {
-            (_, Some(command)) => found.started_by(&command, Some(Keeper::Unit(UNIT.to_owned()))),
-            (Some(command), None) => found.started_by(command, kept),
-            (None, None) => {
-                found
-                    .notes
-                    .push("The start command is not known: name stores, http_addr and brpc_addr".to_owned());
-                let made_up = format!("region=NODE{}", node.id.0);
-                let locality = node.locality.known().filter(|locality| locality.to_string() != made_up);
-                found.host.locality = locality.cloned();
+        if let Some(command) = command
+            && !command.args.is_empty()
+        {
+            match facts.and_then(|facts| facts.command_on_machine(command)) {
+                // The installer's unit runs the node in a container, whose paths are mapped to the machine's.
+                Some(on_machine) => {
+                    draft.apply_start_command(&on_machine, Some(ProcessKeeper::Unit(UNIT.to_owned())))
+                }
+                None => draft.apply_start_command(command, keeper),
             }
+        } else {
+            draft.fill_without_start_command(node);
         }
-        facts.and_then(Fact::known).into_iter().for_each(|facts| found.inspected(facts));
-        found.fit_addresses(address, node.sql_address.known());
-        Some(found)
+
+        if let Some(facts) = facts {
+            draft.apply_inspection(facts);
+        }
+        draft.set_advertised_addresses(address, node.sql_address.known());
+        Some(draft)
+    }
+
+    /// Creates a draft with only a name, an address and a transport.
+    fn new(name: HostName, address: &Address, is_here: bool) -> Self {
+        // `ssh` defaults to the host's name.
+        let needs_destination = !is_here && address.host() != name.as_str();
+        let host = HostSpec {
+            name: Some(name),
+            transport: Some(if is_here { Transport::Local } else { Transport::Ssh }),
+            ssh: needs_destination.then(|| address.host().to_owned()),
+            advertise_addr: Some(address.clone()),
+            ..HostSpec::default()
+        };
+        Self {
+            host,
+            notes: Vec::new(),
+            ca_key: None,
+            is_in_container: false,
+            surroundings: Surroundings::default(),
+        }
+    }
+
+    /// Adds notes if the node is down or leaving, or if its host could not be inspected.
+    fn note_problems(&mut self, node: &Node, facts: Option<&Fact<HostFacts>>) {
+        match node.class {
+            NodeClass::Dead => self.notes.push(format!("{} is down", node.id)),
+            NodeClass::Leaving => self.notes.push(format!("{} is leaving the cluster", node.id)),
+            _ => {}
+        }
+        if let Some(Fact::Unknown(why)) = facts {
+            let why = why.replace(char::is_control, " ");
+            self.notes.push(format!("The host could not be inspected: {why}"));
+        }
+    }
+
+    /// Takes the locality from the node's status, and notes what the reader has to add.
+    fn fill_without_start_command(&mut self, node: &Node) {
+        self.notes.push("The start command is not known: name stores, http_addr and brpc_addr".to_owned());
+
+        // KWDB makes this locality up for a node that was started without one.
+        let made_up = format!("region=NODE{}", node.id.0);
+        let locality = node.locality.known().filter(|locality| locality.to_string() != made_up);
+        self.host.locality = locality.cloned();
     }
 
     /// Adds the results of the host's inspection, other than the node's owner.
-    fn inspected(&mut self, facts: &HostFacts) {
+    fn apply_inspection(&mut self, facts: &HostFacts) {
         let Some(machine) = facts.machine.as_deref() else { return };
         if self.host.transport == Some(Transport::Ssh) {
             if needs_sudo(facts) {
                 self.host.sudo = Some(Sudo::Root(true));
             } else if machine.user != Fact::Known("root".to_owned()) {
-                self.notes.push(line(
+                self.notes.push(suggested_setting(
                     "sudo = true",
                     "sudo is missing or needs a password: add sudo_password_file to [ssh]",
                 ));
             }
         }
-        let has_key = |dir: &&CertificateDirectory| {
-            dir.files.iter().any(|file| file.name == "ca.key" && matches!(file.sha256, Some(Fact::Known(_))))
-        };
-        self.ca_key = machine
-            .certificates
-            .known()
-            .and_then(Option::as_ref)
-            .filter(has_key)
-            .map(|dir| format!("{}/ca.key", dir.path));
-        if let Some((directory, _)) =
-            machine.deploy_scripts.known().and_then(|scripts| scripts.first()?.rsplit_once('/'))
+
+        if let Some(Some(directory)) = machine.certificates.known()
+            && has_readable_ca_key(directory)
         {
-            self.notes
-                .push(line("method = \"deploy.sh\"", "optional, in place of owner: see docs/deploy-sh.md"));
-            self.notes.push(format!(
-                "install_dir = {}",
-                toml::Value::from(directory.replace(char::is_control, " "))
-            ));
+            self.ca_key = Some(format!("{}/ca.key", directory.path));
         }
+
+        if let Some(script) = machine.deploy_scripts.known().and_then(|scripts| scripts.first())
+            && let Some((directory, _)) = script.rsplit_once('/')
+        {
+            let why = "optional, in place of owner: see docs/deploy-sh.md";
+            self.notes.push(suggested_setting("method = \"deploy.sh\"", why));
+            let directory = toml::Value::from(directory.replace(char::is_control, " "));
+            self.notes.push(format!("install_dir = {directory}"));
+        }
+    }
+
+    /// Returns the `[certificates]` table, if this host has the CA's key.
+    pub(super) fn certificate_authority(&self) -> Option<CertificatesSpec> {
+        let ca_key = self.ca_key.as_ref()?;
+        Some(CertificatesSpec {
+            ca_host: self.host.name.clone(),
+            ca_key: ca_key.into(),
+            ..CertificatesSpec::default()
+        })
     }
 
     /// Returns `true` if both hosts have the same address, which a configuration must not have.
@@ -185,75 +220,96 @@ impl HostDraft {
         self.host.as_kwbase().rpc_address() == other.host.as_kwbase().rpc_address()
     }
 
-    fn started_by(&mut self, command: &StartCommand, kept: Option<Keeper>) {
+    /// Copies the program, flags and environment of the start command, and sets or suggests the owner.
+    fn apply_start_command(&mut self, command: &StartCommand, keeper: Option<ProcessKeeper>) {
         let program = command.program().unwrap_or_default();
-        self.is_contained = match kept {
+        self.is_in_container = match keeper {
             // The paths are the machine's, also if the unit runs the installer's container.
-            Some(Keeper::Unit(_)) => false,
-            Some(Keeper::Container) => true,
-            Some(Keeper::Nothing) | None => program == PROGRAM_IN_CONTAINER,
+            Some(ProcessKeeper::Unit(_)) => false,
+            Some(ProcessKeeper::Container) => true,
+            Some(ProcessKeeper::Nothing) | None => program == PROGRAM_IN_CONTAINER,
         };
-        if self.is_contained {
-            self.notes.push(
-                "The node runs in a container. Name it, and see \"Containers\" in docs/hosts.md:".to_owned(),
-            );
-            self.notes.push(line("owner = \"container\"", "what starts and stops the node"));
-            self.notes.push("container = \"NAME\"".to_owned());
-            self.notes.push("exec_prefix = [\"docker\", \"exec\", \"-i\", \"NAME\"]".to_owned());
+        if self.is_in_container {
+            self.note_container_settings();
         }
+
         if program != PROGRAM {
-            let is_word = !program.contains('/');
-            self.path(program, |host, program| host.program = Some(program), is_word);
+            self.apply_program(program);
         }
-        self.flags(command);
-        for (name, value) in command.env.iter().filter_map(|variable| variable.split_once('=')) {
-            if name == BACKGROUND {
-                continue;
-            }
-            if ["PASSWORD", "SECRET", "TOKEN"].iter().any(|word| name.to_uppercase().contains(word)) {
-                self.notes.push(format!("The environment has {name}, which looks like a secret"));
-                continue;
-            }
-            self.set(|host| drop(host.env.insert(name.to_owned(), value.to_owned())));
-        }
-        match kept {
-            Some(Keeper::Unit(unit)) => self.set(|host| {
+        self.apply_flags(command);
+        self.apply_environment(command);
+
+        match keeper {
+            Some(ProcessKeeper::Unit(unit)) => self.set(|host| {
                 host.owner = Some(OwnerKind::Systemd);
                 host.unit = Some(unit).filter(|unit| unit != UNIT);
             }),
-            None if !self.is_contained && !command.is_in_background() => {
+            None if !self.is_in_container && !command.is_in_background() => {
                 let why = "or whatever else keeps the node running: it was started in the foreground";
-                self.notes.push(line("owner = \"systemd\"", why));
+                self.notes.push(suggested_setting("owner = \"systemd\"", why));
             }
             _ => {}
         }
     }
 
-    fn flags(&mut self, command: &StartCommand) {
-        let (mut stores, mut series): (Vec<StoreSpec>, Vec<String>) = Default::default();
+    fn note_container_settings(&mut self) {
+        self.notes.push(
+            "The node runs in a container. Name it, and see \"Containers\" in docs/hosts.md:".to_owned(),
+        );
+        self.notes.push(suggested_setting("owner = \"container\"", "what starts and stops the node"));
+        self.notes.push("container = \"NAME\"".to_owned());
+        self.notes.push("exec_prefix = [\"docker\", \"exec\", \"-i\", \"NAME\"]".to_owned());
+    }
+
+    fn apply_program(&mut self, program: &str) {
+        if program.contains('/') {
+            self.set_path(program, |host, path| host.program = Some(path));
+        } else {
+            // A bare name is looked up in `PATH`, so it need not be absolute.
+            let why = self.is_in_container.then_some(CONTAINER_PATH_NOTE);
+            self.set_or_suggest(why, |host| host.program = Some(program.to_owned()));
+        }
+    }
+
+    fn apply_environment(&mut self, command: &StartCommand) {
+        for (name, value) in command.env.iter().filter_map(|variable| variable.split_once('=')) {
+            if name == BACKGROUND {
+                continue;
+            }
+            if looks_like_secret(name) {
+                self.notes.push(format!("The environment has {name}, which looks like a secret"));
+                continue;
+            }
+            self.set(|host| {
+                host.env.insert(name.to_owned(), value.to_owned());
+            });
+        }
+    }
+
+    fn apply_flags(&mut self, command: &StartCommand) {
+        let mut stores = Vec::new();
+        let mut ts_stores = Vec::new();
         for (name, value) in command.flags() {
-            let text = || Some(value.clone());
-            let address = || Some(Address::new(value.clone()));
             match name.as_str() {
                 // They depend on the cluster, not on the host.
                 "insecure" | "join" | "background" => {}
                 "store" => stores.push(StoreSpec::from_flag(&value)),
-                "ts-store" => series.push(self.surroundings.absolute(&value)),
-                "certs-dir" => self.path(&value, |host, dir| host.certs_dir = Some(dir.into()), false),
-                "pid-file" => self.path(&value, |host, file| host.pid_file = Some(file), false),
-                "listen-addr" => self.set(|host| host.listen_addr = address()),
-                "advertise-addr" => self.set(|host| host.advertise_addr = address()),
-                "sql-addr" => self.set(|host| host.sql_addr = address()),
-                "advertise-sql-addr" => self.set(|host| host.advertise_sql_addr = address()),
-                "http-addr" => self.set(|host| host.http_addr = address()),
-                "brpc-addr" => self.set(|host| host.brpc_addr = address()),
-                "locality" => self.set(|host| host.locality = Some(Locality::from(value.clone()))),
+                "ts-store" => ts_stores.push(self.surroundings.absolute(&value)),
+                "certs-dir" => self.set_path(&value, |host, dir| host.certs_dir = Some(dir.into())),
+                "pid-file" => self.set_path(&value, |host, file| host.pid_file = Some(file)),
+                "listen-addr" => self.set(|host| host.listen_addr = Some(Address::new(value))),
+                "advertise-addr" => self.set(|host| host.advertise_addr = Some(Address::new(value))),
+                "sql-addr" => self.set(|host| host.sql_addr = Some(Address::new(value))),
+                "advertise-sql-addr" => self.set(|host| host.advertise_sql_addr = Some(Address::new(value))),
+                "http-addr" => self.set(|host| host.http_addr = Some(Address::new(value))),
+                "brpc-addr" => self.set(|host| host.brpc_addr = Some(Address::new(value))),
+                "locality" => self.set(|host| host.locality = Some(Locality::from(value))),
                 "attrs" => self.set(|host| host.attrs = value.split(':').map(str::to_owned).collect()),
-                "cache" => self.set(|host| host.cache = text()),
-                "max-sql-memory" => self.set(|host| host.max_sql_memory = text()),
-                "max-offset" => self.set(|host| host.max_offset = text()),
+                "cache" => self.set(|host| host.cache = Some(value)),
+                "max-sql-memory" => self.set(|host| host.max_sql_memory = Some(value)),
+                "max-offset" => self.set(|host| host.max_offset = Some(value)),
                 "use-raft-store" => self.set(|host| host.use_raft_store = Some(value == "true")),
-                _ if ONCE.contains(&name.as_str()) || name.contains("password") => {
+                _ if ONE_START_FLAGS.contains(&name.as_str()) || name.contains("password") => {
                     self.notes.push(format!("Left out --{name}, which applies to one start only"));
                 }
                 _ if value == "true" => self.set(|host| host.extra_flags.push(format!("--{name}"))),
@@ -261,6 +317,14 @@ impl HostDraft {
             }
         }
 
+        self.set_stores(stores);
+        if !ts_stores.is_empty() {
+            let why = self.why_paths_are_unusable(&ts_stores);
+            self.set_or_suggest(why, |host| host.ts_store = ts_stores);
+        }
+    }
+
+    fn set_stores(&mut self, mut stores: Vec<StoreSpec>) {
         if stores.is_empty() {
             stores.push(StoreSpec::new(DEFAULT_STORE));
         }
@@ -268,59 +332,62 @@ impl HostDraft {
             store.path = self.surroundings.absolute(&store.path);
         }
 
-        let is_contained = self.is_contained;
-        let why =
-            |is_relative: bool| if is_contained { Some(INSIDE) } else { is_relative.then_some(RELATIVE) };
-        let is_relative = stores.iter().any(|store| !store.path.starts_with('/'));
-        self.set_unless(why(is_relative), |host| host.stores = Some(stores));
-        if !series.is_empty() {
-            let why = why(series.iter().any(|path| !path.starts_with('/')));
-            self.set_unless(why, |host| host.ts_store = series);
+        let why = self.why_paths_are_unusable(stores.iter().map(|store| &store.path));
+        self.set_or_suggest(why, |host| host.stores = Some(stores));
+    }
+
+    /// Sets a path, or adds it as a comment if it is in a container or relative to an unknown directory.
+    fn set_path(&mut self, path: &str, change: impl FnOnce(&mut HostSpec, String)) {
+        let path = self.surroundings.absolute(path);
+        let why = self.why_paths_are_unusable([&path]);
+        self.set_or_suggest(why, |host| change(host, path));
+    }
+
+    /// Returns the reason why paths of the start command cannot be copied into the configuration, if any.
+    fn why_paths_are_unusable<'a>(
+        &self,
+        paths: impl IntoIterator<Item = &'a String>,
+    ) -> Option<&'static str> {
+        if self.is_in_container {
+            return Some(CONTAINER_PATH_NOTE);
         }
+        let any_is_relative = paths.into_iter().any(|path| !path.starts_with('/'));
+        any_is_relative.then_some(RELATIVE_PATH_NOTE)
     }
 
-    /// Sets a path, or adds it as a comment if it is in a container or relative to an unknown directory. With
-    /// `is_fit`, it need not be absolute.
-    fn path(&mut self, path: &str, change: impl FnOnce(&mut HostSpec, String), is_fit: bool) {
-        let path = if is_fit { path.to_owned() } else { self.surroundings.absolute(path) };
-        let why = match path.starts_with('/') || is_fit {
-            _ if self.is_contained => Some(INSIDE),
-            true => None,
-            false => Some(RELATIVE),
-        };
-        self.set_unless(why, |host| change(host, path));
-    }
-
+    /// Applies a change, or adds it as a comment if it would make the host invalid.
     fn set(&mut self, change: impl FnOnce(&mut HostSpec)) {
-        self.set_unless(None, change);
+        self.set_or_suggest(None, change);
     }
 
     /// Applies a change to the configuration. It becomes a comment instead if `why` is given, or if it would
     /// make the host invalid.
-    fn set_unless(&mut self, why: Option<&str>, change: impl FnOnce(&mut HostSpec)) {
+    fn set_or_suggest(&mut self, why: Option<&str>, change: impl FnOnce(&mut HostSpec)) {
         let mut changed = self.host.clone();
         change(&mut changed);
         let why = match why {
             Some(why) => Some(why.to_owned()),
             None => changed.as_kwbase().validate().err().map(|e| format!("{}; {}", e.reason, e.cure)),
         };
+
         match why {
             None => self.host = changed,
             Some(why) => {
-                let settings = text::difference(&self.host, &changed);
-                self.notes.extend(settings.iter().map(|setting| line(setting, &why)));
+                let settings = text::changed_settings(&self.host, &changed);
+                self.notes.extend(settings.iter().map(|setting| suggested_setting(setting, &why)));
             }
         }
     }
 
     /// Sets the advertised addresses, unless they follow from the other flags.
-    fn fit_addresses(&mut self, address: &Address, sql: Option<&Address>) {
+    fn set_advertised_addresses(&mut self, address: &Address, sql: Option<&Address>) {
         let without = HostSpec { advertise_addr: None, ..self.host.clone() };
         if without.as_kwbase().rpc_address().as_ref() == Some(address) {
             self.host = without;
         } else if self.host.as_kwbase().rpc_address().as_ref() != Some(address) {
             self.host.advertise_addr = Some(address.clone());
         }
+
         if let Some(sql) = sql
             && self.host.as_kwbase().sql_address().as_ref() != Some(sql)
         {

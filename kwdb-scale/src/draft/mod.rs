@@ -19,11 +19,11 @@ use toml::Table;
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
 use crate::review::resolve;
-use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Transport};
+use crate::spec::{ClusterSpec, HostSpec, Transport};
 use host::HostDraft;
 
 /// Time limit for inspecting one host.
-const LOOK: Duration = Duration::from_secs(20);
+const INSPECTION_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A configuration generated from what the nodes of a running cluster report.
 ///
@@ -60,66 +60,92 @@ impl ClusterBuilder {
     /// Returns the errors of [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
     pub async fn draft(self) -> Result<Draft, Error> {
         let spec = self.spec().clone();
-        let hosts = self.with_hosts_alone();
+        let inspector = self.with_hosts_alone();
         let cluster = self.build().await?;
         let mut observation = cluster.observe().await?;
         let commands = match cluster.0.access.real() {
             Some(real) => real.start_commands(&observation.gateway).await?,
             None => Vec::new(),
         };
-        let mut here = BTreeSet::new();
-        for address in observation.nodes.values().filter_map(|node| node.address.known()) {
-            if resolve(address.host()).await.into_iter().any(is_of_this_machine) {
-                here.insert(address.clone());
-            }
-        }
-        let is_here = |address: &Address| here.contains(address);
+        let local_addresses = addresses_of_this_machine(&observation).await;
+        let is_here = |address: &Address| local_addresses.contains(address);
+
+        // What the nodes report is enough to reach their hosts.
         let first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
-        observation.hosts = look(hosts.with_hosts_alone().with_spec(first.clone())).await;
-        // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on its machine.
+        observation.hosts = inspect_hosts(inspector.with_hosts_alone().with_spec(first.clone())).await;
+
+        // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on its
+        // machine.
         let mut second = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
-        for (host, old) in second.host.iter_mut().zip(first.host) {
-            (host.name, host.ssh) = (old.name, old.ssh);
+        keep_inspected_hosts(&mut second.host, first.host, &observation);
+        if second.cluster.secure && second.certificates.is_none() && !second.host.is_empty() {
+            let as_root = inspect_hosts(inspector.with_spec(second)).await;
+            update_certificate_facts(&mut observation, &as_root);
         }
-        second.host.retain(|host| {
-            host.name.as_ref().and_then(|name| observation.hosts.get(name)?.known()).is_some()
-        });
-        if second.cluster.secure && second.certificates.take().is_none() && !second.host.is_empty() {
-            for (name, as_root) in look(hosts.with_spec(second)).await {
-                let certificates = as_root
-                    .known()
-                    .and_then(|facts| facts.machine.as_deref())
-                    .map(|machine| &machine.certificates);
-                if let (Some(Fact::Known(facts)), Some(certificates)) =
-                    (observation.hosts.get_mut(&name), certificates)
-                {
-                    facts.machine.iter_mut().for_each(|machine| machine.certificates = certificates.clone());
-                }
-            }
-        }
+
         Ok(Draft::of(spec, &observation, &commands, is_here))
     }
 }
 
+/// Returns the addresses of the nodes that run on this machine.
+async fn addresses_of_this_machine(observation: &Observation) -> BTreeSet<Address> {
+    let mut addresses = BTreeSet::new();
+    for address in observation.nodes.values().filter_map(|node| node.address.known()) {
+        if resolve(address.host()).await.into_iter().any(is_of_this_machine) {
+            addresses.insert(address.clone());
+        }
+    }
+    addresses
+}
+
+/// Keeps the hosts whose inspection succeeded. They get the names and SSH destinations of the first draft back,
+/// because the observation knows them by those names.
+fn keep_inspected_hosts(hosts: &mut Vec<HostSpec>, first_draft: Vec<HostSpec>, observation: &Observation) {
+    for (host, first) in hosts.iter_mut().zip(first_draft) {
+        host.name = first.name;
+        host.ssh = first.ssh;
+    }
+
+    hosts.retain(|host| {
+        let facts = host.name.as_ref().and_then(|name| observation.hosts.get(name));
+        facts.and_then(Fact::known).is_some()
+    });
+}
+
+/// Replaces what the observation knows of each host's certificate directory with the result of a newer inspection.
+fn update_certificate_facts(observation: &mut Observation, newer: &BTreeMap<HostName, Fact<HostFacts>>) {
+    for (name, newer_facts) in newer {
+        let Some(newer_machine) = newer_facts.known().and_then(|facts| facts.machine.as_deref()) else {
+            continue;
+        };
+        if let Some(Fact::Known(facts)) = observation.hosts.get_mut(name)
+            && let Some(machine) = &mut facts.machine
+        {
+            machine.certificates = newer_machine.certificates.clone();
+        }
+    }
+}
+
 /// Inspects every host of a builder's configuration.
-async fn look(hosts: ClusterBuilder) -> BTreeMap<HostName, Fact<HostFacts>> {
-    let names: Vec<HostName> = hosts.spec().host.iter().filter_map(|host| host.name.clone()).collect();
-    let lifecycle = match hosts.build().await {
+async fn inspect_hosts(builder: ClusterBuilder) -> BTreeMap<HostName, Fact<HostFacts>> {
+    let names: Vec<HostName> = builder.spec().host.iter().filter_map(|host| host.name.clone()).collect();
+    let lifecycle = match builder.build().await {
         Ok(cluster) => cluster.ports().lifecycle,
         Err(e) => return names.into_iter().map(|name| (name, Fact::Unknown(e.to_string()))).collect(),
     };
-    let looks = names.into_iter().map(|name| {
+
+    let inspections = names.into_iter().map(|name| {
         let lifecycle = lifecycle.clone();
         async move {
-            let facts = match tokio::time::timeout(LOOK, lifecycle.inspect(&name)).await {
+            let facts = match tokio::time::timeout(INSPECTION_DEADLINE, lifecycle.inspect(&name)).await {
                 Ok(Ok(facts)) => Fact::Known(facts),
                 Ok(Err(e)) => Fact::Unknown(e.chain()),
-                Err(_) => Fact::Unknown(format!("no answer within {} s", LOOK.as_secs())),
+                Err(_) => Fact::Unknown(format!("no answer within {} s", INSPECTION_DEADLINE.as_secs())),
             };
             (name, facts)
         }
     });
-    join_all(looks).await.into_iter().collect()
+    join_all(inspections).await.into_iter().collect()
 }
 
 /// Returns `true` if an address belongs to this machine, which is the case if it can be bound.
@@ -138,56 +164,23 @@ impl Draft {
         commands: &[StartCommand],
         is_here: impl Fn(&Address) -> bool,
     ) -> Self {
-        let nodes: Vec<&Node> =
-            observation.nodes.values().filter(|node| node.class != NodeClass::Removed).collect();
-        let names = names(&nodes);
-        let machine_names = machine_names(&names, observation);
-        let (mut found, mut lost) = (Vec::new(), Vec::new());
-        for node in nodes {
-            let command = commands.iter().find(|command| command.node_id == node.id);
-            let name = names.get(&node.id).cloned().unwrap_or_else(|| by_id(node.id));
-            let is_here = node.address.known().is_some_and(&is_here);
-            let facts = observation.hosts.get(&name);
-            let name = machine_names.get(&node.id).cloned().unwrap_or(name);
-            match HostDraft::of(name, node, command, facts, is_here) {
-                // A new node may have the address of one that is dead.
-                Some(host) if found.iter().any(|other: &HostDraft| other.has_address_of(&host)) => {
-                    lost.push(node.id)
-                }
-                Some(host) => found.push(host),
-                None => lost.push(node.id),
-            }
-        }
-        let mut head = Vec::new();
-        if let (Some(id), Some(now)) = (observation.cluster_id.known(), observation.server_time.known()) {
-            let day = now.strftime("%Y-%m-%d %H:%M");
-            head.push(format!("Cluster {id}, as its nodes reported it on {day} UTC."));
-        }
-        head.push("Review the lines that begin with #: those values could not be determined.".to_owned());
-        head.extend(lost.iter().map(|id| format!("{id} is left out: it has no address of its own")));
+        let (mut drafts, left_out) = draft_hosts(observation, commands, is_here);
+        let mut head = head_comments(observation, &left_out);
+
         if spec.cluster.certs.is_some() && spec.certificates.is_none() {
-            spec.certificates = found.iter().find_map(|found| {
-                Some(CertificatesSpec {
-                    ca_host: found.host.name.clone(),
-                    ca_key: found.ca_key.clone()?.into(),
-                    ..CertificatesSpec::default()
-                })
-            });
-            let missing = "No readable ca.key was found. To issue certificates for new nodes, add [certificates] with ca_host and ca_key.";
-            head.extend(spec.certificates.is_none().then(|| missing.to_owned()));
+            spec.certificates = drafts.iter().find_map(HostDraft::certificate_authority);
+            if spec.certificates.is_none() {
+                let missing = "No readable ca.key was found. To issue certificates for new nodes, add \
+                               [certificates] with ca_host and ca_key.";
+                head.push(missing.to_owned());
+            }
         }
         // Without seeds, all configured hosts are used, so the list follows changes of the members.
         spec.cluster.seeds = None;
-        let shared =
-            found.first().filter(|_| found.len() > 1).map(|first| first.notes.clone()).unwrap_or_default();
-        let shared: Vec<String> =
-            shared.into_iter().filter(|note| found.iter().all(|host| host.notes.contains(note))).collect();
-        let notes = found
-            .iter()
-            .map(|host| host.notes.iter().filter(|note| !shared.contains(note)).cloned().collect())
-            .collect();
-        let hosts = found.into_iter().map(|found| found.host).collect();
-        (spec.defaults, spec.host) = with_defaults(hosts);
+
+        let shared = take_shared_notes(&mut drafts);
+        let (hosts, notes) = drafts.into_iter().map(|draft| (draft.host, draft.notes)).unzip();
+        (spec.defaults, spec.host) = extract_defaults(hosts);
         Self { spec, head, shared, notes }
     }
 
@@ -220,24 +213,84 @@ impl fmt::Display for Draft {
         for line in &self.head {
             out.push_str(&format!("# {line}\n"));
         }
-        let whole = text::table(&self.spec);
+
+        let tables = text::to_table(&self.spec);
         for name in ["cluster", "sql", "ssh", "policy", "certificates"] {
-            if let Some(table) = whole.get(name).and_then(toml::Value::as_table) {
-                text::section(&mut out, &format!("[{name}]"), table, &[]);
+            if let Some(table) = tables.get(name).and_then(toml::Value::as_table) {
+                text::push_section(&mut out, &format!("[{name}]"), table, &[]);
             }
         }
-        let defaults = text::table(&self.spec.defaults);
+
+        let defaults = text::to_table(&self.spec.defaults);
         if !defaults.is_empty() || !self.shared.is_empty() {
-            text::section(&mut out, "[defaults]", &defaults, &self.shared);
+            text::push_section(&mut out, "[defaults]", &defaults, &self.shared);
         }
         for (host, notes) in self.spec.host.iter().zip(&self.notes) {
-            text::section(&mut out, "[[host]]", &text::table(host), notes);
+            text::push_section(&mut out, "[[host]]", &text::to_table(host), notes);
         }
         f.write_str(&out)
     }
 }
 
-fn by_id(id: NodeId) -> HostName {
+/// Drafts a host for each node that is not removed. Also returns the nodes that are left out because they have
+/// no address of their own.
+fn draft_hosts(
+    observation: &Observation,
+    commands: &[StartCommand],
+    is_here: impl Fn(&Address) -> bool,
+) -> (Vec<HostDraft>, Vec<NodeId>) {
+    let nodes: Vec<&Node> =
+        observation.nodes.values().filter(|node| node.class != NodeClass::Removed).collect();
+    let names = provisional_names(&nodes);
+    let machine_names = machine_names(&names, observation);
+
+    let mut drafts: Vec<HostDraft> = Vec::new();
+    let mut left_out = Vec::new();
+    for node in nodes {
+        let command = commands.iter().find(|command| command.node_id == node.id);
+        let is_here = node.address.known().is_some_and(&is_here);
+
+        // A host is inspected before the name of its machine is known.
+        let provisional_name = names.get(&node.id).cloned().unwrap_or_else(|| name_from_id(node.id));
+        let facts = observation.hosts.get(&provisional_name);
+        let name = machine_names.get(&node.id).cloned().unwrap_or(provisional_name);
+
+        match HostDraft::for_node(name, node, command, facts, is_here) {
+            // A new node may have the address of one that is dead.
+            Some(draft) if !drafts.iter().any(|other| other.has_address_of(&draft)) => drafts.push(draft),
+            _ => left_out.push(node.id),
+        }
+    }
+    (drafts, left_out)
+}
+
+/// Returns the comments at the top of the file.
+fn head_comments(observation: &Observation, left_out: &[NodeId]) -> Vec<String> {
+    let mut head = Vec::new();
+    if let Some(id) = observation.cluster_id.known()
+        && let Some(now) = observation.server_time.known()
+    {
+        let day = now.strftime("%Y-%m-%d %H:%M");
+        head.push(format!("Cluster {id}, as its nodes reported it on {day} UTC."));
+    }
+    head.push("Review the lines that begin with #: those values could not be determined.".to_owned());
+    head.extend(left_out.iter().map(|id| format!("{id} is left out: it has no address of its own")));
+    head
+}
+
+/// Removes and returns the notes that all hosts have. A single host keeps its notes.
+fn take_shared_notes(drafts: &mut [HostDraft]) -> Vec<String> {
+    let [first, _, ..] = &*drafts else { return Vec::new() };
+    let mut shared = first.notes.clone();
+    shared.retain(|note| drafts.iter().all(|draft| draft.notes.contains(note)));
+
+    for draft in drafts {
+        draft.notes.retain(|note| !shared.contains(note));
+    }
+    shared
+}
+
+fn name_from_id(id: NodeId) -> HostName {
     HostName::new(format!("n{}", id.0))
 }
 
@@ -246,18 +299,29 @@ fn machine_names(
     names: &BTreeMap<NodeId, HostName>,
     observation: &Observation,
 ) -> BTreeMap<NodeId, HostName> {
-    let own =
-        |name: &HostName| label(observation.hosts.get(name)?.known()?.machine_name()?).map(HostName::new);
-    let wanted: Vec<HostName> =
-        names.values().map(|name| own(name).unwrap_or_else(|| name.clone())).collect();
-    let is_unique = |name: &HostName| wanted.iter().filter(|other| *other == name).count() == 1;
-    let is_free = |id: &NodeId, name: &HostName| names.iter().all(|(other, old)| other == id || old != name);
-    let all = names.keys().zip(&wanted).filter(|(id, name)| is_unique(name) && is_free(id, name));
-    all.map(|(id, name)| (*id, name.clone())).collect()
+    let wanted: Vec<HostName> = names
+        .values()
+        .map(|name| reported_machine_name(name, observation).unwrap_or_else(|| name.clone()))
+        .collect();
+
+    let mut granted = BTreeMap::new();
+    for (id, name) in names.keys().zip(&wanted) {
+        let is_unique = wanted.iter().filter(|other| *other == name).count() == 1;
+        let is_taken = names.iter().any(|(other_id, other_name)| other_id != id && other_name == name);
+        if is_unique && !is_taken {
+            granted.insert(*id, name.clone());
+        }
+    }
+    granted
+}
+
+fn reported_machine_name(host: &HostName, observation: &Observation) -> Option<HostName> {
+    let facts = observation.hosts.get(host)?.known()?;
+    first_dns_label(facts.machine_name()?).map(HostName::new)
 }
 
 /// Returns the first label of a DNS name, if it can name a host.
-fn label(name: &str) -> Option<String> {
+fn first_dns_label(name: &str) -> Option<String> {
     let label = name.split('.').next()?.to_ascii_lowercase();
     let is_name = name.parse::<IpAddr>().is_err() && label != "localhost";
     let is_word = label.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -267,45 +331,59 @@ fn label(name: &str) -> Option<String> {
 
 /// Names the hosts by the first label of their DNS names if all have one and they differ. Otherwise each is
 /// `n` and its node's id.
-fn names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
-    let label = |node: &&Node| label(node.address.known()?.host());
-    let labels: BTreeSet<String> = nodes.iter().filter_map(label).collect();
+fn provisional_names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
+    let label_of = |node: &&Node| first_dns_label(node.address.known()?.host());
+    let labels: BTreeSet<String> = nodes.iter().filter_map(label_of).collect();
     if labels.len() < nodes.len() {
-        return nodes.iter().map(|node| (node.id, by_id(node.id))).collect();
+        return nodes.iter().map(|node| (node.id, name_from_id(node.id))).collect();
     }
-    nodes.iter().filter_map(|node| Some((node.id, HostName::new(label(node)?)))).collect()
+    nodes.iter().filter_map(|node| Some((node.id, HostName::new(label_of(node)?)))).collect()
 }
 
-/// Moves the most common value of each key into the defaults. A key that some host lacks gets no default,
-/// because a host cannot unset one.
-fn with_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
+/// Moves the values that hosts share into defaults. Returns the defaults, and the hosts without those values.
+fn extract_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
     let mut tables: Vec<Table> = hosts.iter().map(|host| Table::try_from(host).unwrap_or_default()).collect();
+    let keys: BTreeSet<String> = tables.iter().flat_map(Table::keys).cloned().collect();
+
     let mut defaults = Table::new();
-    for key in BTreeSet::from_iter(tables.iter().flat_map(Table::keys).cloned()) {
-        let values: Vec<toml::Value> = tables.iter().filter_map(|table| table.get(&key).cloned()).collect();
-        let count = |value: &toml::Value| values.iter().filter(|other| *other == value).count();
-        let Some(most) = values.iter().max_by_key(|value| count(value)).filter(|value| count(value) > 1)
-        else {
-            continue;
-        };
-        // A default `env` is merged with the host's instead of being replaced, so all hosts must have the
-        // same.
-        let is_alike = key != "env" || count(most) == tables.len();
-        // Hosts without SSH ignore a default for sudo.
-        let concerned =
-            hosts.iter().filter(|host| key != "sudo" || host.transport == Some(Transport::Ssh)).count();
-        if values.len() == concerned && is_alike {
-            for table in tables.iter_mut().filter(|table| table.get(&key) == Some(most)) {
+    for key in keys {
+        let Some(default) = choose_default(&key, &tables, &hosts) else { continue };
+        for table in &mut tables {
+            if table.get(&key) == Some(&default) {
                 table.remove(&key);
             }
-            defaults.insert(key, most.clone());
         }
+        defaults.insert(key, default);
     }
-    let read = |table: Table| table.try_into::<HostSpec>();
-    match (read(defaults), tables.into_iter().map(read).collect::<Result<Vec<_>, _>>()) {
-        (Ok(defaults), Ok(short)) => (defaults, short),
+
+    let defaults = defaults.try_into::<HostSpec>();
+    let shortened: Result<Vec<HostSpec>, _> = tables.into_iter().map(Table::try_into).collect();
+    match (defaults, shortened) {
+        (Ok(defaults), Ok(shortened)) => (defaults, shortened),
         _ => (HostSpec::default(), hosts),
     }
+}
+
+/// Returns the most common value of a key, if it can be the default. `tables` are the `hosts` as TOML.
+fn choose_default(key: &str, tables: &[Table], hosts: &[HostSpec]) -> Option<toml::Value> {
+    let values: Vec<&toml::Value> = tables.iter().filter_map(|table| table.get(key)).collect();
+    let occurrences = |value: &toml::Value| values.iter().filter(|other| **other == value).count();
+    let most_common = values.iter().copied().max_by_key(|value| occurrences(value))?;
+    if occurrences(most_common) < 2 {
+        return None;
+    }
+
+    // A default `env` is merged with the host's instead of being replaced, so all hosts must have the same.
+    if key == "env" && occurrences(most_common) != tables.len() {
+        return None;
+    }
+
+    // A host cannot unset a default, so all that it affects must have the key. Hosts without SSH ignore `sudo`.
+    let affected_hosts = match key {
+        "sudo" => hosts.iter().filter(|host| host.transport == Some(Transport::Ssh)).count(),
+        _ => hosts.len(),
+    };
+    (values.len() == affected_hosts).then(|| most_common.clone())
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ use crate::spec::Resolved;
 
 /// Returns an observation of live nodes at these addresses.
 pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
-    let (gateway, now) = (Address::new(nodes[0].1), "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap());
+    let gateway = Address::new(nodes[0].1);
+    let now = "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap();
     let cluster = ClusterRow {
         cluster_id: "3f2c".into(),
         gateway_node: NodeId(nodes[0].0),
@@ -202,7 +203,7 @@ fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
 fn hosts_are_named_by_their_dns_labels_or_else_by_node_id() {
     let names = |addresses: [&str; 2]| {
         let observation = observed(&[(1, addresses[0]), (5, addresses[1])]);
-        let names = names(&observation.nodes.values().collect::<Vec<_>>());
+        let names = provisional_names(&observation.nodes.values().collect::<Vec<_>>());
         names.into_values().map(|name| name.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(names(["db-1.a.com:1", "DB-2.a.com:1"]), ["db-1", "db-2"]);

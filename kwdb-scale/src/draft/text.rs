@@ -8,7 +8,7 @@ use toml::{Table, Value};
 use crate::spec::HostSpec;
 
 /// The keys of a host that come first. The others follow by name.
-const FIRST: [&str; 12] = [
+const LEADING_KEYS: [&str; 12] = [
     "name",
     "transport",
     "ssh",
@@ -24,7 +24,7 @@ const FIRST: [&str; 12] = [
 ];
 
 /// Returns the keys and values that are not at their default.
-pub(super) fn table(value: &impl Serialize) -> Table {
+pub(super) fn to_table(value: &impl Serialize) -> Table {
     // This fails only for a value that TOML cannot represent, and a configuration has none.
     let mut table = Table::try_from(value).unwrap_or_default();
     if let Some(Value::Array(stores)) = table.get_mut("stores") {
@@ -40,24 +40,25 @@ pub(super) fn table(value: &impl Serialize) -> Table {
 }
 
 /// Returns a line `key = value` for each entry.
-pub(super) fn settings(table: &Table) -> Vec<String> {
-    let rank = |key: &str| FIRST.iter().position(|first| *first == key).unwrap_or(FIRST.len());
+pub(super) fn setting_lines(table: &Table) -> Vec<String> {
+    let rank = |key: &str| LEADING_KEYS.iter().position(|first| *first == key).unwrap_or(LEADING_KEYS.len());
     let mut entries: Vec<(&String, &Value)> = table.iter().collect();
     entries.sort_by_key(|(key, _)| rank(key));
     entries.into_iter().map(|(key, value)| format!("{key} = {value}")).collect()
 }
 
 /// Returns the settings of `now` that `before` does not have.
-pub(super) fn difference(before: &HostSpec, now: &HostSpec) -> Vec<String> {
-    let (before, mut now) = (table(before), table(now));
+pub(super) fn changed_settings(before: &HostSpec, now: &HostSpec) -> Vec<String> {
+    let before = to_table(before);
+    let mut now = to_table(now);
     now.retain(|key, value| before.get(key) != Some(value));
-    settings(&now)
+    setting_lines(&now)
 }
 
 /// Appends a table with its comments.
-pub(super) fn section(text: &mut String, head: &str, table: &Table, notes: &[String]) {
+pub(super) fn push_section(text: &mut String, head: &str, table: &Table, notes: &[String]) {
     let _ = writeln!(text, "\n{head}");
-    for line in settings(table) {
+    for line in setting_lines(table) {
         let _ = writeln!(text, "{line}");
     }
     for note in notes {
