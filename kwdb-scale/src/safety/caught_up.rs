@@ -22,11 +22,11 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 
 /// The number of ranges that are tested together. It limits the size of a reply, and so the memory.
-const BATCH: usize = 1000;
+const RANGES_PER_BATCH: usize = 1000;
 /// The pauses in milliseconds before ranges are read again. Their sum is the time by which a follower may trail.
-const PAUSES: [u64; 4] = [20, 180, 800, 1000];
+const REREAD_PAUSES_MS: [u64; 4] = [20, 180, 800, 1000];
 /// The deadline of one call.
-const DEADLINE: Duration = Duration::from_secs(10);
+const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Objects unless every range of the nodes in `answer` keeps a quorum of replicas that have caught up.
@@ -49,12 +49,12 @@ impl Cluster {
                 answer.evidence.clear();
                 answer.objections.extend(lag.objections());
             }
-            Err(Unread::NoSource(why)) => {
+            Err(ReadFailure::NoSource(why)) => {
                 answer
                     .evidence
                     .push(format!("whether the other replicas have caught up was not tested: {why}"));
             }
-            Err(Unread::Failed(why)) => {
+            Err(ReadFailure::Failed(why)) => {
                 let message = format!("whether the other replicas have caught up is unknown: {why}");
                 let cure = "try again in 15 s; this machine must reach the RPC port of every live node";
                 answer.objections.push(objection(message).cure(cure));
@@ -67,7 +67,7 @@ impl Cluster {
         observation: &Observation,
         stores: &LiveStores<'_>,
         ranges: &[&RangeRow],
-    ) -> Result<Lag, Unread> {
+    ) -> Result<Lag, ReadFailure> {
         let inventory = self.inventory();
         let members = observation.of_class(NodeClass::Member);
         let gateways: Vec<Gateway> =
@@ -75,21 +75,21 @@ impl Cluster {
         let ports = match self.acting(&gateways, no_journal()).await {
             Ok(ports) => ports,
             Err(Error::Port { error, .. }) if is_denial(&error) => {
-                return Err(Unread::NoSource(error.chain()));
+                return Err(ReadFailure::NoSource(error.chain()));
             }
-            Err(error) => return Err(Unread::Failed(error.to_string())),
+            Err(error) => return Err(ReadFailure::Failed(error.to_string())),
         };
 
-        let mut survey = Survey { ports, stores, has_source: false, lag: Lag::default() };
-        for batch in ranges.chunks(BATCH) {
-            survey.test(batch).await?;
+        let mut survey = LagSurvey { ports, stores, has_source: false, lag: Lag::default() };
+        for batch in ranges.chunks(RANGES_PER_BATCH) {
+            survey.test_batch(batch).await?;
         }
         Ok(survey.lag)
     }
 }
 
 /// The reason why the progress of replicas was not read.
-enum Unread {
+enum ReadFailure {
     /// The ports cannot read it, or are not allowed to. The rest of the answer stands.
     NoSource(String),
     /// The answer is no.
@@ -119,22 +119,22 @@ impl<'a> LiveStores<'a> {
         Self { nodes, stopping: stopping.iter().copied().collect() }
     }
 
-    fn voters(&self, range: &RangeRow) -> impl Iterator<Item = (StoreId, &'a Node)> {
+    fn live_voters(&self, range: &RangeRow) -> impl Iterator<Item = (StoreId, &'a Node)> {
         range.replicas.iter().filter_map(|store| Some((*store, *self.nodes.get(store)?)))
     }
 
     fn would_lose_replica(&self, range: &RangeRow) -> bool {
-        self.voters(range).any(|(_, node)| self.stopping.contains(&node.id))
+        self.live_voters(range).any(|(_, node)| self.stopping.contains(&node.id))
     }
 
     /// A draining node is about to stop too.
-    fn stays(&self, node: &Node) -> bool {
+    fn stays_up(&self, node: &Node) -> bool {
         !self.stopping.contains(&node.id) && node.draining == Fact::Known(false)
     }
 }
 
 /// A range whose quorum is not proven yet.
-struct Pending<'a> {
+struct PendingRange<'a> {
     range: &'a RangeRow,
     /// The commit index that its leader reported first. `None` until a leader is found.
     target: Option<u64>,
@@ -142,14 +142,14 @@ struct Pending<'a> {
     behind: Vec<NodeId>,
 }
 
-impl Pending<'_> {
+impl PendingRange<'_> {
     /// Records a report of the leader. Returns `true` if a quorum of remaining replicas has reached the target.
     fn record(&mut self, progress: &RaftProgress, stores: &LiveStores<'_>) -> bool {
         let target = *self.target.get_or_insert(progress.commit);
 
         let mut caught_up = 0;
         self.behind.clear();
-        for (store, node) in stores.voters(self.range).filter(|(_, node)| stores.stays(node)) {
+        for (store, node) in stores.live_voters(self.range).filter(|(_, node)| stores.stays_up(node)) {
             match progress.matched.get(&store) {
                 Some(matched) if *matched >= target => caught_up += 1,
                 Some(_) => self.behind.push(node.id),
@@ -162,7 +162,7 @@ impl Pending<'_> {
 }
 
 /// Asks the leaders of ranges, and collects the ranges that would be left without a quorum.
-struct Survey<'a> {
+struct LagSurvey<'a> {
     ports: Ports,
     stores: &'a LiveStores<'a>,
     /// Some node has reported its ranges.
@@ -170,13 +170,14 @@ struct Survey<'a> {
     lag: Lag,
 }
 
-impl Survey<'_> {
-    async fn test(&mut self, ranges: &[&RangeRow]) -> Result<(), Unread> {
-        let mut pending: Vec<Pending<'_>> =
-            ranges.iter().map(|range| Pending { range, target: None, behind: Vec::new() }).collect();
+impl LagSurvey<'_> {
+    /// Reads the ranges until each has a quorum that has caught up, or the pauses run out. Adds the rest to `lag`.
+    async fn test_batch(&mut self, ranges: &[&RangeRow]) -> Result<(), ReadFailure> {
+        let mut pending: Vec<PendingRange<'_>> =
+            ranges.iter().map(|range| PendingRange { range, target: None, behind: Vec::new() }).collect();
         // Once the answer is no, long pauses would only refine its numbers.
-        let rereads = if self.lag.is_empty() { PAUSES.len() } else { 1 };
-        let mut pauses = PAUSES.into_iter().take(rereads);
+        let rereads = if self.lag.is_empty() { REREAD_PAUSES_MS.len() } else { 1 };
+        let mut pauses = REREAD_PAUSES_MS.into_iter().take(rereads);
 
         loop {
             let leaders = self.read_leaders(&pending).await?;
@@ -202,23 +203,23 @@ impl Survey<'_> {
     /// Asks every live holder of the ranges, because any of them may be the leader.
     async fn read_leaders(
         &mut self,
-        pending: &[Pending<'_>],
-    ) -> Result<BTreeMap<RangeId, RaftProgress>, Unread> {
+        pending: &[PendingRange<'_>],
+    ) -> Result<BTreeMap<RangeId, RaftProgress>, ReadFailure> {
         let mut holders: BTreeMap<NodeId, (&Node, Vec<RangeId>)> = BTreeMap::new();
-        for Pending { range, .. } in pending {
-            for (_, node) in self.stores.voters(range) {
+        for PendingRange { range, .. } in pending {
+            for (_, node) in self.stores.live_voters(range) {
                 let (_, ranges) = holders.entry(node.id).or_insert((node, Vec::new()));
                 ranges.push(range.range_id);
             }
         }
-        let replies = join_all(holders.values().map(|(node, ranges)| self.ask(node, ranges))).await;
+        let replies = join_all(holders.values().map(|(node, ranges)| self.read_progress(node, ranges))).await;
 
         // The source is absent only if it is so for all nodes. Otherwise one denial would hide what others report.
-        self.has_source |= replies.iter().any(|reply| !matches!(reply, Err(Unread::NoSource(_))));
+        self.has_source |= replies.iter().any(|reply| !matches!(reply, Err(ReadFailure::NoSource(_))));
         let mut reports = Vec::new();
         for reply in replies {
             match reply {
-                Err(Unread::NoSource(why)) if self.has_source => return Err(Unread::Failed(why)),
+                Err(ReadFailure::NoSource(why)) if self.has_source => return Err(ReadFailure::Failed(why)),
                 reply => reports.extend(reply?),
             }
         }
@@ -228,20 +229,20 @@ impl Survey<'_> {
         Ok(reports.into_iter().map(|report| (report.range, report)).collect())
     }
 
-    async fn ask(&self, node: &Node, ranges: &[RangeId]) -> Result<Vec<RaftProgress>, Unread> {
+    async fn read_progress(&self, node: &Node, ranges: &[RangeId]) -> Result<Vec<RaftProgress>, ReadFailure> {
         let Some(address) = node.address.known() else {
-            return Err(Unread::Failed(format!("the address of {} is unknown", node.id)));
+            return Err(ReadFailure::Failed(format!("the address of {} is unknown", node.id)));
         };
 
         let control = &self.ports.control;
-        match control.raft_progress(address, ranges, DEADLINE).await {
+        match control.raft_progress(address, ranges, CALL_DEADLINE).await {
             Ok(Some(reports)) => Ok(reports),
-            Ok(None) => Err(Unread::NoSource(match control.means() {
+            Ok(None) => Err(ReadFailure::NoSource(match control.means() {
                 Some(Means::CommandLine { why, .. }) => why,
                 _ => "that needs the admin RPC, through DecommissionControl::raft_progress".to_owned(),
             })),
-            Err(error) if is_denial(&error) => Err(Unread::NoSource(error.chain())),
-            Err(error) => Err(Unread::Failed(format!("{} does not answer: {}", node.id, error.chain()))),
+            Err(error) if is_denial(&error) => Err(ReadFailure::NoSource(error.chain())),
+            Err(error) => Err(ReadFailure::Failed(format!("{} does not answer: {}", node.id, error.chain()))),
         }
     }
 }
@@ -260,7 +261,7 @@ impl Lag {
         self.by_node.is_empty() && self.leaderless == 0 && self.moved == 0
     }
 
-    fn add(&mut self, range: Pending<'_>) {
+    fn add(&mut self, range: PendingRange<'_>) {
         if range.target.is_none() {
             self.leaderless += 1;
         } else if range.behind.is_empty() {
@@ -274,17 +275,21 @@ impl Lag {
     fn objections(&self) -> Vec<Finding> {
         let mut objections = Vec::new();
         for (node, count) in &self.by_node {
-            let message =
-                format!("{node} is catching up on {} that would need it for a quorum", ranges(*count));
+            let message = format!(
+                "{node} is catching up on {} that would need it for a quorum",
+                format_range_count(*count)
+            );
             objections.push(objection(message).cure("wait until it has caught up, and try again"));
         }
         if self.leaderless > 0 {
-            let message = format!("no leader reports the replicas of {}", ranges(self.leaderless));
+            let message =
+                format!("no leader reports the replicas of {}", format_range_count(self.leaderless));
             let cure = "try again: an idle range whose leader has stopped elects another within 10 minutes";
             objections.push(objection(message).cure(cure));
         }
         if self.moved > 0 {
-            let message = format!("the replicas of {} moved while they were tested", ranges(self.moved));
+            let message =
+                format!("the replicas of {} moved while they were tested", format_range_count(self.moved));
             objections
                 .push(objection(message).cure("try again, or wait until no node is joining or leaving"));
         }
@@ -292,7 +297,7 @@ impl Lag {
     }
 }
 
-fn ranges(count: usize) -> String {
+fn format_range_count(count: usize) -> String {
     if count == 1 { "1 range".to_owned() } else { format!("{count} ranges") }
 }
 
@@ -308,7 +313,7 @@ mod tests {
         let range = observation.ranges.known().unwrap().first().unwrap();
 
         let matched = [1, 2, 4].map(|store| (StoreId(store), 9));
-        let mut pending = Pending { range, target: None, behind: Vec::new() };
+        let mut pending = PendingRange { range, target: None, behind: Vec::new() };
         assert!(!pending.record(&RaftProgress::new(range.range_id, 1, 9, matched.into()), &stores));
 
         let mut lag = Lag::default();

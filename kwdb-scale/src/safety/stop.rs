@@ -121,7 +121,7 @@ impl Cluster {
             ok_to_stop_with(&observation, &self.details(&observation).await, &nodes)
         };
         if answer.is_yes() {
-            answer.objections = self.silent_members(&observation, &nodes).await;
+            answer.objections = self.object_to_silent_members(&observation, &nodes).await;
         }
         if answer.is_yes() {
             self.prove_caught_up(&mut answer, &observation).await;
@@ -131,7 +131,7 @@ impl Cluster {
 
     /// Returns an objection for each other member that fails to answer a query. A member that has just died
     /// counts as live until its liveness record expires.
-    async fn silent_members(&self, observation: &Observation, stopping: &[NodeId]) -> Vec<Finding> {
+    async fn object_to_silent_members(&self, observation: &Observation, stopping: &[NodeId]) -> Vec<Finding> {
         let facts = self.ports().facts;
         let others = observation.of_class(NodeClass::Member).filter(|node| !stopping.contains(&node.id));
         let objections = join_all(others.map(|node| object_if_silent(&*facts, node))).await;

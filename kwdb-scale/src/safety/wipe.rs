@@ -57,14 +57,17 @@ impl Cluster {
 
         let mut inspected = BTreeSet::new();
         for id in answer.nodes.clone() {
-            let place =
-                observation.nodes.get(&id).and_then(|node| node.address.known().zip(hosts.host_of(node)));
-            let Some((address, host)) = place else {
+            let node = observation.nodes.get(&id);
+            let address = node.and_then(|node| node.address.known());
+            let host = node.and_then(|node| hosts.host_of(node));
+            let Some((address, host)) = address.zip(host) else {
                 answer.evidence.push(format!(
-                    "no host is configured for {id}: it is unknown whether a process still uses its data directories"
+                    "no host is configured for {id}: it is unknown whether a process still uses its data \
+                     directories"
                 ));
                 continue;
             };
+
             let Ok(facts) = lifecycle.inspect(host).await else {
                 answer = answer.with_process(id, host, ProcessState::Unknown);
                 continue;
