@@ -59,16 +59,22 @@ impl HostTransport for Audited {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let file = std::env::args().nth(1).ok_or("name a cluster.toml")?;
-    let usual = ClusterBuilder::read(&file)?.build_transport().await?;
+    let configured_transport = ClusterBuilder::read(&file)?.build_transport().await?;
+
+    // Route every host through the custom transport, which wraps the configured one.
     let mut spec = ClusterSpec::read(&file)?;
     spec.cluster.label.get_or_insert_with(|| "audited".to_owned());
     for host in &mut spec.host {
-        (host.transport, host.ssh, host.sudo) = (Some(Transport::Custom), None, None);
+        host.transport = Some(Transport::Custom);
+        host.ssh = None;
+        host.sudo = None;
     }
-    let cluster =
-        kwdb_scale::Cluster::builder(spec).directory(".").transport(Arc::new(Audited(usual))).build().await?;
+    let transport = Arc::new(Audited(configured_transport));
+    let cluster = kwdb_scale::Cluster::builder(spec).directory(".").transport(transport).build().await?;
+
     for host in cluster.hosts() {
-        println!("{}: {}", host.name, cluster.ports().lifecycle.inspect(&host.name).await?.build);
+        let facts = cluster.ports().lifecycle.inspect(&host.name).await?;
+        println!("{}: {}", host.name, facts.build);
     }
     Ok(())
 }

@@ -27,62 +27,67 @@ struct Sqlite(PathBuf);
 
 /// The journal of one operation.
 #[derive(Debug)]
-struct Rows {
+struct SqliteJournal {
     store: Sqlite,
     operation: String,
 }
 
-fn failed(e: impl std::error::Error + Send + Sync + 'static) -> PortError {
+fn port_error(e: impl std::error::Error + Send + Sync + 'static) -> PortError {
     PortError::new(PortErrorKind::Other, "the database of journals failed").with_source(e)
 }
 
 impl Sqlite {
     fn connect(&self) -> Result<Connection, PortError> {
-        let db = Connection::open(&self.0).map_err(failed)?;
-        db.busy_timeout(Duration::from_secs(5)).map_err(failed)?;
-        db.execute_batch(SCHEMA).map_err(failed)?;
+        let db = Connection::open(&self.0).map_err(port_error)?;
+        db.busy_timeout(Duration::from_secs(5)).map_err(port_error)?;
+        db.execute_batch(SCHEMA).map_err(port_error)?;
         Ok(db)
     }
 
-    fn texts(&self, sql: &str, parameters: impl rusqlite::Params) -> Result<Vec<String>, PortError> {
+    fn query_strings(&self, sql: &str, parameters: impl rusqlite::Params) -> Result<Vec<String>, PortError> {
         let db = self.connect()?;
-        let mut statement = db.prepare(sql).map_err(failed)?;
-        let rows = statement.query_map(parameters, |row| row.get(0)).map_err(failed)?;
-        rows.collect::<Result<_, _>>().map_err(failed)
+        let mut statement = db.prepare(sql).map_err(port_error)?;
+        let rows = statement.query_map(parameters, |row| row.get(0)).map_err(port_error)?;
+        rows.collect::<Result<_, _>>().map_err(port_error)
     }
 }
 
 #[async_trait]
 impl Journals for Sqlite {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        self.texts("SELECT DISTINCT operation FROM journal ORDER BY operation", [])
+        self.query_strings("SELECT DISTINCT operation FROM journal ORDER BY operation", [])
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        Ok(Arc::new(Rows { store: self.clone(), operation: id.to_owned() }))
+        Ok(Arc::new(SqliteJournal { store: self.clone(), operation: id.to_owned() }))
     }
 }
 
 #[async_trait]
-impl Journal for Rows {
+impl Journal for SqliteJournal {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        let line = journal::encode(record).map_err(failed)?;
-        let row = (&self.operation, i64::try_from(record.seq).map_err(failed)?, line);
-        self.store.connect()?.execute("INSERT INTO journal VALUES (?, ?, ?)", row).map(drop).map_err(failed)
+        let line = journal::encode(record).map_err(port_error)?;
+        let seq = i64::try_from(record.seq).map_err(port_error)?;
+
+        let db = self.store.connect()?;
+        let row = (&self.operation, seq, line);
+        db.execute("INSERT INTO journal VALUES (?, ?, ?)", row).map_err(port_error)?;
+        Ok(())
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
         let sql = "SELECT line FROM journal WHERE operation = ? ORDER BY seq";
-        journal::decode(&self.store.texts(sql, [&self.operation])?.concat()).map_err(failed)
+        let lines = self.store.query_strings(sql, [&self.operation])?;
+        journal::decode(&lines.concat()).map_err(port_error)
     }
 }
 
 /// The held lock: a write transaction on a separate file, which ends when this is dropped or the process
 /// exits.
 #[derive(Debug)]
-struct Held(#[expect(dead_code, reason = "dropping it ends the transaction")] Mutex<Connection>);
+struct HeldLock(#[expect(dead_code, reason = "dropping it ends the transaction")] Mutex<Connection>);
 
-impl LockGuard for Held {
+impl LockGuard for HeldLock {
     fn held_until(&self) -> Option<Timestamp> {
         None
     }
@@ -91,20 +96,21 @@ impl LockGuard for Held {
 #[async_trait]
 impl OperationLock for Sqlite {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        let db = Connection::open(self.0.with_extension("lock")).map_err(failed)?;
-        db.busy_timeout(Duration::ZERO).map_err(failed)?;
+        let db = Connection::open(self.0.with_extension("lock")).map_err(port_error)?;
+        db.busy_timeout(Duration::ZERO).map_err(port_error)?;
+
         match db.execute_batch("BEGIN IMMEDIATE") {
             Ok(()) => {
                 // Other processes recognize the running operation by its label.
                 let label = label.replace(char::is_control, " ");
-                self.connect()?.execute("REPLACE INTO holder VALUES (1, ?)", [label]).map_err(failed)?;
-                Ok(Box::new(Held(Mutex::new(db))))
+                self.connect()?.execute("REPLACE INTO holder VALUES (1, ?)", [label]).map_err(port_error)?;
+                Ok(Box::new(HeldLock(Mutex::new(db))))
             }
             Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
-                let holder = self.texts("SELECT label FROM holder", [])?.concat();
+                let holder = self.query_strings("SELECT label FROM holder", [])?.concat();
                 Err(PortError::new(PortErrorKind::Denied, format!("another operation is running: {holder}")))
             }
-            Err(e) => Err(failed(e)),
+            Err(e) => Err(port_error(e)),
         }
     }
 }
@@ -123,10 +129,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .ports(move |ports| Ports { lock: lock.clone(), ..ports })
         .build()
         .await?;
-    let operation = cluster.start(cluster.plan(Change::remove(["n5"])).await?).await?;
+
+    let plan = cluster.plan(Change::remove(["n5"])).await?;
+    let operation = cluster.start(plan).await?;
     println!("{}", operation.wait().await?);
+
     for id in store.list().await? {
-        println!("operation {id}: {} records", store.open(&id).await?.records().await?.len());
+        let records = store.open(&id).await?.records().await?;
+        println!("operation {id}: {} records", records.len());
     }
     Ok(())
 }

@@ -18,10 +18,15 @@ async fn main() -> Result<(), Failure> {
     let ([north, south], []) = arguments.as_chunks() else {
         return Err("name two clusters, each as FILE add HOST or FILE remove HOST".into());
     };
+
     // A failure in one cluster does not interrupt the other.
-    let tell = async |order: &[String; 3]| serve(order).await.map_err(|e| eprintln!("{}: {e}", order[0]));
-    let (north, south) = tokio::join!(tell(north), tell(south));
-    north.and(south).map_err(|()| "not every change was made".into())
+    let (north, south) = tokio::join!(serve_and_log_failure(north), serve_and_log_failure(south));
+    north.and(south).map_err(|_| "not every change was made".into())
+}
+
+async fn serve_and_log_failure(request: &[String; 3]) -> Result<(), Failure> {
+    let [file, ..] = request;
+    serve(request).await.inspect_err(|e| eprintln!("{file}: {e}"))
 }
 
 /// Adds or removes one host, as the handler of a request would.
@@ -32,18 +37,23 @@ async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
         _ => return Err(format!("say `add` or `remove`, not `{verb}`").into()),
     };
     let cluster = Cluster::open(file).await?;
+
     // First resume an operation that a restart interrupted. If it was this same change, the plan below is
     // empty.
     let interrupted = cluster.unfinished().await?.into_iter().find(|it| it.why() == Why::Interrupted);
     if let Some(interrupted) = interrupted {
-        follow(file, interrupted.resume().await?).await?;
+        stream_events(file, interrupted.resume().await?).await?;
     }
+
     let plan = cluster.plan_within(change, Duration::from_secs(300)).await?;
-    if plan.is_empty() { Ok(()) } else { follow(file, cluster.start(plan).await?).await }
+    if plan.is_empty() {
+        return Ok(());
+    }
+    stream_events(file, cluster.start(plan).await?).await
 }
 
 /// `GET /clusters/{name}/events`
-async fn follow(name: &str, operation: Operation) -> Result<(), Failure> {
+async fn stream_events(name: &str, operation: Operation) -> Result<(), Failure> {
     let mut events = operation.events();
     while let Some(event) = events.next().await {
         println!("{}", serde_json::json!({ "cluster": name, "event": event.to_json() }));

@@ -8,7 +8,8 @@ use std::time::Duration;
 use kwdb_scale::core::topology::NodeClass;
 use kwdb_scale::{Change, Cluster, Error, Stopped};
 
-/// The code under test: removes the newest node while a cluster has more than `enough`.
+/// The code under test: removes the newest node while a cluster has more than `enough`. Returns how the
+/// removal ended, or `None` if there was nothing to remove.
 async fn shrink(cluster: &Cluster, enough: usize) -> Result<Option<Result<(), Stopped>>, Error> {
     let observation = cluster.observe().await?;
     let members = observation.of_class(NodeClass::Member).count();
@@ -18,8 +19,11 @@ async fn shrink(cluster: &Cluster, enough: usize) -> Result<Option<Result<(), St
     if members <= enough {
         return Ok(None);
     }
+
     let plan = cluster.plan_within(Change::remove([newest]), Duration::from_secs(300)).await?;
-    Ok(Some(cluster.start(plan).await?.wait().await.map(drop)))
+    let operation = cluster.start(plan).await?;
+    let ended = operation.wait().await;
+    Ok(Some(ended.map(drop)))
 }
 
 #[tokio::main(flavor = "current_thread")]

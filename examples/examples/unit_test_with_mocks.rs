@@ -12,7 +12,11 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::NodeId;
 
 /// The application code under test: recommissions a node, and retries once if the connection is lost.
-async fn take_back(control: &dyn DecommissionControl, via: &Gateway, node: NodeId) -> Result<(), PortError> {
+async fn recommission_with_retry(
+    control: &dyn DecommissionControl,
+    via: &Gateway,
+    node: NodeId,
+) -> Result<(), PortError> {
     let deadline = Duration::from_secs(10);
     let answer = match control.recommission(via, &[node], deadline).await {
         Err(e) if e.kind() == PortErrorKind::ConnectionLost => {
@@ -20,7 +24,8 @@ async fn take_back(control: &dyn DecommissionControl, via: &Gateway, node: NodeI
         }
         other => other?,
     };
-    match answer.iter().find(|s| s.node == node) {
+
+    match answer.iter().find(|status| status.node == node) {
         Some(status) if !status.decommissioning => Ok(()),
         _ => Err(PortError::new(PortErrorKind::Malformed, format!("{node} is still marked"))),
     }
@@ -53,7 +58,8 @@ async fn a_lost_connection_is_tried_again() -> Result<(), String> {
                 _ => Ok(vec![status(4, false)]),
             }
         });
-    take_back(&control, &gateway(), NodeId(4)).await.map_err(|e| e.to_string())
+
+    recommission_with_retry(&control, &gateway(), NodeId(4)).await.map_err(|e| e.to_string())
 }
 
 async fn an_unknown_node_is_not_tried_again() -> Result<(), String> {
@@ -61,7 +67,7 @@ async fn an_unknown_node_is_not_tried_again() -> Result<(), String> {
     control.expect_recommission().times(1).returning(|_, _, _| {
         Err(PortError::new(PortErrorKind::UnknownNode, "node not in the liveness table"))
     });
-    match take_back(&control, &gateway(), NodeId(99)).await {
+    match recommission_with_retry(&control, &gateway(), NodeId(99)).await {
         Err(e) if e.kind() == PortErrorKind::UnknownNode => Ok(()),
         other => Err(format!("{other:?}")),
     }
@@ -70,7 +76,7 @@ async fn an_unknown_node_is_not_tried_again() -> Result<(), String> {
 async fn success_is_not_taken_at_its_word() -> Result<(), String> {
     let mut control = MockDecommissionControl::new();
     control.expect_recommission().times(1).returning(|_, _, _| Ok(vec![status(4, true)]));
-    match take_back(&control, &gateway(), NodeId(4)).await {
+    match recommission_with_retry(&control, &gateway(), NodeId(4)).await {
         Err(e) if e.to_string().contains("still marked") => Ok(()),
         other => Err(format!("{other:?}")),
     }
@@ -83,6 +89,7 @@ async fn main() -> ExitCode {
         ("an unknown node is not tried again", an_unknown_node_is_not_tried_again().await),
         ("success is not taken at its word", success_is_not_taken_at_its_word().await),
     ];
+
     let mut exit = ExitCode::SUCCESS;
     for (name, result) in results {
         match result {

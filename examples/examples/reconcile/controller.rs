@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, Error, HookNode, HookResult, Hooks, HostName, NodeStatus, Operation,
-    Proof, Status, StopReason, Why, async_trait,
+    Past, Proof, Status, StopReason, Why, async_trait,
 };
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -46,11 +46,13 @@ struct Balancer(Arc<dyn Platform>);
 #[async_trait]
 impl Hooks for Balancer {
     async fn joined(&self, node: &HookNode) -> HookResult {
-        self.0.route(node.host.as_ref().ok_or("its host is not configured")?, true).await
+        let host = node.host.as_ref().ok_or("its host is not configured")?;
+        self.0.route(host, true).await
     }
 
     async fn leaving(&self, node: &HookNode) -> HookResult {
-        self.0.route(node.host.as_ref().ok_or("its host is not configured")?, false).await
+        let host = node.host.as_ref().ok_or("its host is not configured")?;
+        self.0.route(host, false).await
     }
 }
 
@@ -61,64 +63,48 @@ pub(crate) struct Controller {
 
 impl Controller {
     pub(crate) async fn new(builder: ClusterBuilder, platform: Arc<dyn Platform>) -> Result<Self> {
-        Ok(Self { cluster: builder.hooks(Arc::new(Balancer(platform.clone()))).build().await?, platform })
+        let hooks = Arc::new(Balancer(platform.clone()));
+        let cluster = builder.hooks(hooks).build().await?;
+        Ok(Self { cluster, platform })
     }
 
     /// Runs at most one operation to its end. Returns `None` if there is nothing to do, and an error if a person should look.
     pub(crate) async fn reconcile(&self) -> Result<Option<Proof>> {
-        match self.next().await {
+        match self.start_next_operation().await {
             Ok(Some(operation)) => Ok(Some(operation.wait().await?)),
+            Ok(None) => Ok(None),
             // Another replica was faster.
             Err(error) if matches!(error.downcast_ref(), Some(Error::Busy(_))) => Ok(None),
-            other => other.map(|_| None),
+            Err(error) => Err(error),
         }
     }
 
-    async fn next(&self) -> Result<Option<Operation>> {
+    /// Resumes the last operation, or starts the one that the cluster needs now, if any.
+    async fn start_next_operation(&self) -> Result<Option<Operation>> {
         let status = self.cluster.status().await?;
-        let down = Vec::from_iter(status.nodes.iter().filter(|node| node.down_since.is_some()));
-        let is_lost = |node: &&NodeStatus| {
-            node.down_since
-                .zip(status.server_time)
-                .is_some_and(|(since, now)| now.duration_since(since) >= LOST_AFTER)
-        };
         if status.running.is_some() {
             return Ok(None);
         }
         // Without its store, this replica cannot tell whether another one is at work.
         self.cluster.progress().await?;
-        if let Some((past, why)) = status.last.as_ref().and_then(|past| Some((past, past.why()?))) {
-            // The repair undoes any other operation first.
-            let yields = down
-                .iter()
-                .copied()
-                .filter(is_lost)
-                .any(|node| !past.ledger().plan.gone().contains(&node.id));
+
+        if let Some(past) = &status.last
+            && let Some(why) = past.why()
+        {
             match why {
                 Why::Running => return Ok(None),
-                _ if yields => {}
-                Why::Interrupted => return Ok(Some(self.cluster.resume(past).await?)),
-                // Only a person can switch a stream off.
-                Why::Stopped(reason) if reason.is_resumable() && reason != StopReason::Streams => {
-                    return Ok(Some(self.cluster.resume(past).await?));
-                }
+                // The repair below undoes any other operation first.
+                _ if needs_new_repair(&status, past) => {}
+                _ if may_resume_unattended(why) => return Ok(Some(self.cluster.resume(past).await?)),
                 _ => return Err(format!("a person has to continue or undo the {past}").into()),
             }
         }
+
         let members = self.platform.members().await?;
+        let down: Vec<&NodeStatus> = status.nodes.iter().filter(|node| node.down_since.is_some()).collect();
         match down[..] {
-            [] => {
-                let plan = self.cluster.plan_within(Change::members(&members).one_by_one(), PATIENCE).await?;
-                if !plan.is_empty() {
-                    return Ok(Some(self.cluster.start(plan).await?));
-                }
-                // A repair continues when a hook fails, so the balancer may have missed a change.
-                for host in plan.request.inventory.hosts.keys() {
-                    self.platform.route(host, members.contains(host)).await?;
-                }
-                Ok(None)
-            }
-            [node] if is_lost(&node) => self.replace(node, members).await.map(Some),
+            [] => self.scale_to(&members).await,
+            [node] if is_lost(node, &status) => self.replace_lost_node(node, members).await.map(Some),
             [_] => Ok(None),
             _ => {
                 Err(format!("{} nodes are down, so a person has to decide which are lost", down.len()).into())
@@ -126,18 +112,44 @@ impl Controller {
         }
     }
 
-    async fn replace(&self, node: &NodeStatus, mut members: BTreeSet<HostName>) -> Result<Operation> {
-        let host = node.host.as_ref().ok_or_else(|| format!("the host of {} is not configured", node.id))?;
-        let spare =
-            (&self.platform.spares().await? - &members).pop_first().filter(|_| members.contains(host));
-        if members.remove(host) {
-            members.insert(spare.clone().ok_or_else(|| format!("no spare can replace {host}"))?);
+    /// Starts the change to the desired members. If there is none to make, brings the balancer up to date.
+    async fn scale_to(&self, members: &BTreeSet<HostName>) -> Result<Option<Operation>> {
+        let plan = self.cluster.plan_within(Change::members(members).one_by_one(), PATIENCE).await?;
+        if !plan.is_empty() {
+            return Ok(Some(self.cluster.start(plan).await?));
         }
+
+        // A repair continues when a hook fails, so the balancer may have missed a change.
+        for host in plan.request.inventory.hosts.keys() {
+            self.platform.route(host, members.contains(host)).await?;
+        }
+        Ok(None)
+    }
+
+    /// Fences the machine of a lost node, and starts the repair.
+    async fn replace_lost_node(
+        &self,
+        node: &NodeStatus,
+        mut members: BTreeSet<HostName>,
+    ) -> Result<Operation> {
+        let host = node.host.as_ref().ok_or_else(|| format!("the host of {} is not configured", node.id))?;
+
+        // Only a host that is still a desired member needs a spare.
+        let mut unused_spares = &self.platform.spares().await? - &members;
+        let spare = if members.remove(host) {
+            let spare = unused_spares.pop_first().ok_or_else(|| format!("no spare can replace {host}"))?;
+            members.insert(spare.clone());
+            Some(spare)
+        } else {
+            None
+        };
+
         // Plan first: if the cluster needs this machine's data, the plan is refused and the machine is left alone.
         let plan = self.cluster.plan_within(Change::members(&members).gone(), PATIENCE).await?;
         if plan.gone() != [node.id] {
             return Err(format!("the cluster changed while the replacement of {host} was planned").into());
         }
+
         self.platform.fence(host).await.map_err(|e| format!("cannot fence {host}: {e}"))?;
         if let Some(spare) = &spare {
             self.platform.swap(host, spare).await?;
@@ -146,9 +158,31 @@ impl Controller {
     }
 }
 
+/// Returns `true` if the node has been down for long enough to be replaced.
+fn is_lost(node: &NodeStatus, status: &Status) -> bool {
+    let Some(now) = status.server_time else { return false };
+    node.down_since.is_some_and(|since| now.duration_since(since) >= LOST_AFTER)
+}
+
+/// Returns `true` if a node is lost, and the `unfinished` operation is not its repair.
+fn needs_new_repair(status: &Status, unfinished: &Past) -> bool {
+    let mut lost = status.nodes.iter().filter(|node| is_lost(node, status));
+    lost.any(|node| !unfinished.ledger().plan.gone().contains(&node.id))
+}
+
+fn may_resume_unattended(why: Why) -> bool {
+    match why {
+        Why::Interrupted => true,
+        // Only a person can switch a stream off.
+        Why::Stopped(reason) => reason.is_resumable() && reason != StopReason::Streams,
+        _ => false,
+    }
+}
+
 /// Returns lines of Prometheus text. An unknown value is left out.
 pub(crate) fn metrics(status: Option<&Status>) -> Vec<String> {
     let Some(status) = status else { return vec!["kwdb_up 0".to_owned()] };
+
     let count = |count: usize| i64::try_from(count).ok();
     let gauges = [
         ("up", Some(1)),

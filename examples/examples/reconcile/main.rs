@@ -33,16 +33,19 @@ use tokio::{fs, process};
 struct Directory(PathBuf);
 
 impl Directory {
-    async fn read(&self, file: &str) -> Result<BTreeSet<HostName>> {
+    async fn read_hosts(&self, file: &str) -> Result<BTreeSet<HostName>> {
         let path = self.0.join(file);
         let text =
             fs::read_to_string(&path).await.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
         Ok(text.split_whitespace().map(HostName::from).collect())
     }
 
-    async fn write(&self, file: &str, lines: impl IntoIterator<Item = impl ToString>) -> Result<()> {
+    async fn write_lines(&self, file: &str, lines: impl IntoIterator<Item = impl ToString>) -> Result<()> {
+        let text: String = lines.into_iter().map(|line| line.to_string() + "\n").collect();
+
+        // Replace the file by renaming, so that no reader sees half of it.
         let new = self.0.join(format!("{file}.new"));
-        fs::write(&new, String::from_iter(lines.into_iter().map(|line| line.to_string() + "\n"))).await?;
+        fs::write(&new, text).await?;
         Ok(fs::rename(new, self.0.join(file)).await?)
     }
 }
@@ -50,80 +53,91 @@ impl Directory {
 #[async_trait]
 impl Platform for Directory {
     async fn members(&self) -> Result<BTreeSet<HostName>> {
-        self.read("members").await
+        self.read_hosts("members").await
     }
 
     async fn swap(&self, dead: &HostName, spare: &HostName) -> Result<()> {
         let members = self.members().await?;
-        self.write(
-            "members",
-            Vec::from_iter(members.iter().map(|host| if host == dead { spare } else { host })),
-        )
-        .await?;
-        self.write("spares", &self.spares().await? - &[spare.clone()].into()).await
+        let swapped: Vec<_> = members.iter().map(|host| if host == dead { spare } else { host }).collect();
+        self.write_lines("members", swapped).await?;
+
+        let mut spares = self.spares().await?;
+        spares.remove(spare);
+        self.write_lines("spares", spares).await
     }
 
     async fn spares(&self) -> Result<BTreeSet<HostName>> {
-        self.read("spares").await
+        self.read_hosts("spares").await
     }
 
     async fn fence(&self, host: &HostName) -> Result<()> {
         let mut fence = process::Command::new(self.0.join("fence"));
-        let status =
-            timeout(Duration::from_secs(300), fence.arg(host.as_str()).kill_on_drop(true).status()).await??;
+        fence.arg(host.as_str()).kill_on_drop(true);
+
+        let status = timeout(Duration::from_secs(300), fence.status()).await??;
         if status.success() { Ok(()) } else { Err(status.to_string().into()) }
     }
 
     async fn route(&self, host: &HostName, takes_clients: bool) -> Result<()> {
-        let mut hosts = self.read("balancer").await?;
-        hosts.retain(|other| other != host);
-        hosts.extend(takes_clients.then(|| host.clone()));
-        self.write("balancer", hosts).await
+        let mut hosts = self.read_hosts("balancer").await?;
+        if takes_clients {
+            hosts.insert(host.clone());
+        } else {
+            hosts.remove(host);
+        }
+        self.write_lines("balancer", hosts).await
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let [file, directory] = <[String; 2]>::try_from(Vec::from_iter(std::env::args().skip(1)))
-        .map_err(|_| "usage: reconcile cluster.toml DIRECTORY")?;
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [file, directory] = arguments.as_slice() else {
+        return Err("usage: reconcile cluster.toml DIRECTORY".into());
+    };
     let directory = Arc::new(Directory(directory.into()));
     let controller = Controller::new(ClusterBuilder::read(file)?, directory.clone()).await?;
+
+    // On the first run, the balancer starts with the hosts that have a node.
     if !directory.0.join("balancer").exists() {
-        directory
-            .write(
-                "balancer",
-                controller.cluster.status().await?.nodes.into_iter().filter_map(|node| node.host),
-            )
-            .await?;
+        let status = controller.cluster.status().await?;
+        let hosts = status.nodes.into_iter().filter_map(|node| node.host);
+        directory.write_lines("balancer", hosts).await?;
     }
-    let reconcile = async {
-        let mut failures = 0_u32;
-        loop {
-            let result = controller.reconcile().await;
-            failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
-            match result {
-                Ok(done) => done.into_iter().for_each(|proof| println!("{proof}")),
-                Err(e) => eprintln!("{e}"),
-            }
-            sleep(pause_after(failures)).await;
-        }
-    };
-    let report = async {
-        loop {
-            let lines = metrics(controller.cluster.status().await.ok().as_ref());
-            directory
-                .write("metrics", lines)
-                .await
-                .unwrap_or_else(|e| eprintln!("cannot write the metrics: {e}"));
-            sleep(PAUSE).await;
-        }
-    };
+
+    let reconcile = reconcile_forever(&controller);
+    let report = write_metrics_forever(&controller, &directory);
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         _ = async { tokio::join!(reconcile, report) } => {}
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
     }
+
     controller.cluster.shutdown().await;
     Ok(())
+}
+
+async fn reconcile_forever(controller: &Controller) {
+    let mut failures = 0_u32;
+    loop {
+        let result = controller.reconcile().await;
+        failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
+        match result {
+            Ok(Some(proof)) => println!("{proof}"),
+            Ok(None) => {}
+            Err(e) => eprintln!("{e}"),
+        }
+        sleep(pause_after(failures)).await;
+    }
+}
+
+async fn write_metrics_forever(controller: &Controller, directory: &Directory) {
+    loop {
+        let status = controller.cluster.status().await.ok();
+        if let Err(e) = directory.write_lines("metrics", metrics(status.as_ref())).await {
+            eprintln!("cannot write the metrics: {e}");
+        }
+        sleep(PAUSE).await;
+    }
 }

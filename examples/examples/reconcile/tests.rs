@@ -119,7 +119,8 @@ async fn a_dead_machine_is_replaced_after_an_hour_and_after_it_is_fenced() {
 
 #[tokio::test]
 async fn two_dead_machines_are_left_to_a_person() {
-    let (world, fake) = (World::started(7), setup(&["n1"]).1);
+    let world = World::started(7);
+    let fake = setup(&["n1"]).1;
     world.cluster().set_setting("server.time_until_store_dead", "75s").unwrap();
     for host in ["n3", "n4"] {
         assert!(world.kill(host));
