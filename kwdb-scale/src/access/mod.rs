@@ -280,7 +280,7 @@ impl Real {
 
         let Some(certificates) = &self.resolved.certificates else { return Ok(()) };
         certificates
-            .must_have_key()
+            .check_key_is_readable()
             .map_err(|why| Error::Spec(self.resolved.error(format!("[certificates]: {why}"))))
     }
 }

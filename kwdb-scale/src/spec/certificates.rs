@@ -136,7 +136,7 @@ fn is_account_name(name: &str) -> bool {
 impl Certificates {
     /// Checks that the CA's private key is readable if it is on this machine. A key on another host is
     /// checked during planning.
-    pub(crate) fn must_have_key(&self) -> Result<(), String> {
+    pub(crate) fn check_key_is_readable(&self) -> Result<(), String> {
         if self.ca_host.is_some() {
             return Ok(());
         }
