@@ -27,15 +27,17 @@ pub(crate) struct Actions {
 impl Actions {
     /// Renders `outlook`. The commands include `--journal` if `journal` is given.
     pub(crate) fn new(global: &Global, journal: Option<&Path>, plan: &Plan, outlook: &Outlook) -> Self {
-        // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are never recommissioned by name.
-        let by_node =
+        // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are
+        // never recommissioned by name.
+        let can_undo_by_node =
             !outlook.marked.is_empty() && !journal.is_some_and(Path::is_file) && plan.gone().is_empty();
+
         let mut actions = Self::default();
         for cure in &outlook.cures {
             match cure {
                 Cure::Person(advice) => actions.advice.push(advice.clone()),
                 Cure::Resume(_) => actions.resume = Some(command_in(global, journal, "resume")),
-                Cure::Undo(_) if by_node && actions.resume.is_some() => {
+                Cure::Undo(_) if can_undo_by_node && actions.resume.is_some() => {
                     actions.undo = Some(command_in(global, journal, recommission(&outlook.marked)));
                 }
                 Cure::Undo(_) => actions.undo = Some(command_in(global, journal, "resume --undo")),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use kwdb_scale::{Change, Cluster, Cure};
-use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy, Retry, Severity};
+use kwdb_scale_core::assess::{Assessment, Choice, Remedy, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::{Certificates, OldData, Options, Request};
@@ -50,43 +50,58 @@ pub(crate) async fn commands(
     assessment: &Assessment,
     output: Option<&Path>,
 ) -> Vec<String> {
+    let (changes, subcommands) = collect_cures(observation, request, assessment);
+    let plans = join_all(changes.into_iter().map(|change| plan(global, cluster, change, output))).await;
+    let plans: Vec<String> = plans.into_iter().flatten().collect();
+    let others: Vec<String> = subcommands.iter().map(|words| command(global, words)).collect();
+
+    // With `--take-over`, nothing guards the decommission yet, so recommissioning comes before any plan.
+    let ordered = if request.operation.takes_over() { [others, plans] } else { [plans, others] };
+
+    let mut unique = Vec::new();
+    for line in ordered.concat() {
+        if !unique.contains(&line) {
+            unique.push(line);
+        }
+    }
+    unique
+}
+
+/// Returns the changes to plan, and the other subcommands to run, that may resolve the findings.
+fn collect_cures(
+    observation: &Observation,
+    request: &Request,
+    assessment: &Assessment,
+) -> (Vec<Change>, Vec<String>) {
+    let mut changes = Vec::new();
+    let mut subcommands = Vec::new();
+    if let Some(options) = with_required_options(request.options, assessment) {
+        changes.push(Change::from(request.operation.clone()).options(options));
+    }
+
     let refused = assessment.refused();
-    // After a refusal, the remedy for a warning would be mistaken for the remedy for the refusal.
-    let is_aside = |f: &Finding| refused && f.severity != Severity::Refuse;
-    let same = with_required_options(request.options, assessment)
-        .map(|options| Change::from(request.operation.clone()).options(options));
-    let (mut changes, mut others) = (Vec::from_iter(same), Vec::new());
-    for finding in assessment.findings.iter().filter(|f| !is_aside(f)) {
+    for finding in &assessment.findings {
+        // After a refusal, the remedy for a warning would be mistaken for the remedy for the refusal.
+        if refused && finding.severity != Severity::Refuse {
+            continue;
+        }
+
         for cure in Cure::of_assessed(assessment, finding, observation, request) {
             match cure {
                 Cure::Plan(change) | Cure::PlanIfGone(change) if !changes.contains(&change) => {
-                    changes.push(change)
+                    changes.push(change);
                 }
-                Cure::Recommission(nodes) if !nodes.is_empty() => others.push(recommission(&nodes)),
+                Cure::Recommission(nodes) if !nodes.is_empty() => subcommands.push(recommission(&nodes)),
                 _ => {}
             }
         }
-        others.extend(assessment.remedies(finding).iter().filter_map(|remedy| match remedy {
-            Remedy::InspectHost(host) => Some(format!("hosts {}", quote(host.as_str()))),
-            _ => None,
-        }));
-    }
-    let plans = join_all(changes.into_iter().map(|change| plan(global, cluster, change, output))).await;
-    let mut found = Vec::new();
-    let mut lines = [
-        Vec::from_iter(plans.into_iter().flatten()),
-        Vec::from_iter(others.iter().map(|words| command(global, words))),
-    ];
-    // With `--take-over`, nothing guards the decommission yet, so recommissioning comes before any plan.
-    if request.operation.takes_over() {
-        lines.reverse();
-    }
-    for line in lines.concat() {
-        if !found.contains(&line) {
-            found.push(line);
+        for remedy in assessment.remedies(finding) {
+            if let Remedy::InspectHost(host) = remedy {
+                subcommands.push(format!("hosts {}", quote(host.as_str())));
+            }
         }
     }
-    found
+    (changes, subcommands)
 }
 
 /// Returns the command that plans `change`, or `None` if it would be refused.
@@ -97,7 +112,8 @@ pub(crate) async fn plan(
     output: Option<&Path>,
 ) -> Option<String> {
     let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
-    Some(command(global, format_args!("plan {}{output}", tried(cluster, change).await?)))
+    let arguments = tried(cluster, change).await?;
+    Some(command(global, format_args!("plan {arguments}{output}")))
 }
 
 /// Reviews a change, and adds the options that its refusals ask for. Returns the arguments for `plan`, or
@@ -110,9 +126,12 @@ async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
         if review.plan.is_some() {
             return Some(change_line(&goal, options));
         }
-        if review.assessment.refusals().all(|f| matches!(f.retry, Some(Retry::After(_)))) {
+
+        let is_temporary = review.assessment.refusals().all(|f| matches!(f.retry, Some(Retry::After(_))));
+        if is_temporary {
             return Some(change_line(&goal, options) + WAIT);
         }
+
         options = with_required_options(options, &review.assessment)?;
     }
 }
@@ -123,6 +142,7 @@ async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
 fn with_required_options(before: Options, assessment: &Assessment) -> Option<Options> {
     let asks =
         |choice| assessment.refusals().any(|f| assessment.remedies(f).contains(&Remedy::Choose(choice)));
+
     let mut options = before;
     if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
         options.old_data = OldData::MoveAside;
@@ -134,5 +154,6 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
             options.certificates = Certificates::Archive;
         }
     }
+
     (options != before).then_some(options)
 }

@@ -27,7 +27,10 @@ pub(crate) fn with_options(findings: &[Finding], assessment: &Assessment) -> Vec
             _ => None,
         });
         let options: Vec<&str> = options.collect();
-        if let Some(cure) = finding.cure.as_mut().filter(|_| !options.is_empty()) {
+
+        if let Some(cure) = &mut finding.cure
+            && !options.is_empty()
+        {
             cure.push_str(&format!(" ({})", options.join("; ")));
         }
     }

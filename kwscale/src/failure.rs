@@ -122,6 +122,7 @@ impl From<kwdb_scale::Error> for Failure {
             Error::Busy(e) | Error::Port { error: e, .. } => exit_of(e.kind()),
             _ => Exit::Refused,
         };
+
         let mut failure = Self::new(exit, error.to_string());
         match &error {
             Error::Spec(e) if e.is_unreadable() => {

@@ -20,20 +20,18 @@ pub(crate) const JOURNAL_DIR: &str = "kwscale-journal";
 
 /// Starts a lab and writes its [`CLUSTER_FILE`].
 ///
-/// Blocks until nothing is under-replicated. The executable must call [`kwdb_scale_sim::process::hook`] first.
+/// Blocks until nothing is under-replicated. The executable must call [`kwdb_scale_sim::process::hook`]
+/// first.
 ///
 /// # Errors
 /// Fails if the lab cannot be started or the file cannot be written. Nodes that were started are stopped.
 pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabError> {
     let lab = Lab::up_with_flags(options, flags)?;
-    let written = write_file(&lab);
-    match written {
-        Ok(()) => Ok(lab),
-        Err(error) => {
-            lab.down()?;
-            Err(error)
-        }
+    if let Err(error) = write_file(&lab) {
+        lab.down()?;
+        return Err(error);
     }
+    Ok(lab)
 }
 
 /// Prepares one more host and appends its table to the [`CLUSTER_FILE`]. Starts no node.
@@ -50,11 +48,10 @@ pub(crate) fn add_without_certs(lab: &mut Lab) -> Result<LabHost, LabError> {
 
 fn describe(lab: &Lab, host: LabHost) -> Result<LabHost, LabError> {
     let path = cluster_file(lab.info());
-    let append = || {
-        let mut file = fs::OpenOptions::new().append(true).open(&path)?;
-        file.write_all(host_table(lab.info(), &host).as_bytes())
-    };
-    append()
+    fs::OpenOptions::new()
+        .append(true)
+        .open(&path)
+        .and_then(|mut file| file.write_all(host_table(lab.info(), &host).as_bytes()))
         .map_err(|source| LabError::Io { what: format!("{} cannot be written", path.display()), source })?;
     Ok(host)
 }
@@ -63,6 +60,7 @@ fn describe(lab: &Lab, host: LabHost) -> Result<LabHost, LabError> {
 pub(crate) fn down(lab: Lab) -> Result<(), LabError> {
     let dir = lab.info().dir.clone();
     lab.down()?;
+
     let _ = fs::remove_file(dir.join(CLUSTER_FILE));
     let _ = fs::remove_dir_all(dir.join(JOURNAL_DIR));
     // This fails, and keeps the directory, if it has files that are not the lab's.
@@ -84,6 +82,7 @@ pub(crate) fn policy(speed: f64, real: bool) -> Policy {
         // Whole milliseconds are easier to read.
         SignedDuration::from_millis((secs * 1000.0).round() as i64)
     };
+
     Policy {
         join_deadline: scaled(600.0, 30.0),
         stop_deadline: scaled(180.0, 60.0),
@@ -117,27 +116,44 @@ fn text(info: &LabInfo) -> String {
     let kind = if info.real { "a real kwbase" } else { "simulated nodes" };
     let mut text = format!(
         "# A lab of {kind} for trying things, not a production cluster. Written by `kwscale lab up`.\n\
-         # To describe your own cluster, run `kwscale init`, or copy docs/cluster.toml. docs/cluster-toml.md lists every key.\n\
+         # To describe your own cluster, run `kwscale init`, or copy docs/cluster.toml. \
+         docs/cluster-toml.md lists every key.\n\
          [cluster]\nlabel = {}\nsecure = {secure}\n",
         string("lab")
     );
+
     let seeds: Vec<String> = info.hosts.iter().map(|h| string(h.sql_address.as_str())).collect();
     let _ = writeln!(text, "seeds = [{}]", seeds.join(", "));
     if secure {
         let _ = writeln!(text, "certs = \"certs\"");
     }
     let _ = writeln!(text, "journal = {}", string(JOURNAL_DIR));
+
     if info.net.is_some() {
         let _ = writeln!(text, "\n[ssh]\nconfig = \"ssh_config\"");
     }
     // This comes before the `[[host]]` tables, because `add` appends more of those.
-    if let (Some(_), Some(host), Some(dir)) = (&info.net, info.hosts.first(), info.host_certs_dir()) {
-        let key = dir.join("ca.key").display().to_string();
-        let (host, key) = (string(host.name.as_str()), string(&key));
+    if info.net.is_some()
+        && let Some(host) = info.hosts.first()
+        && let Some(dir) = info.host_certs_dir()
+    {
+        let host = string(host.name.as_str());
+        let key = string(&dir.join("ca.key").display().to_string());
         let _ = writeln!(text, "\n[certificates]\nca_host = {host}\nca_key = {key}");
     }
+
     let _ = writeln!(text, "\n[sql]\nuser = \"root\"\n\n[policy]");
-    let (policy, default) = (policy(info.speed, info.real), Policy::default());
+    append_policy_keys(&mut text, &policy(info.speed, info.real));
+
+    for host in &info.hosts {
+        text.push_str(&host_table(info, host));
+    }
+    text
+}
+
+/// Appends a key for each duration of a lab's policy that differs from its default.
+fn append_policy_keys(text: &mut String, policy: &Policy) {
+    let default = Policy::default();
     for (name, value, default) in [
         ("join_deadline", policy.join_deadline, default.join_deadline),
         ("stop_deadline", policy.stop_deadline, default.stop_deadline),
@@ -155,10 +171,6 @@ fn text(info: &LabInfo) -> String {
             let _ = writeln!(text, "{name} = {}", string(&format!("{value:#}")));
         }
     }
-    for host in &info.hosts {
-        text.push_str(&host_table(info, host));
-    }
-    text
 }
 
 fn host_table(info: &LabInfo, host: &LabHost) -> String {
@@ -173,11 +185,13 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
         ("http_addr", host.http_address.as_str().into()),
         ("brpc_addr", host.brpc_address.as_str().into()),
     ]);
+
     // Hosts in network namespaces use the paths of KWDB's packages, which are the defaults.
     let is_machine = info.net.is_some();
     let flags =
         flag_keys(host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")));
     keys.extend(flags.iter().map(|(key, value)| (key.as_str(), value.clone())));
+
     if let Some(net) = &info.net {
         keys.extend(info.host_certs_dir().map(|dir| ("certs_dir", path(&dir))));
         if net.deploy {
@@ -189,15 +203,22 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
     if !flags.contains_key("stores") && (!is_machine || host.stores.len() > 1) {
         keys.push(("stores", host.stores.iter().map(|store| path(store)).collect::<Vec<_>>().into()));
     }
+
     if info.net.as_ref().is_some_and(|net| net.login != Login::Root) {
         keys.push(("sudo", true.into()));
     }
+
     // Turn off usage reports. Hosts in network namespaces cannot reach the internet anyway.
     if info.real && !is_machine {
         let (name, value) = NO_REPORTS;
         keys.push(("env", Table::from_iter([(name.to_owned(), value.into())]).into()));
     }
-    keys.iter().fold("\n[[host]]\n".to_owned(), |text, (key, value)| format!("{text}{key} = {value}\n"))
+
+    let mut table = "\n[[host]]\n".to_owned();
+    for (key, value) in &keys {
+        let _ = writeln!(table, "{key} = {value}");
+    }
+    table
 }
 
 /// Converts flags of `kwbase start` to the keys of a `[[host]]` table.
@@ -206,25 +227,34 @@ fn flag_keys<'a>(flags: impl Iterator<Item = &'a String>) -> Table {
     for flag in flags {
         let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
         let key = name.trim_start_matches('-').replace('-', "_");
-        let mut push = |key: &str, value: Value| {
-            if let Value::Array(list) = keys.entry(key).or_insert_with(|| Value::Array(Vec::new())) {
-                list.push(value);
-            }
-        };
+
         match key.as_str() {
             "store" => {
-                push("stores", Value::try_from(StoreSpec::from_flag(value)).unwrap_or_else(|_| value.into()))
+                let store = Value::try_from(StoreSpec::from_flag(value)).unwrap_or_else(|_| value.into());
+                push_to_array(&mut keys, "stores", store);
             }
-            "ts_store" => push("ts_store", value.into()),
-            "attrs" => value.split(':').for_each(|attribute| push("attrs", attribute.into())),
-            "use_raft_store" => drop(keys.insert(key, (value == "true").into())),
+            "ts_store" => push_to_array(&mut keys, "ts_store", value.into()),
+            "attrs" => {
+                for attribute in value.split(':') {
+                    push_to_array(&mut keys, "attrs", attribute.into());
+                }
+            }
+            "use_raft_store" => {
+                keys.insert(key, (value == "true").into());
+            }
             "cache" | "max_sql_memory" | "max_offset" | "pid_file" | "locality" | "sql_addr" => {
                 keys.insert(key, value.into());
             }
-            _ => push("extra_flags", flag.as_str().into()),
+            _ => push_to_array(&mut keys, "extra_flags", flag.as_str().into()),
         }
     }
     keys
+}
+
+fn push_to_array(table: &mut Table, key: &str, value: Value) {
+    if let Value::Array(list) = table.entry(key).or_insert_with(|| Value::Array(Vec::new())) {
+        list.push(value);
+    }
 }
 
 fn string(text: &str) -> String {

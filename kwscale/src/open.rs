@@ -76,22 +76,25 @@ pub(crate) fn journal_dir(
 ) -> Result<PathBuf, Failure> {
     let own = own_journals(cluster);
     let dir = given.and_then(directory_of).unwrap_or(own).to_owned();
-    let probe = |dir: &Path| -> std::io::Result<()> {
-        std::fs::create_dir_all(dir)?;
-        tempfile::tempfile_in(dir).map(drop)
-    };
+
     // The lock file is always in the configured directory, even if `--journal` names another.
     for needed in [dir.as_path(), own] {
-        probe(needed).map_err(|e| {
+        create_writable_dir(needed).map_err(|e| {
             Failure::usage(format!(
-                "the journal directory {} cannot be used: {e}; nothing was done; give another with --journal or as `journal` \
-                 in {}",
+                "the journal directory {} cannot be used: {e}; nothing was done; give another with \
+                 --journal or as `journal` in {}",
                 needed.display(),
                 global.cluster.display()
             ))
         })?;
     }
     Ok(dir)
+}
+
+/// Creates a directory if it is missing, and checks that a file can be created in it.
+fn create_writable_dir(dir: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    tempfile::tempfile_in(dir).map(drop)
 }
 
 /// Returns the directory of a `--journal` argument, unless that names an operation in the store.

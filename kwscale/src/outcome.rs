@@ -54,6 +54,7 @@ pub(crate) fn show(
         tell(ui, ledger, end, actions, &snapshot);
         return Ok(());
     }
+
     ui.print_json(&Outcome {
         schema: "kwscale.apply/v1",
         exit: exit as u8,
@@ -75,11 +76,12 @@ pub(crate) fn show(
 
 /// Prints the result of an operation as text.
 pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, actions: &Actions, snapshot: &Snapshot) {
-    let (page, verbose) = (ui.page(), ui.verbose);
+    let verbose = ui.verbose;
     let ending = Ending { end, ledger, actions, goal: &snapshot.goal, took: snapshot.duration(), verbose };
+
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
-    let names = page.map(|_| Names::of_plan(&ledger.plan)).unwrap_or_default();
-    ui.show(with_room(page.filter(|_| !verbose), 1, |evidence| names.put_in(&ending.text(evidence))));
+    let names = if ui.page().is_some() { Names::of_plan(&ledger.plan) } else { Names::default() };
+    ui.show(with_room(ui.size_to_fit(), 1, |evidence| names.put_in(&ending.text(evidence))));
 }
 
 /// Reports success for an empty plan.
@@ -110,9 +112,12 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
 /// Returns the nodes that the operation left marked as decommissioning, according to its journal.
 fn marked(ledger: &Ledger, end: &End) -> Vec<u32> {
     let has_yielded = matches!(end, End::Stopped(s) if s.reason == StopReason::Yielded);
-    let set =
-        ledger.marked.difference(&ledger.withdrawn).filter(|n| !has_yielded || ledger.stopped.contains(n));
-    set.map(|n| n.0).collect()
+    ledger
+        .marked
+        .difference(&ledger.withdrawn)
+        .filter(|node| !has_yielded || ledger.stopped.contains(node))
+        .map(|node| node.0)
+        .collect()
 }
 
 /// Returns the exit code for the result of an operation.
@@ -140,6 +145,26 @@ struct Ending<'a> {
 impl Ending<'_> {
     /// Returns the text, with at most `evidence` lines about why the operation stopped.
     fn text(&self, evidence: usize) -> String {
+        let mut text = self.headline();
+
+        match self.end {
+            End::Done(proof) if self.verbose => append_list(&mut text, "proof:\n", proof),
+            End::Done(proof) => {
+                // The proof has a note for each step, then warnings. Show the last note and the warnings.
+                let last_note = self.ledger.notes.len().saturating_sub(1);
+                append_list(&mut text, "", proof.get(last_note..).unwrap_or_default());
+            }
+            End::Undone(what) => append_list(&mut text, "result of the undo:\n", what),
+            End::Stopped(stopped) => self.append_stop_details(&mut text, stopped, evidence),
+        }
+
+        append_list(&mut text, "continue with:\n", self.actions.resume.as_slice());
+        append_list(&mut text, "undo with:\n", self.actions.undo.as_slice());
+        text
+    }
+
+    /// Says how the operation ended, and how long it took.
+    fn headline(&self) -> String {
         let plan = &self.ledger.plan;
         let took =
             |word: &str| self.took.map_or_else(String::new, |took| format!(" {word} {}", in_words(took)));
@@ -147,7 +172,8 @@ impl Ending<'_> {
             (before, after) if before == after => format!("{after} members"),
             (before, after) => format!("{before} → {after} members"),
         };
-        let mut text = match self.end {
+
+        match self.end {
             End::Done(_) => format!("done{}: {}, {members}\n", took("in"), self.goal),
             End::Undone(_) => format!("undone{}: {}\n", took("in"), self.goal),
             End::Stopped(stopped) if stopped.reason == StopReason::Suspended => {
@@ -157,39 +183,42 @@ impl Ending<'_> {
                 let took = if stopped.reason == StopReason::Refused { String::new() } else { took("after") };
                 format!("stopped{took}: {}\n", stopped.message)
             }
-        };
-        let mut list = |head: &str, lines: &[String]| {
-            let indent = if head.is_empty() { "" } else { "  " };
-            text.push_str(if lines.is_empty() { "" } else { head });
-            for line in lines {
-                text.push_str(&format!("{indent}{}\n", line.replace('\n', &format!("\n{indent}"))));
-            }
-        };
-        match self.end {
-            End::Done(proof) if self.verbose => list("proof:\n", proof),
-            // The proof has a note for each step, then warnings. Show the last note and the warnings.
-            End::Done(proof) => {
-                list("", proof.get(self.ledger.notes.len().saturating_sub(1)..).unwrap_or_default())
-            }
-            End::Undone(what) => list("result of the undo:\n", what),
-            End::Stopped(stopped) => {
-                let mut why: Vec<String> = causes(stopped, self.ledger).cloned().collect();
-                if why.len() > evidence {
-                    why.splice(evidence.., [MORE_EVIDENCE.to_owned()]);
-                }
-                list("why:\n", &why);
-                if !stopped.reason.is_final() {
-                    let recorded =
-                        stopped.evidence.iter().skip(causes(stopped, self.ledger).count()).cloned().collect();
-                    let state = Some(recorded).filter(|lines: &Vec<String>| !lines.is_empty());
-                    list("current state:\n", &state.unwrap_or_else(|| self.ledger.standing(stopped.reason)));
-                }
-                list("what to do:\n", &self.actions.advice);
-            }
         }
-        list("continue with:\n", self.actions.resume.as_slice());
-        list("undo with:\n", self.actions.undo.as_slice());
-        text
+    }
+
+    /// Appends why the operation stopped, the state that it left, and what to do.
+    fn append_stop_details(&self, text: &mut String, stopped: &Stopped, evidence: usize) {
+        let mut why: Vec<String> = causes(stopped, self.ledger).cloned().collect();
+        let cause_count = why.len();
+        if cause_count > evidence {
+            why.truncate(evidence);
+            why.push(MORE_EVIDENCE.to_owned());
+        }
+        append_list(text, "why:\n", &why);
+
+        if !stopped.reason.is_final() {
+            // The evidence after the causes is the state that was recorded at the stop.
+            let mut state: Vec<String> = stopped.evidence.iter().skip(cause_count).cloned().collect();
+            if state.is_empty() {
+                state = self.ledger.standing(stopped.reason);
+            }
+            append_list(text, "current state:\n", &state);
+        }
+
+        append_list(text, "what to do:\n", &self.actions.advice);
+    }
+}
+
+/// Appends `lines`, if there are any. They are indented below `heading`, unless that is empty.
+fn append_list(text: &mut String, heading: &str, lines: &[String]) {
+    if lines.is_empty() {
+        return;
+    }
+
+    text.push_str(heading);
+    let indent = if heading.is_empty() { "" } else { "  " };
+    for line in lines {
+        text.push_str(&format!("{indent}{}\n", line.replace('\n', &format!("\n{indent}"))));
     }
 }
 

@@ -17,6 +17,8 @@ const QUIET: Duration = Duration::from_secs(5);
 const SAME: Duration = Duration::from_secs(60);
 /// Columns reserved for the numbers beside the bar, so that the bar's width stays constant.
 const FIGURES: usize = 60;
+/// Columns that the spinner and the space after it take.
+const SPINNER_COLUMNS: usize = 2;
 
 /// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the
 /// duration.
@@ -28,6 +30,7 @@ pub(crate) async fn follow(ui: Ui, mut events: Events) {
         on_terminal(ui, events).await;
         return;
     }
+
     let mut plain = Plain { ui, last: BTreeMap::new(), counted: String::new() };
     while let Some(event) = events.next().await {
         plain.event(&event);
@@ -37,6 +40,7 @@ pub(crate) async fn follow(ui: Ui, mut events: Events) {
 async fn on_terminal(ui: Ui, mut events: Events) {
     let mut screen = Screen::new(ProgressDrawTarget::stderr(), ui.colour(), ui.verbose);
     ui.keep_below(Some(screen.bar.clone()));
+
     while let Some(event) = events.next().await {
         screen.event(&event, ui.talk_page().map_or(80, |size| size.columns));
         // Animate only from the first step on, because a confirmation prompt may be open until then.
@@ -44,6 +48,7 @@ async fn on_terminal(ui: Ui, mut events: Events) {
             screen.bar.enable_steady_tick(Duration::from_millis(120));
         }
     }
+
     screen.bar.finish_and_clear();
     ui.keep_below(None);
 }
@@ -52,14 +57,14 @@ async fn on_terminal(ui: Ui, mut events: Events) {
 /// the current step.
 struct Screen {
     bar: ProgressBar,
-    /// Replicas moved, total replicas to move, and the text beside the bar.
-    replicas: Option<(u64, u64, String)>,
-    /// Like `replicas`, in bytes. The bar shows these if both are set.
-    bytes: Option<(u64, u64, String)>,
+    /// The replicas that the current step moves.
+    replicas: Option<Gauge>,
+    /// Like `replicas`, in bytes. The bar prefers these while replicas are left to move.
+    bytes: Option<Gauge>,
     /// The current action or wait. It is shown instead of the bar.
-    waits: Option<String>,
+    activity: Option<String>,
     /// The last wait that was too long for the status line and was printed above it, without its digits.
-    told: String,
+    last_overflow: String,
     /// Number of steps in the plan.
     steps: usize,
     /// The text of the last `Progress::WaitReason`, which the bar already conveys.
@@ -74,12 +79,13 @@ impl Screen {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
+
         Self {
             bar,
             replicas: None,
             bytes: None,
-            waits: None,
-            told: String::new(),
+            activity: None,
+            last_overflow: String::new(),
             steps: 0,
             counted: String::new(),
             verbose,
@@ -94,64 +100,101 @@ impl Screen {
         // Skip the initial snapshot: the step events repeat its content.
         let Event::Progress { progress, .. } = event else { return };
         let text = event.to_string();
+
         match progress {
             Progress::StepStarted { of, .. } => {
-                (self.steps, self.replicas, self.bytes, self.waits) = (*of, None, None, None);
+                self.steps = *of;
+                self.replicas = None;
+                self.bytes = None;
+                self.activity = None;
                 self.above(&text, columns);
             }
             Progress::Replicas { left, of, .. } => {
-                self.replicas = Some((of.saturating_sub(*left), *of, text));
+                self.replicas = Some(Gauge::from_remaining(*left, *of, text))
             }
-            Progress::Bytes { left, of, .. } => {
-                self.bytes = (*of >= MIN_BYTES_SHOWN).then_some((of.saturating_sub(*left), *of, text))
-            }
+            Progress::Bytes { of, .. } if *of < MIN_BYTES_SHOWN => self.bytes = None,
+            Progress::Bytes { left, of, .. } => self.bytes = Some(Gauge::from_remaining(*left, *of, text)),
             Progress::TimeSeriesBytes { .. } => {
-                if let Some((_, _, figures)) = &mut self.bytes {
-                    *figures = format!("{figures}; {text}");
+                if let Some(bytes) = &mut self.bytes {
+                    bytes.caption = format!("{}; {text}", bytes.caption);
                 }
             }
-            Progress::Spread { ranges, of } => self.replicas = Some((*ranges, *of, text)),
-            Progress::WaitReason { .. } => (self.counted, self.waits) = (text, None),
-            Progress::Waiting { .. } if self.replicas.is_some() && text == self.counted => self.waits = None,
+            Progress::Spread { ranges, of } => {
+                self.replicas = Some(Gauge { moved: *ranges, total: *of, caption: text });
+            }
+            Progress::WaitReason { .. } => {
+                self.counted = text;
+                self.activity = None;
+            }
+            Progress::Waiting { .. } if self.replicas.is_some() && text == self.counted => {
+                self.activity = None;
+            }
             Progress::Detail { .. } if !self.verbose => {}
             // The title of the step already says this.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}
             // The bar shows the bytes of the copy.
             Progress::Acting {
                 act: Act::Install { action: InstallAction::Programs { .. } | InstallAction::Image { .. }, .. },
-            } if self.bytes.is_some() => self.waits = None,
-            Progress::Acting { .. } | Progress::Waiting { .. } => {
-                let words: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
-                if width(&text) + 2 > columns && self.told != words {
-                    self.above(&format!("      {text}"), columns);
-                    self.told = words;
-                }
-                self.waits = Some(text);
-            }
+            } if self.bytes.is_some() => self.activity = None,
+            Progress::Acting { .. } | Progress::Waiting { .. } => self.set_activity(text, columns),
             Progress::Ended { .. } => return self.bar.finish_and_clear(),
             // Skip the note of the last step: the result, printed next, includes it.
             Progress::StepDone { step, .. } if *step == self.steps => {}
             _ => self.above(&format!("      {text}"), columns),
         }
-        self.bar.set_message(cut(&safe(&self.line(columns)), columns.saturating_sub(2)));
+
+        let line = safe(&self.status_line(columns));
+        self.bar.set_message(cut(&line, columns.saturating_sub(SPINNER_COLUMNS)));
+    }
+
+    /// Puts an action or a wait on the status line. If it does not fit, also prints it above, once.
+    fn set_activity(&mut self, text: String, columns: usize) {
+        let wording: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
+        if width(&text) + SPINNER_COLUMNS > columns && self.last_overflow != wording {
+            self.above(&format!("      {text}"), columns);
+            self.last_overflow = wording;
+        }
+        self.activity = Some(text);
     }
 
     /// Returns the status line of the current step.
-    fn line(&self, columns: usize) -> String {
-        let has_left = |(moved, of, _): &&(u64, u64, String)| moved < of;
-        let bytes =
-            self.bytes.as_ref().filter(|_| self.replicas.as_ref().is_none_or(|replicas| has_left(&replicas)));
-        match (&self.waits, bytes.or(self.replicas.as_ref())) {
-            (Some(waits), _) => waits.clone(),
-            (None, Some((_, 0, words))) => words.clone(),
-            (None, Some((moved, of, words))) => {
-                let wide = columns.saturating_sub(FIGURES.max(width(words)) + 4).clamp(10, 40);
-                let part = u128::from(*moved) * wide as u128 / u128::from(*of);
-                let full = usize::try_from(part).unwrap_or(wide).min(wide);
-                format!("{}{}  {words}", "█".repeat(full), "░".repeat(wide - full))
-            }
+    fn status_line(&self, columns: usize) -> String {
+        if let Some(activity) = &self.activity {
+            return activity.clone();
+        }
+
+        match (&self.replicas, &self.bytes) {
+            (Some(replicas), _) if replicas.moved >= replicas.total => replicas.render(columns),
+            (_, Some(bytes)) => bytes.render(columns),
+            (Some(replicas), None) => replicas.render(columns),
             (None, None) => String::new(),
         }
+    }
+}
+
+/// The content of a progress bar.
+struct Gauge {
+    moved: u64,
+    total: u64,
+    /// The text beside the bar.
+    caption: String,
+}
+
+impl Gauge {
+    fn from_remaining(remaining: u64, total: u64, caption: String) -> Self {
+        Self { moved: total.saturating_sub(remaining), total, caption }
+    }
+
+    fn render(&self, columns: usize) -> String {
+        if self.total == 0 {
+            return self.caption.clone();
+        }
+
+        let caption_width = FIGURES.max(width(&self.caption));
+        let cells = columns.saturating_sub(caption_width + 4).clamp(10, 40);
+        let filled = u128::from(self.moved) * cells as u128 / u128::from(self.total);
+        let filled = usize::try_from(filled).unwrap_or(cells).min(cells);
+        format!("{}{}  {}", "█".repeat(filled), "░".repeat(cells - filled), self.caption)
     }
 }
 
@@ -167,6 +210,7 @@ impl Plain {
     fn event(&mut self, event: &Event) {
         let Event::Progress { progress, .. } = event else { return };
         let text = event.to_string();
+
         match progress {
             Progress::StepStarted { .. } => {
                 self.last.clear();
@@ -186,12 +230,17 @@ impl Plain {
         }
     }
 
-    fn passing(&mut self, kind: &str, text: &str, is_awaited: bool) {
+    /// Prints `text`, unless a line of the same kind was printed recently. A final count is never held back,
+    /// unless it repeats the last line.
+    fn passing(&mut self, kind: &str, text: &str, is_final_count: bool) {
         let kind: String = kind.chars().filter(|c| !c.is_ascii_digit()).take(24).collect();
-        let due = self.last.get(&kind).is_none_or(|(said, at)| {
-            at.elapsed() >= if said == text { SAME } else { QUIET } || is_awaited && said != text
-        });
-        if due {
+        let is_due = match self.last.get(&kind) {
+            None => true,
+            Some((last_text, at)) if last_text == text => at.elapsed() >= SAME,
+            Some((_, at)) => at.elapsed() >= QUIET || is_final_count,
+        };
+
+        if is_due {
             self.ui.say(format_args!("      {text}"));
             self.last.insert(kind, (text.to_owned(), Instant::now()));
         }
@@ -274,7 +323,8 @@ mod tests {
     fn screens(progress: Vec<Progress>, columns: u16) -> String {
         let term = InMemoryTerm::new(24, columns);
         let mut screen = Screen::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false, false);
-        let (mut shown, mut last) = (String::new(), String::new());
+        let mut shown = String::new();
+        let mut last = String::new();
         for progress in progress {
             screen.event(&Event::Progress { at: Timestamp::UNIX_EPOCH, progress }, columns.into());
             let now = term.contents();

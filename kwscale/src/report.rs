@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale::{NodeStatus, Status};
+use kwdb_scale::{NodeStatus, RangeStatus, Status};
 use kwdb_scale_core::policy::{MIN_MEMBERS, is_default};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_core::version::Version;
@@ -50,19 +50,20 @@ impl Report<'_> {
             Some(columns) => wrap(&safe(&text), columns),
             None => text,
         };
-        let or = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
+
         let label = match self.0.label.as_str() {
             NO_LABEL => String::new(),
             label => format!("{label}: "),
         };
         let head = format!(
             "{label}cluster {}, {}, {}, {} live members, via {}\n\n",
-            or(&self.0.cluster_id),
-            or(&self.0.version),
-            or(&self.0.start_mode),
+            or_unknown(self.0.cluster_id.as_ref()),
+            or_unknown(self.0.version.as_ref()),
+            or_unknown(self.0.start_mode.as_ref()),
             self.0.members,
             self.0.gateway
         );
+
         let (table, below) = self.table(columns, verbose);
         format!("{}{table}{}\n{}", fit(head), fit(below), fit(self.rest(global, is_busy, verbose)))
     }
@@ -70,62 +71,10 @@ impl Report<'_> {
     /// Returns the table of nodes, and the lines that replace the columns that did not fit. KWDB lists
     /// removed nodes for ever, so they are only counted unless `verbose` is set.
     fn table(&self, columns: Option<usize>, verbose: bool) -> (String, String) {
-        let or = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
-        let flag = |value: Option<bool>| value.map_or("?", |v| if v { "yes" } else { "no" }).to_owned();
-        let count = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), |v| v.to_string());
-        let row = |n: &NodeStatus| {
-            vec![
-                n.id.0.to_string(),
-                n.host.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
-                or(&n.address),
-                n.class.to_string(),
-                flag(n.live),
-                flag(n.available),
-                flag(n.draining),
-                count(n.replicas),
-                if n.class == NodeClass::Removed { "-".to_owned() } else { count(n.leases) },
-                or(&n.build),
-                or(&n.locality),
-            ]
-        };
-        let is_removed = |n: &&NodeStatus| n.class == NodeClass::Removed;
-        let nodes: Vec<&NodeStatus> = self.0.nodes.iter().filter(|n| verbose || !is_removed(n)).collect();
-        let mut rows: Vec<Vec<String>> = nodes.iter().map(|n| row(n)).collect();
-        let mut header = COLUMNS.to_vec();
-        // Groups the nodes by their value in a column. Removed nodes are ignored.
-        let values = |rows: &[Vec<String>], at: usize| {
-            let mut values: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
-            let live = nodes.iter().zip(rows).filter(|(node, _)| !is_removed(node));
-            for (node, value) in live.filter_map(|(node, row)| Some((node, row.get(at)?))) {
-                values.entry(value.clone()).or_default().push(node.id);
-            }
-            values
-        };
-        // First move the columns that have the same value for all nodes.
-        let mut movable = MOVABLE.map(|name| (name, COLUMNS.iter().position(|column| *column == name)));
-        movable.sort_by_key(|(_, at)| at.is_none_or(|at| values(&rows, at).len() > 1));
-        let (mut text, mut below, mut alike) = (table(&header, &rows), String::new(), Vec::new());
-        for (name, _) in movable {
-            if columns.is_none_or(|columns| text.lines().all(|line| width(line) <= columns)) {
-                break;
-            }
-            let Some(at) = header.iter().position(|column| *column == name) else { continue };
-            let values = values(&rows, at);
-            match values.iter().next() {
-                Some((value, _)) if values.len() == 1 => alike.push(format!("{name} {value}")),
-                _ => {
-                    let who = |nodes: &[NodeId]| if nodes.len() == 1 { "node" } else { "nodes" };
-                    let each = values.iter().map(|(value, on)| format!("{value} on {} {}", who(on), ids(on)));
-                    below.push_str(&format!("{name}: {}\n", each.collect::<Vec<_>>().join("; ")));
-                }
-            }
-            header.remove(at);
-            rows.iter_mut().for_each(|row| drop(row.remove(at)));
-            text = table(&header, &rows);
-        }
-        if !alike.is_empty() {
-            below.insert_str(0, &format!("on all nodes: {}\n", alike.join(", ")));
-        }
+        let nodes: Vec<&NodeStatus> =
+            self.0.nodes.iter().filter(|node| verbose || node.class != NodeClass::Removed).collect();
+        let (text, mut below) = fit_node_table(&nodes, columns);
+
         match self.0.nodes.len() - nodes.len() {
             0 => {}
             1 => below.push_str("1 removed node (--verbose)\n"),
@@ -136,12 +85,15 @@ impl Report<'_> {
 
     /// Names the members that are down, and says what to do. Returns `None` if all are up.
     fn down(&self, global: &Global) -> Option<String> {
-        let down =
-            self.0.nodes.iter().filter(|node| node.class == NodeClass::Dead && node.live == Some(false));
-        let name = |node: &NodeStatus| {
-            node.host.as_ref().map_or_else(|| node.id.to_string(), |host| format!("{host} ({})", node.id))
-        };
-        let (names, ids): (Vec<_>, Vec<_>) = down.map(|node| (name(node), node.id.0.to_string())).unzip();
+        let mut names = Vec::new();
+        let mut ids = Vec::new();
+        for node in &self.0.nodes {
+            if node.class == NodeClass::Dead && node.live == Some(false) {
+                names.push(node_name(node));
+                ids.push(node.id.0.to_string());
+            }
+        }
+
         let (start, remove) = match names.len() {
             0 => return None,
             1 => (
@@ -154,16 +106,21 @@ impl Report<'_> {
             ),
         };
         let names = names.join(", ");
+
         // All dead nodes must be removed in one operation, and only while every range has a quorum.
-        Some(if self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
+        let lacks_quorum = self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0);
+        let members = self.0.nodes.iter().filter(|node| node.class == NodeClass::Member).count();
+        Some(if lacks_quorum {
             format!("{names} {start}; no node can be removed while ranges are unavailable\n")
-        } else if self.0.nodes.iter().filter(|node| node.class == NodeClass::Member).count() < MIN_MEMBERS {
+        } else if members < MIN_MEMBERS {
             format!(
-                "{names} {start}; too few members are left to remove a machine that is gone: replace it, with --gone\n"
+                "{names} {start}; too few members are left to remove a machine that is gone: replace \
+                 it, with --gone\n"
             )
         } else if self.is_removing() {
             format!(
-                "{names} {start}; if a machine is gone for good, stop the operation that removes a node, then plan with --gone\n"
+                "{names} {start}; if a machine is gone for good, stop the operation that removes a \
+                 node, then plan with --gone\n"
             )
         } else {
             let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
@@ -179,72 +136,184 @@ impl Report<'_> {
             .any(|node| node.class == NodeClass::Leaving && !self.0.removed_running.contains(&node.id))
     }
 
-    fn rest(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
+    /// Returns `true` if resuming the unfinished operation stops `node`, after running its hooks.
+    fn is_stopped_by_resume(&self, node: &NodeId) -> bool {
+        let Some(last) = &self.0.last else { return false };
+        let is_unfinished = last.why().is_some();
+        is_unfinished && last.ledger().marked.contains(node) && !last.ledger().stopped.contains(node)
+    }
+
+    /// Says what to do about nodes that are empty but still run, and about members that are down.
+    fn node_advice(&self, global: &Global) -> String {
+        let down = self.down(global);
+
         let mut text = String::new();
-        // A running operation handles down and emptied nodes itself, so give no advice about them.
-        if !is_busy {
-            let down = self.down(global);
-            let unfinished =
-                self.0.last.as_ref().filter(|past| past.why().is_some()).map(|past| past.ledger());
-            // Resuming the unfinished operation stops these nodes, after running their hooks.
-            let is_planned = |node: &&NodeId| {
-                unfinished
-                    .is_some_and(|ledger| ledger.marked.contains(node) && !ledger.stopped.contains(node))
-            };
-            for node in self.0.removed_running.iter().filter(|node| !is_planned(node)) {
-                text.push_str(&format!(
-                    "{node} is decommissioned and empty, but still running: stop its process permanently"
-                ));
-                // `status` contacts no host, so it cannot check a plan. It suggests `check` instead.
-                if down.is_none() && !self.is_removing() {
-                    let check = command(global, format_args!("check scale-in {}", node.0));
-                    text.push_str(&format!(", or see how to stop it with {check}"));
-                }
-                text.push('\n');
+        for node in self.0.removed_running.iter().filter(|node| !self.is_stopped_by_resume(node)) {
+            text.push_str(&format!(
+                "{node} is decommissioned and empty, but still running: stop its process permanently"
+            ));
+            // `status` contacts no host, so it cannot check a plan. It suggests `check` instead.
+            if down.is_none() && !self.is_removing() {
+                let check = command(global, format_args!("check scale-in {}", node.0));
+                text.push_str(&format!(", or see how to stop it with {check}"));
             }
-            text.extend(down);
+            text.push('\n');
         }
+
+        text.extend(down);
+        text
+    }
+
+    /// Returns the text below the table: advice, idle hosts, ranges, settings, jobs and unknown facts.
+    fn rest(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
+        // A running operation handles down and emptied nodes itself, so give no advice about them.
+        let mut text = if is_busy { String::new() } else { self.node_advice(global) };
+
         if !self.0.hosts_without_node.is_empty() {
             let hosts: Vec<String> = self.0.hosts_without_node.iter().map(ToString::to_string).collect();
             let (is, runs) = if hosts.len() == 1 { ("is", "runs") } else { ("are", "run") };
             text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }
+
         match &self.0.ranges {
-            Some(r) => text.push_str(&format!(
-                "ranges: {} in all, {} unavailable, {} under-replicated, {} being moved{}\n",
-                r.total,
-                r.unavailable,
-                r.under_replicated,
-                r.with_learners,
-                if r.unmapped > 0 {
-                    format!(", {} with a replica on an unknown store", r.unmapped)
-                } else {
-                    String::new()
-                }
-            )),
+            Some(ranges) => text.push_str(&describe_ranges(ranges)),
             None => text.push_str("ranges: unknown\n"),
         }
+
         let version = self.0.version.as_deref().and_then(|version| Version::parse(version).ok());
         match &self.0.settings {
             Some(settings) => {
-                for (name, value) in
-                    settings.iter().filter(|(name, value)| verbose || !is_default(name, value, version))
-                {
-                    text.push_str(&format!("setting {name} = {value}\n"));
+                for (name, value) in settings {
+                    if verbose || !is_default(name, value, version) {
+                        text.push_str(&format!("setting {name} = {value}\n"));
+                    }
                 }
             }
             None => text.push_str("settings: unknown\n"),
         }
+
         match self.0.jobs_running {
             Some(0) => {}
             Some(n) => text.push_str(&format!("running jobs that block scaling: {n}\n")),
             None => text.push_str("jobs: unknown\n"),
         }
+
         for line in &self.0.unknown {
             text.push_str(&format!("unknown: {line}\n"));
         }
         text
     }
+}
+
+/// Formats the table of nodes, and moves columns out of it until it fits `max_width`. Returns the table,
+/// and the lines that replace those columns.
+fn fit_node_table(nodes: &[&NodeStatus], max_width: Option<usize>) -> (String, String) {
+    let mut header = COLUMNS.to_vec();
+    let mut rows: Vec<Vec<String>> = nodes.iter().map(|node| node_row(node)).collect();
+
+    // First move the columns that have the same value for all nodes.
+    let mut movable = MOVABLE;
+    movable.sort_by_key(|name| {
+        let column = COLUMNS.iter().position(|heading| heading == name);
+        column.is_none_or(|column| group_by_value(nodes, &rows, column).len() > 1)
+    });
+
+    let mut text = table(&header, &rows);
+    let mut below = String::new();
+    let mut common = Vec::new();
+    for name in movable {
+        if max_width.is_none_or(|max| text.lines().all(|line| width(line) <= max)) {
+            break;
+        }
+        let Some(column) = header.iter().position(|heading| *heading == name) else { continue };
+
+        let groups = group_by_value(nodes, &rows, column);
+        match groups.keys().next() {
+            Some(value) if groups.len() == 1 => common.push(format!("{name} {value}")),
+            _ => below.push_str(&format!("{name}: {}\n", describe_groups(&groups))),
+        }
+
+        header.remove(column);
+        for row in &mut rows {
+            row.remove(column);
+        }
+        text = table(&header, &rows);
+    }
+
+    if !common.is_empty() {
+        below.insert_str(0, &format!("on all nodes: {}\n", common.join(", ")));
+    }
+    (text, below)
+}
+
+/// Returns a node's cell for each of the [`COLUMNS`].
+fn node_row(node: &NodeStatus) -> Vec<String> {
+    vec![
+        node.id.0.to_string(),
+        node.host.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
+        or_unknown(node.address.as_ref()),
+        node.class.to_string(),
+        yes_or_no(node.live),
+        yes_or_no(node.available),
+        yes_or_no(node.draining),
+        or_unknown(node.replicas),
+        if node.class == NodeClass::Removed { "-".to_owned() } else { or_unknown(node.leases) },
+        or_unknown(node.build.as_ref()),
+        or_unknown(node.locality.as_ref()),
+    ]
+}
+
+/// Groups the nodes by their value in a column. Removed nodes are ignored.
+fn group_by_value(
+    nodes: &[&NodeStatus],
+    rows: &[Vec<String>],
+    column: usize,
+) -> BTreeMap<String, Vec<NodeId>> {
+    let mut groups: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+    for (node, row) in nodes.iter().zip(rows) {
+        if node.class != NodeClass::Removed
+            && let Some(value) = row.get(column)
+        {
+            groups.entry(value.clone()).or_default().push(node.id);
+        }
+    }
+    groups
+}
+
+/// Formats groups of nodes as `no on nodes 1, 2; yes on node 3`.
+fn describe_groups(groups: &BTreeMap<String, Vec<NodeId>>) -> String {
+    let mut parts = Vec::new();
+    for (value, nodes) in groups {
+        let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+        parts.push(format!("{value} on {noun} {}", ids(nodes)));
+    }
+    parts.join("; ")
+}
+
+fn describe_ranges(ranges: &RangeStatus) -> String {
+    let unmapped = match ranges.unmapped {
+        0 => String::new(),
+        count => format!(", {count} with a replica on an unknown store"),
+    };
+    format!(
+        "ranges: {} in all, {} unavailable, {} under-replicated, {} being moved{unmapped}\n",
+        ranges.total, ranges.unavailable, ranges.under_replicated, ranges.with_learners
+    )
+}
+
+fn node_name(node: &NodeStatus) -> String {
+    match &node.host {
+        Some(host) => format!("{host} ({})", node.id),
+        None => node.id.to_string(),
+    }
+}
+
+fn yes_or_no(flag: Option<bool>) -> String {
+    or_unknown(flag.map(|is_set| if is_set { "yes" } else { "no" }))
+}
+
+fn or_unknown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "?".to_owned(), |value| value.to_string())
 }
 
 /// Formats node ids as a comma-separated list.
@@ -267,7 +336,8 @@ mod tests {
         let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
         for id in [3, 4] {
             let node = observation.nodes.get_mut(&NodeId(id)).unwrap();
-            (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
+            node.class = NodeClass::Dead;
+            node.is_live = Fact::Known(false);
         }
         let mut status = Status::new("orders", &inventory, &observation, &Policy::default());
         // No command may be offered to stop this node: it would be refused while members are down.

@@ -14,52 +14,64 @@ pub(crate) fn main() -> ExitCode {
     let cli = cli::parse();
     let ui = Ui::new(cli.global.format, cli.global.verbose);
     start_log();
+
+    let mut exit = match run_on_new_runtime(&cli, &ui) {
+        Ok(exit) => exit,
+        Err(failure) => {
+            report_failure(&ui, &cli.command, &failure);
+            failure.exit
+        }
+    };
+
+    if let Some(why) = ui.lost() {
+        ui.say(format_args!("kwscale: the result was lost: standard output cannot be written: {why}"));
+        // Keep an exit code that already reports a failure, because it is more specific.
+        if exit == Exit::Done {
+            exit = Exit::Failed;
+        }
+    }
+    exit.into()
+}
+
+fn run_on_new_runtime(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
     let runtime = match cli.command {
         // `exec` mostly waits for other processes, often on this machine. A single thread avoids wake-ups
         // between threads.
         Command::Exec(_) => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         _ => tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };
-    let result = match runtime {
-        Ok(runtime) => {
-            let result = runtime.block_on(run(&cli, &ui));
-            // Do not wait for background tasks: their results are no longer needed.
-            runtime.shutdown_background();
-            result
+    let runtime = runtime.map_err(|e| Failure::other(format!("the runtime cannot be started: {e}")))?;
+
+    let result = runtime.block_on(run(cli, ui));
+    // Do not wait for background tasks: their results are no longer needed.
+    runtime.shutdown_background();
+    result
+}
+
+/// Prints a failure to standard error, and also to standard output if a program expects JSON there.
+fn report_failure(ui: &Ui, command: &Command, failure: &Failure) {
+    ui.say(format_args!("kwscale: {failure}"));
+
+    if ui.json() {
+        let mut object = json!({
+            "schema": "kwscale.error/v1",
+            "exit": failure.exit as u8,
+            "kind": failure.exit.word(),
+            "message": failure.message,
+        });
+        if let Some(details) = &failure.details
+            && let Some(map) = object.as_object_mut()
+        {
+            map.insert("details".to_owned(), details.clone());
         }
-        Err(e) => Err(Failure::other(format!("the runtime cannot be started: {e}"))),
-    };
-    let exit = match result {
-        Ok(exit) => exit,
-        Err(failure) => {
-            ui.say(format_args!("kwscale: {failure}"));
-            if ui.json() {
-                let mut object = json!({
-                    "schema": "kwscale.error/v1",
-                    "exit": failure.exit as u8,
-                    "kind": failure.exit.word(),
-                    "message": failure.message,
-                });
-                if let (Some(details), Some(map)) = (failure.details, object.as_object_mut()) {
-                    map.insert("details".to_owned(), details);
-                }
-                ui.print(format_args!("{object:#}"));
-            } else if cli.command.prints_events() {
-                let event = json!({
-                    "event": "exit", "exit": failure.exit as u8, "kind": failure.exit.word(), "message": failure.message,
-                });
-                ui.print(event);
-            }
-            failure.exit
-        }
-    };
-    match (ui.lost(), exit) {
-        (None, exit) => exit.into(),
-        // Keep an exit code that already reports a failure, because it is more specific.
-        (Some(why), exit) => {
-            ui.say(format_args!("kwscale: the result was lost: standard output cannot be written: {why}"));
-            if exit == Exit::Done { Exit::Failed.into() } else { exit.into() }
-        }
+        ui.print(format_args!("{object:#}"));
+    } else if command.prints_events() {
+        ui.print(json!({
+            "event": "exit",
+            "exit": failure.exit as u8,
+            "kind": failure.exit.word(),
+            "message": failure.message,
+        }));
     }
 }
 
@@ -79,6 +91,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Lab(LabCommand::Restart(args)) => commands::lab::restart(ui, &args.dir, &args.name).await,
         Command::Lab(LabCommand::Down(args)) => commands::lab::down(ui, &args.dir).await,
         Command::Bench(command) => commands::bench::run(ui, command).await,
+
         Command::Status { deploy, journal } => {
             commands::status::status(ui, global, *deploy, journal.as_deref()).await
         }
@@ -91,6 +104,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
             commands::safety::ok_to_stop(ui, global, nodes, *wait, streams.is_some()).await
         }
         Command::SafeToWipe { nodes } => commands::safety::safe_to_wipe(ui, global, nodes).await,
+
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,
         Command::Pause(args) => commands::pause::pause(ui, global, args).await,
         Command::Resume(args) => commands::apply::resume(ui, global, args).await,
@@ -98,6 +112,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Watch(args) => commands::watch::watch(ui, global, args).await,
         Command::History(args) => commands::history::history(ui, global, args).await,
         Command::Recommission(args) => commands::recommission::recommission(ui, global, args).await,
+
         Command::Init(args) => commands::init::init(ui, global, args).await,
         Command::Completions(args) => commands::init::completions(ui, args),
     }

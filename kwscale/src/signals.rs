@@ -50,8 +50,10 @@ impl StopSignals {
                 _ = self.interrupt.recv() => StopSignal::Request,
                 _ = self.terminate.recv() => StopSignal::Request,
             };
+
             if self.last.is_none_or(|last| last.elapsed() >= REPEAT) {
-                (self.hangup, self.last) = (None, Some(Instant::now()));
+                self.hangup = None;
+                self.last = Some(Instant::now());
                 return signal;
             }
         }

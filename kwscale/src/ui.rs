@@ -73,6 +73,11 @@ impl Ui {
         page()
     }
 
+    /// Returns the size that a result is shortened to. Verbose output is never shortened.
+    pub(crate) fn size_to_fit(&self) -> Option<Size> {
+        if self.verbose { None } else { self.page() }
+    }
+
     /// Returns the terminal size of standard error.
     pub(crate) fn talk_page(&self) -> Option<Size> {
         size_of(std::io::stderr())
@@ -102,16 +107,20 @@ impl Ui {
     /// Prints text to standard output without wrapping, and adds a final newline if it lacks one.
     pub(crate) fn print(&self, text: impl Display) {
         let text = text.to_string();
-        self.write(&if self.page().is_some() { safe(&text) } else { text });
+        let text = if self.page().is_some() { safe(&text) } else { text };
+        self.write(&text);
     }
 
     fn write(&self, text: &str) {
         let end = if text.ends_with('\n') { "" } else { "\n" };
         let mut out = std::io::stdout().lock();
-        match write!(out, "{text}{end}").and_then(|()| out.flush()) {
-            Err(e) if e.kind() != ErrorKind::BrokenPipe => drop(LOST.set(e.to_string())),
-            // A closed pipe, as with `| head`, is not an error.
-            _ => {}
+        let written = write!(out, "{text}{end}").and_then(|()| out.flush());
+
+        // A closed pipe, as with `| head`, is not an error.
+        if let Err(e) = written
+            && e.kind() != ErrorKind::BrokenPipe
+        {
+            let _ = LOST.set(e.to_string());
         }
     }
 
@@ -138,12 +147,14 @@ impl Ui {
                 "{question} There is no terminal to answer on: pass --yes to confirm"
             )));
         }
+
         // Discard input that was typed before the question appeared.
         let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
         let question = for_screen(&format!("{question} [y/N]"), self.talk_page(), false);
         let mut err = std::io::stderr().lock();
         let _ = write!(err, "{question} ");
         let _ = err.flush();
+
         let mut line = String::new();
         let read = std::io::stdin().read_line(&mut line);
         Ok(read.is_ok() && matches!(line.trim(), "y" | "Y" | "yes" | "Yes" | "YES"))
@@ -158,24 +169,31 @@ pub(crate) fn page() -> Option<Size> {
 fn size_of(stream: impl AsFd) -> Option<Size> {
     let size = tcgetwinsize(stream).ok()?;
     // Assume 80 by 24 if the terminal reports a size of zero.
-    let or = |told: u16, usual| if told == 0 { usual } else { usize::from(told) };
-    Some(Size { columns: or(size.ws_col, 80), lines: or(size.ws_row, 24) })
+    let columns = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) };
+    let lines = if size.ws_row == 0 { 24 } else { usize::from(size.ws_row) };
+    Some(Size { columns, lines })
 }
 
 /// Cuts the middle out of very long lines, such as an error that quotes a whole file. The end is kept because
 /// it has the advice.
 fn clipped(text: &str) -> String {
-    const KEPT: usize = 1500;
-    let clip = |line: &str| match (line.char_indices().nth(KEPT), line.char_indices().nth_back(KEPT)) {
-        (Some((from, _)), Some((to, _))) if from < to => {
-            format!("{} … {}", line.split_at(from).0, line.split_at(to).1)
-        }
-        _ => line.to_owned(),
-    };
-    text.split_inclusive('\n').map(clip).collect()
+    text.split_inclusive('\n').map(clip_line).collect()
 }
 
-/// Escapes control characters, also for a pipe, which often ends on a terminal. Wraps and colours the text for a terminal.
+fn clip_line(line: &str) -> String {
+    const KEPT_AT_EACH_END: usize = 1500;
+
+    if let Some((from, _)) = line.char_indices().nth(KEPT_AT_EACH_END)
+        && let Some((to, _)) = line.char_indices().nth_back(KEPT_AT_EACH_END)
+        && from < to
+    {
+        return format!("{} … {}", line.split_at(from).0, line.split_at(to).1);
+    }
+    line.to_owned()
+}
+
+/// Escapes control characters, also for a pipe, which often ends on a terminal. Wraps and colours the text
+/// for a terminal.
 fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
     let Some(size) = size else { return safe(text) };
     let text = wrap(&safe(text), size.columns);
@@ -184,42 +202,47 @@ fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
 
 /// Colours the severity at the start of a finding.
 fn painted(line: &str) -> String {
-    let words = [("refused", 31), ("warning", 33), ("info", 36)];
-    let found = words.iter().find_map(|(word, colour)| Some((word, colour, line.strip_prefix(word)?)));
-    match found.filter(|(_, _, rest)| rest.starts_with([' ', ':'])) {
-        Some((word, colour, rest)) => format!("\x1b[{colour}m{word}\x1b[0m{rest}"),
-        None => line.to_owned(),
+    for (word, colour) in [("refused", 31), ("warning", 33), ("info", 36)] {
+        if let Some(rest) = line.strip_prefix(word)
+            && rest.starts_with([' ', ':'])
+        {
+            return format!("\x1b[{colour}m{word}\x1b[0m{rest}");
+        }
     }
+    line.to_owned()
 }
 
 /// Formats a table. Each column is as wide as its widest cell.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    // A newline in a cell must not start a new row.
-    let one_line =
-        |row: &Vec<String>| row.iter().map(|cell| safe(&cell.replace(['\n', '\t'], " "))).collect();
-    let rows: Vec<Vec<String>> = rows.iter().map(one_line).collect();
-    let wide = |column: usize| {
-        let cells = rows.iter().filter_map(|r| r.get(column)).map(|cell| width(cell));
-        cells.chain(header.get(column).map(|head| width(head))).max().unwrap_or(0)
-    };
-    let line = |cells: Vec<&str>| {
-        let mut text = String::new();
-        for (i, cell) in cells.iter().enumerate() {
-            if i > 0 {
-                text.push_str("  ");
-            }
-            text.push_str(cell);
-            text.push_str(&" ".repeat(wide(i).saturating_sub(width(cell))));
-        }
-        text.truncate(text.trim_end().len());
-        text.push('\n');
-        text
-    };
-    let mut text = line(header.to_vec());
-    for row in &rows {
-        text.push_str(&line(row.iter().map(String::as_str).collect()));
+    let mut lines: Vec<Vec<String>> = vec![header.iter().map(ToString::to_string).collect()];
+    for row in rows {
+        // A newline in a cell must not start a new row.
+        lines.push(row.iter().map(|cell| safe(&cell.replace(['\n', '\t'], " "))).collect());
     }
+
+    lines.iter().map(|cells| align_row(cells, &lines)).collect()
+}
+
+/// Formats one row of a table, padding each cell to the width of its column in `all_rows`.
+fn align_row(cells: &[String], all_rows: &[Vec<String>]) -> String {
+    let mut text = String::new();
+    for (column, cell) in cells.iter().enumerate() {
+        if column > 0 {
+            text.push_str("  ");
+        }
+        let padding = column_width(all_rows, column).saturating_sub(width(cell));
+        text.push_str(cell);
+        text.push_str(&" ".repeat(padding));
+    }
+
+    text.truncate(text.trim_end().len());
+    text.push('\n');
     text
+}
+
+/// Returns the width of the widest cell in a column.
+pub(crate) fn column_width(rows: &[Vec<String>], column: usize) -> usize {
+    rows.iter().filter_map(|row| row.get(column)).map(|cell| width(cell)).max().unwrap_or(0)
 }
 
 #[cfg(test)]

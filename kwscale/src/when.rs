@@ -28,18 +28,25 @@ fn until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
     if let Ok(exact) = text.parse() {
         return Some(exact);
     }
+
     // The parser of durations would read 06:00:00 as six hours.
     if !text.contains(':') {
-        return now.checked_add(text.parse().ok().filter(SignedDuration::is_positive)?).ok();
+        let duration = text.parse().ok().filter(SignedDuration::is_positive)?;
+        return now.checked_add(duration).ok();
     }
+
     let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()?;
     let today = zone.to_datetime(now).date();
-    let on = |day: Date| zone.to_timestamp(day.to_datetime(time)).ok();
-    on(today).filter(|at| *at > now).or_else(|| on(today.tomorrow().ok()?))
+    let time_on = |day: Date| zone.to_timestamp(day.to_datetime(time)).ok();
+    match time_on(today) {
+        Some(at) if at > now => Some(at),
+        _ => time_on(today.tomorrow().ok()?),
+    }
 }
 
 fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
-    let (at, now) = (at.to_zoned_datetime(zone.clone()), now.to_zoned_datetime(zone.clone()));
+    let at = at.to_zoned_datetime(zone.clone());
+    let now = now.to_zoned_datetime(zone.clone());
     let form = if at.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" };
     at.strftime(form).to_string()
 }

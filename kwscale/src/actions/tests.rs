@@ -110,9 +110,11 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             let newer = matches!(then, Then::NewerOperation).then(|| records.clone());
             let cluster =
                 with_journals(&world, [ours].into_iter().chain(newer).collect(), MemLock::default()).await;
-            let (case, expected) = (format!("{reason:?} and {then:?}"), expected[column]);
+            let case = format!("{reason:?} and {then:?}");
+            let expected = expected[column];
 
-            let (history, observation) = (cluster.history().await.unwrap(), cluster.observe().await.unwrap());
+            let history = cluster.history().await.unwrap();
+            let observation = cluster.observe().await.unwrap();
             let past = history.get("0").unwrap();
             assert_eq!(letters(&history.outlook(past, Some(&observation)).cures), expected, "{case}");
             let unfinished = cluster.unfinished().await.unwrap();
