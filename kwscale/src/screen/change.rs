@@ -34,6 +34,7 @@ pub(crate) fn plan(
     } else {
         plan.purpose(cluster)
     };
+
     let mut text = format!("plan {} ({})\n{what}\n", plan.id, plan.kind());
     body(&mut text, plan, forecast, verbose, evidence, None);
     if let Some(token) = plan.consent() {
@@ -55,14 +56,22 @@ pub(crate) fn question(
     let mut letters = purpose.chars();
     let first = letters.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();
     let question = format!("{first}{}?", letters.as_str());
-    let asked =
+
+    let question_lines =
         size.map_or(1, |size| super::wrap(&format!("{question} [y/N] "), size.columns).lines().count());
     // Reserve one more line, so that the user's command stays on the screen.
-    let size = size.filter(|_| !verbose);
-    let text = with_room(size, asked + 1, |evidence| {
-        let short = size
-            .filter(|_| evidence == 0)
-            .map(|size| Short { file, room: Size { lines: size.lines.saturating_sub(asked + 1), ..size } });
+    let reserved = question_lines + 1;
+    let size = if verbose { None } else { size };
+
+    let text = with_room(size, reserved, |evidence| {
+        // Omit steps and findings only after all evidence has been omitted.
+        let short = match size {
+            Some(size) if evidence == 0 => {
+                let room = Size { lines: size.lines.saturating_sub(reserved), ..size };
+                Some(Short { file, room })
+            }
+            _ => None,
+        };
         let mut text = format!("plan {}\n", plan.id);
         body(&mut text, plan, forecast, verbose, evidence, short.as_ref());
         text
@@ -92,30 +101,58 @@ fn body(
     evidence: usize,
     short: Option<&Short<'_>>,
 ) {
+    append_steps(text, plan, short);
+    for line in forecast {
+        text.push_str(&format!("{line}\n"));
+    }
+    append_findings(text, plan, verbose, evidence, short);
+}
+
+fn append_steps(text: &mut String, plan: &Plan, short: Option<&Short<'_>>) {
     // Never omit just one step: the line that says so would take the same room.
     let shown = match short {
         Some(_) if plan.steps.len() > FEW_STEPS + 1 => FEW_STEPS,
         _ => plan.steps.len(),
     };
+
     for index in 0..shown {
         text.push_str(&format!("  {}. {}\n", index + 1, plan.describe(index)));
-        let details = if short.is_none() { plan.details(index) } else { Vec::new() };
-        details.iter().for_each(|line| text.push_str(&format!("     {line}\n")));
+        if short.is_none() {
+            for line in plan.details(index) {
+                text.push_str(&format!("     {line}\n"));
+            }
+        }
     }
-    if let (Some(short), left @ 1..) = (short, plan.steps.len() - shown) {
-        text.push_str(&short.rest(left, "steps"));
+
+    let omitted = plan.steps.len() - shown;
+    if let Some(short) = short
+        && omitted > 0
+    {
+        text.push_str(&short.rest(omitted, "steps"));
     }
-    forecast.iter().for_each(|line| text.push_str(&format!("{line}\n")));
+}
+
+fn append_findings(
+    text: &mut String,
+    plan: &Plan,
+    verbose: bool,
+    evidence: usize,
+    short: Option<&Short<'_>>,
+) {
     let names = Names::of_plan(plan);
     let (standing, mut findings): (Vec<&Finding>, Vec<&Finding>) =
         plan.findings.iter().partition(|finding| finding.is_standing() && !verbose);
     // Put informational findings last, so that they are omitted first.
     findings.sort_by_key(|finding| finding.severity == Severity::Info);
+
     let texts = findings.iter().map(|finding| one(finding, &names, evidence, verbose));
     // Reserve two lines for the counts of omitted findings and notes.
-    let left = add_what_fits(text, texts, |_, text| short.is_none_or(|short| fits(text, short.room, 2)));
-    if let (Some(short), 1..) = (short, left) {
-        text.push_str(&short.rest(left, "findings"));
+    let omitted = add_what_fits(text, texts, |_, text| short.is_none_or(|short| fits(text, short.room, 2)));
+
+    if let Some(short) = short
+        && omitted > 0
+    {
+        text.push_str(&short.rest(omitted, "findings"));
     }
     text.push_str(&not_shown(standing.len(), verbose));
 }

@@ -16,34 +16,42 @@ const LONGEST_NAME: usize = 18;
 pub(crate) fn disks(disks: &[DiskUse]) -> Vec<String> {
     let mut shown: Vec<&DiskUse> = disks.iter().collect();
     shown.sort_by_key(|disk| (disk.role == Role::Stays, Reverse(disk.after)));
+
     // The fullest remaining disk is always shown.
     let changing = shown.iter().filter(|disk| disk.role != Role::Stays).count();
     shown.drain(changing.min(MOST_LINES - 1)..changing);
     shown.truncate(MOST_LINES.min(changing + 2));
-    let name = |disk: &DiskUse| {
-        let name = disk.host.as_ref().map(ToString::to_string).or(disk.node.map(|node| node.to_string()));
-        cut(&safe(&name.unwrap_or_default()), LONGEST_NAME).replace('…', "~")
+
+    let name_width = shown.iter().map(|disk| width(&short_name(disk))).max().unwrap_or(0);
+    shown.into_iter().map(|disk| disk_line(disk, name_width)).collect()
+}
+
+fn disk_line(disk: &DiskUse, name_width: usize) -> String {
+    let name = short_name(disk);
+    let padding = " ".repeat(name_width - width(&name));
+
+    let now = percent_to_cells(disk.now);
+    let after = percent_to_cells(disk.after);
+    let sign = if after > now { "+" } else { "-" };
+    let bar = "#".repeat(now.min(after)) + &sign.repeat(now.abs_diff(after));
+
+    let role = match disk.role {
+        Role::Joins => " joins",
+        Role::Leaves => " leaves",
+        Role::Stays => "",
     };
-    let widest = shown.iter().map(|disk| width(&name(disk))).max().unwrap_or(0);
-    let line = |disk: &DiskUse| {
-        let cells = |percent: u32| (percent.min(100) as usize * BAR + 50) / 100;
-        let (now, after) = (cells(disk.now), cells(disk.after));
-        let change = if after > now { "+" } else { "-" }.repeat(now.abs_diff(after));
-        let bar = "#".repeat(now.min(after)) + &change;
-        let role = match disk.role {
-            Role::Joins => " joins",
-            Role::Leaves => " leaves",
-            Role::Stays => "",
-        };
-        let (name, series) = (name(disk), if disk.directory.is_some() { " (ts)" } else { "" });
-        let padding = " ".repeat(widest - width(&name));
-        format!(
-            "  {name}{padding} [{bar:.<BAR$}] {:>3}% -> {:>3}%{role}{series}",
-            disk.now,
-            disk.after.min(999)
-        )
-    };
-    shown.into_iter().map(line).collect()
+    let series = if disk.directory.is_some() { " (ts)" } else { "" };
+    format!("  {name}{padding} [{bar:.<BAR$}] {:>3}% -> {:>3}%{role}{series}", disk.now, disk.after.min(999))
+}
+
+/// Returns the name of the disk's host, or else of its node, truncated to fit.
+fn short_name(disk: &DiskUse) -> String {
+    let name = disk.host.as_ref().map(ToString::to_string).or(disk.node.map(|node| node.to_string()));
+    cut(&safe(&name.unwrap_or_default()), LONGEST_NAME).replace('…', "~")
+}
+
+fn percent_to_cells(percent: u32) -> usize {
+    (percent.min(100) as usize * BAR + 50) / 100
 }
 
 #[cfg(test)]

@@ -31,23 +31,29 @@ impl Checked<'_> {
     /// the last ones are only counted.
     pub(crate) fn text(&self, evidence: usize) -> String {
         let refused = self.is_refused();
-        let mut text = match refused {
-            true => format!("refused: {}\n", self.title),
-            false => format!("{}: all checks pass\n", self.title),
+        let mut text = if refused {
+            format!("refused: {}\n", self.title)
+        } else {
+            format!("{}: all checks pass\n", self.title)
         };
+
         let help = match self.commands {
             [] => String::new(),
             commands => format!("what may help:\n  {}\n", commands.join("\n  ")),
         };
         self.add(&mut text, Severity::Refuse, evidence, &help);
         text.push_str(&help);
+
         if !refused {
-            self.forecast.iter().for_each(|line| text.push_str(&format!("{line}\n")));
+            for line in self.forecast {
+                text.push_str(&format!("{line}\n"));
+            }
         }
         self.add(&mut text, Severity::Warn, evidence, "");
         if !refused || self.verbose {
             self.add(&mut text, Severity::Info, evidence, "");
         }
+
         let hidden = |f: &&Finding| f.severity == Severity::Info && (refused || f.is_standing());
         text.push_str(&not_shown(self.findings.iter().filter(hidden).count(), self.verbose));
         text
@@ -62,26 +68,36 @@ impl Checked<'_> {
     fn add(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
         let findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
-        let room = self.room.filter(|_| evidence == 0);
-        let stands_back = severity != Severity::Refuse && self.is_refused() && self.room.is_some();
+
+        // Omit findings for lack of room only after all evidence has been omitted.
+        let room = if evidence == 0 { self.room } else { None };
+        let is_only_counted = severity != Severity::Refuse && self.is_refused() && self.room.is_some();
         let texts = findings.iter().map(|finding| one(finding, self.names, evidence, self.verbose));
-        let left = add_what_fits(text, texts, |index, text| {
-            // Always show the first refusal. Reserve four lines: for the counts of omitted refusals, warnings
-            // and notes, and for the next command.
-            index == 0 && severity == Severity::Refuse
-                || !stands_back && room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
+        let omitted = add_what_fits(text, texts, |index, text| {
+            // Always show the first refusal.
+            if index == 0 && severity == Severity::Refuse {
+                return true;
+            }
+            // Reserve four lines: for the counts of omitted refusals, warnings and notes, and for the next
+            // command.
+            !is_only_counted && room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
         });
-        if left > 0 {
-            let more = if left < findings.len() { " more" } else { "" };
-            let (s, them) = if left == 1 { ("", "it") } else { ("s", "them") };
-            let what = match severity {
-                Severity::Refuse => format!("refusal{s}"),
-                Severity::Warn => format!("warning{s}"),
-                Severity::Info => "to know".to_owned(),
-            };
-            text.push_str(&format!("{left}{more} {what}: --verbose shows {them}\n"));
+
+        if omitted > 0 {
+            text.push_str(&omitted_findings_line(severity, omitted, findings.len()));
         }
     }
+}
+
+fn omitted_findings_line(severity: Severity, omitted: usize, total: usize) -> String {
+    let more = if omitted < total { " more" } else { "" };
+    let (s, them) = if omitted == 1 { ("", "it") } else { ("s", "them") };
+    let what = match severity {
+        Severity::Refuse => format!("refusal{s}"),
+        Severity::Warn => format!("warning{s}"),
+        Severity::Info => "to know".to_owned(),
+    };
+    format!("{omitted}{more} {what}: --verbose shows {them}\n")
 }
 
 /// Appends `texts` until one does not fit. Returns the number that were omitted.
@@ -112,6 +128,7 @@ pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
 pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bool) -> String {
     let is_plain = finding.severity == Severity::Info && !verbose;
     let evidence = if is_plain { evidence.min(INFO_EVIDENCE) } else { evidence };
+
     let mut finding = finding.clone();
     if evidence == 0 && finding.severity != Severity::Refuse {
         finding.cure = None;
@@ -121,6 +138,7 @@ pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bo
     if has_more && evidence > 0 {
         finding.evidence.push(MORE_EVIDENCE.to_owned());
     }
+
     let head = if is_plain { String::new() } else { format!("{} [{}] ", finding.severity, finding.check) };
     let cure = finding.cure.map(|cure| format!("cure: {cure}"));
     let lines: Vec<String> =

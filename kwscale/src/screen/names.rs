@@ -32,15 +32,18 @@ impl Names {
 
     /// Rewrites each `node 6` in `text` as `n5 (node 6)`, unless it already has that form.
     pub(crate) fn put_in(&self, text: &str) -> String {
-        let (mut out, mut rest) = (String::new(), text);
+        let mut out = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once("node ") {
             out.push_str(before);
             let digits = after.find(|c: char| !c.is_ascii_digit()).unwrap_or(after.len());
             let (number, behind) = after.split_at(digits);
             let id = number.parse().ok().map(NodeId).filter(|id| self.0.contains_key(id));
-            match id.filter(|_| !out.ends_with(|c: char| c == '(' || c.is_alphanumeric())) {
-                Some(id) => out.push_str(&self.of_node(id)),
-                None => out.push_str(&format!("node {number}")),
+
+            let stands_alone = !out.ends_with(|c: char| c == '(' || c.is_alphanumeric());
+            match id {
+                Some(id) if stands_alone => out.push_str(&self.of_node(id)),
+                _ => out.push_str(&format!("node {number}")),
             }
             rest = behind;
         }

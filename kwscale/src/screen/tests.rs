@@ -209,7 +209,8 @@ fn status_matches_snapshots() {
     assert!(Report(&status).text_at(&global(), false, false, None).contains("locality"));
     let mut observation = observation;
     let node = observation.nodes.get_mut(&NodeId(3)).unwrap();
-    (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
+    node.class = NodeClass::Dead;
+    node.is_live = Fact::Known(false);
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
     keep("status_with_a_dead_node", |size| {
         Report(&status).text_at(&global(), false, false, Some(size.columns))

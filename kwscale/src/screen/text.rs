@@ -17,19 +17,23 @@ const KWBASE: [&str; 7] = ["cert", "init", "node", "quit", "sql", "start", "vers
 /// Replaces control characters with escapes such as `\u001b`, because names, localities and errors come from
 /// untrusted clusters and files. Newlines and tabs are kept. JSON stays valid and keeps its meaning.
 pub(crate) fn safe(text: &str) -> String {
-    let controls = |c: char| {
-        c.is_control() && !matches!(c, '\n' | '\t')
-            // Bidirectional marks, which reorder the text after them.
-            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        match controls(c) {
-            true => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-            false => out.push(c),
+        if needs_escape(c) {
+            out.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            out.push(c);
         }
     }
     out
+}
+
+fn needs_escape(c: char) -> bool {
+    let is_control = c.is_control() && !matches!(c, '\n' | '\t');
+    // These marks reorder the text after them.
+    let is_bidirectional_mark =
+        matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    is_control || is_bidirectional_mark
 }
 
 /// Wraps lines that are wider than `columns` at spaces, and indents the continuations. A command is never
@@ -38,9 +42,10 @@ pub(crate) fn wrap(text: &str, columns: usize) -> String {
     let mut out = String::new();
     for line in text.split_inclusive('\n') {
         let (line, end) = line.strip_suffix('\n').map_or((line, ""), |line| (line, "\n"));
-        match width(line) > columns {
-            true => wrap_line(line, columns, &mut out),
-            false => out.push_str(line),
+        if width(line) > columns {
+            wrap_line(line, columns, &mut out);
+        } else {
+            out.push_str(line);
         }
         out.push_str(end);
     }
@@ -48,27 +53,27 @@ pub(crate) fn wrap(text: &str, columns: usize) -> String {
 }
 
 fn wrap_line(line: &str, columns: usize, out: &mut String) {
-    let (head, rest) = head_of(line);
-    let hang = match head.trim().is_empty() {
-        true => width(head) + 2,
-        false => width(head),
-    };
-    let hang = hang.min(columns / 2);
-    out.push_str(head);
-    let (mut at, mut is_first) = (width(head), true);
-    for piece in pieces(rest) {
-        let wide = width(&piece);
-        if !is_first && at + 1 + wide > columns {
-            out.push('\n');
-            out.push_str(&" ".repeat(hang));
-            at = hang;
-        } else if !is_first {
-            out.push(' ');
-            at += 1;
+    let (prefix, rest) = head_of(line);
+    let indent = if prefix.trim().is_empty() { width(prefix) + 2 } else { width(prefix) };
+    let indent = indent.min(columns / 2);
+
+    out.push_str(prefix);
+    let mut column = width(prefix);
+    for (index, piece) in pieces(rest).iter().enumerate() {
+        let piece_width = width(piece);
+        if index > 0 {
+            if column + 1 + piece_width > columns {
+                out.push('\n');
+                out.push_str(&" ".repeat(indent));
+                column = indent;
+            } else {
+                out.push(' ');
+                column += 1;
+            }
         }
-        out.push_str(&piece);
-        at += wide;
-        is_first = false;
+
+        out.push_str(piece);
+        column += piece_width;
     }
 }
 
@@ -76,12 +81,15 @@ fn wrap_line(line: &str, columns: usize, out: &mut String) {
 /// table columns but the last.
 fn head_of(line: &str) -> (&str, &str) {
     const FURTHEST: usize = 40;
+
     let text = line.trim_start_matches(' ');
     let indent = line.len() - text.len();
     let number =
         text.split_once(". ").filter(|(n, _)| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
     let gaps = text.match_indices("  ").map(|(at, _)| at);
-    let end = match (number, gaps.take_while(|at| indent + at <= FURTHEST).last()) {
+    let last_gap = gaps.take_while(|at| indent + at <= FURTHEST).last();
+
+    let end = match (number, last_gap) {
         (Some((number, _)), _) => indent + number.len() + 2,
         (None, Some(gap)) => line.len() - text.split_at(gap).1.trim_start_matches(' ').len(),
         (None, None) => indent,
@@ -92,33 +100,59 @@ fn head_of(line: &str) -> (&str, &str) {
 /// Splits text into the pieces that must not be broken: words and whole commands.
 fn pieces(text: &str) -> Vec<String> {
     let mut pieces: Vec<String> = Vec::new();
-    // While inside a command, the characters that end it. "and" or "or" also ends one, unless it is in
-    // backticks.
-    let mut within: Option<&[char]> = None;
+    let mut open_command: Option<CommandStyle> = None;
+
     let mut words = text.split(' ').filter(|word| !word.is_empty()).peekable();
     while let Some(word) = words.next() {
-        let ends = |end: &[char]| word.ends_with(end) || end == ['`'] && word.contains('`');
-        if let (Some(end), Some(last)) = (within, pieces.last_mut())
-            && !(end != ['`'] && matches!(word, "and" | "or"))
+        if let Some(style) = open_command
+            && let Some(command) = pieces.last_mut()
+            && !style.ends_before(word)
         {
-            last.push(' ');
-            last.push_str(word);
-            within = within.filter(|end| !ends(end));
-            continue;
+            command.push(' ');
+            command.push_str(word);
+            if style.ends_after(word) {
+                open_command = None;
+            }
+        } else {
+            open_command = CommandStyle::starting_at(word, words.peek().copied());
+            pieces.push(word.to_owned());
         }
-        let is_command = match word.trim_start_matches('(') {
-            "kwscale" => words.peek().is_some(),
-            "kwbase" => words.peek().is_some_and(|next| KWBASE.contains(next)),
-            _ => false,
-        };
-        within = match word.strip_prefix('`') {
-            Some(rest) if !rest.contains('`') => Some(&['`']),
-            _ if is_command => Some(&[',', ';', ')']),
-            _ => None,
-        };
-        pieces.push(word.to_owned());
     }
     pieces
+}
+
+/// How a command is set off from the sentence around it.
+#[derive(Clone, Copy)]
+enum CommandStyle {
+    Backticks,
+    /// It starts with the program's name, and ends at punctuation, "and" or "or".
+    Bare,
+}
+
+impl CommandStyle {
+    /// Returns the style of the command of several words that `word` starts, if it starts one.
+    fn starting_at(word: &str, next: Option<&str>) -> Option<Self> {
+        if word.strip_prefix('`').is_some_and(|rest| !rest.contains('`')) {
+            return Some(Self::Backticks);
+        }
+
+        match (word.trim_start_matches('('), next) {
+            ("kwscale", Some(_)) => Some(Self::Bare),
+            ("kwbase", Some(next)) if KWBASE.contains(&next) => Some(Self::Bare),
+            _ => None,
+        }
+    }
+
+    fn ends_before(self, word: &str) -> bool {
+        matches!((self, word), (Self::Bare, "and" | "or"))
+    }
+
+    fn ends_after(self, word: &str) -> bool {
+        match self {
+            Self::Backticks => word.contains('`'),
+            Self::Bare => word.ends_with([',', ';', ')']),
+        }
+    }
 }
 
 /// Returns the display width of a text. Chinese characters take two columns.
@@ -131,6 +165,7 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
     }
+
     let mut out = String::new();
     for c in text.chars() {
         if width(&out) + width(c.encode_utf8(&mut [0; 4])) + 1 > columns {
@@ -151,8 +186,14 @@ pub(crate) fn fits(text: &str, size: Size, below: usize) -> bool {
 /// maximum lines of evidence for each finding.
 pub(crate) fn with_room(size: Option<Size>, taken: usize, write: impl Fn(usize) -> String) -> String {
     let Some(size) = size else { return write(usize::MAX) };
-    let fits = |text: &String| fits(text, size, taken);
-    [usize::MAX, 6, 3, 1].into_iter().map(&write).find(fits).unwrap_or_else(|| write(0))
+
+    for evidence in [usize::MAX, 6, 3, 1] {
+        let text = write(evidence);
+        if fits(&text, size, taken) {
+            return text;
+        }
+    }
+    write(0)
 }
 
 /// Quotes a path for a shell.
