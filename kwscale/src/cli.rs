@@ -27,8 +27,9 @@ pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, fi
 #[command(
     name = "kwscale",
     version,
-    after_help = "Exit codes: 0 done; 1 other failure; 2 usage, missing or malformed file or key; 3 refused, or the \
-                  cluster or a host cannot be reached; 4 stopped, resumable; 5 needs a person."
+    after_help = "Exit codes: 0 done; 1 other failure; 2 usage, missing or malformed file or key; 3 \
+                  refused, or the cluster or a host cannot be reached; 4 stopped, resumable; 5 needs a \
+                  person."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]

@@ -36,6 +36,7 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
         ErrorKind::MissingRequiredArgument => of_missing(&text(ContextKind::InvalidArg), words),
         _ => Vec::new(),
     };
+
     if !tips.is_empty() {
         // Remove clap's own suggestion: it is based on similar spelling, and would mislead.
         for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
@@ -55,7 +56,8 @@ fn takes_change(words: &[String]) -> bool {
 /// Removes the options `names` and their values from `words`. Returns the remaining words, and the last
 /// value.
 fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
-    let (mut others, mut found) = (Vec::new(), None);
+    let mut others = Vec::new();
+    let mut found = None;
     let mut words = words.iter().map(String::as_str);
     while let Some(word) = words.next() {
         match word.split_once('=') {
@@ -69,6 +71,11 @@ fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
     (others, found.map(str::to_owned))
 }
 
+/// Returns the last value of any of the options `names`.
+fn option_value(names: &[&str], words: &[String]) -> Option<String> {
+    without(names, words).1
+}
+
 /// Returns a command as a shell line and in parsed form, or `None` if `kwscale` would reject it. Copies the
 /// options `kept` from the `typed` arguments. Always copies `--cluster`, or the command would act on another
 /// cluster.
@@ -76,31 +83,34 @@ fn accepted(command: &[impl AsRef<str>], kept: &[&str], typed: &[String]) -> Opt
     let mut words = vec!["kwscale".to_owned()];
     words.extend(command.iter().map(|word| word.as_ref().to_owned()));
     for name in kept.iter().chain(&["--cluster"]) {
-        if let Some(value) = without(&[name], typed).1 {
+        if let Some(value) = option_value(&[name], typed) {
             words.extend([(*name).to_owned(), value]);
         }
     }
+
     let cli = Cli::try_parse_from(&words).ok()?;
     if let Command::Plan { options, change } | Command::Check { options, change } = &cli.command {
         options.must_fit(change).ok()?;
     }
+
     let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
     (!line.contains(char::is_control)).then_some((line, cli))
 }
 
 fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
-    let words = without(&["--cluster"], typed).0;
+    let (words, _) = without(&["--cluster"], typed);
     let mut parts = words.splitn(2, |word| word == wrong);
     let (Some(before), Some(rest)) = (parts.next(), parts.next()) else { return Vec::new() };
     // `lab` and `bench` have other commands.
     if before.iter().any(|word| word == "lab" || word == "bench") {
         return Vec::new();
     }
-    let tip = |what: &str, command: &[&str]| {
-        Vec::from_iter(
-            accepted(command, &["--journal"], typed).map(|(line, _)| format!("{what} with: {line}")),
-        )
+
+    let tip = |what: &str, command: &[&str]| match accepted(command, &["--journal"], typed) {
+        Some((line, _)) => vec![format!("{what} with: {line}")],
+        None => Vec::new(),
     };
+
     // Accept kwbase's form, such as `node decommission`.
     let (wrong, rest) = match (wrong, rest) {
         ("node", [verb, rest @ ..]) => (verb.as_str(), rest),
@@ -123,41 +133,40 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
         }
         _ => return Vec::new(),
     };
+
     of_change(change, before, rest, typed)
         .unwrap_or_else(|| vec![format!("see how to write this change with: kwscale plan {change} --help")])
 }
 
 /// Removes the options and filler words that do not apply to a change.
 fn needed(words: &[String]) -> Vec<String> {
-    let name = |word: String| match word.split_once('=') {
-        Some((option, names)) if BEFORE_NAMES.contains(&option) => names.to_owned(),
-        _ => word,
-    };
-    let is_idle = |word: &str| IDLE_FLAGS.contains(&word) || BEFORE_NAMES.contains(&word);
-    without(&IDLE_OPTIONS, words).0.into_iter().filter(|word| !is_idle(word)).map(name).collect()
+    let (mut words, _) = without(&IDLE_OPTIONS, words);
+    words.retain(|word| !IDLE_FLAGS.contains(&word.as_str()) && !BEFORE_NAMES.contains(&word.as_str()));
+
+    // `--node=5` becomes `5`.
+    for word in &mut words {
+        if let Some((option, names)) = word.split_once('=')
+            && BEFORE_NAMES.contains(&option)
+        {
+            *word = names.to_owned();
+        }
+    }
+    words
 }
 
 /// Builds tips with the correct command for a change, from the words `before` and after its name. Returns
 /// `None` if the intent is ambiguous.
 fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String]) -> Option<Vec<String>> {
     let options = before.iter().filter(|word| !["plan", "check", "apply"].contains(&word.as_str()));
-    let (mut words, output) =
-        without(&["-o", "--output"], &needed(&Vec::from_iter(rest.iter().chain(options).cloned())));
-    // `--wipe-old-data delete` lacks its `=`, so `delete` would be parsed as a host.
-    if without(&["--wipe-old-data"], &words)
-        .1
-        .is_some_and(|how| ["aside", "delete"].contains(&&*how) && words.contains(&how))
-    {
+    let arguments: Vec<String> = rest.iter().chain(options).cloned().collect();
+    let (mut words, output) = without(&["-o", "--output"], &needed(&arguments));
+    if wipe_option_lacks_equals(&words) {
         return None;
     }
-    if change == "replace" && without(&["--with"], &words).1.is_none() {
-        let names = words.iter().take_while(|word| !word.starts_with('-')).count();
-        match words.iter_mut().take(names).find(|word| *word == "with" || *word == "by") {
-            Some(word) => "--with".clone_into(word),
-            None if names == 2 => words.insert(1, "--with".to_owned()),
-            None => return None,
-        }
+    if change == "replace" && option_value(&["--with"], &words).is_none() {
+        words = insert_with_option(words)?;
     }
+
     let verb = if output.is_none() && before.iter().any(|word| word == "check") { "check" } else { "plan" };
     let output = output.or_else(|| (!takes_change(before)).then(|| "plan.json".to_owned()));
     let mut command = vec![verb, change];
@@ -167,12 +176,32 @@ fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String])
     if takes_change(before) {
         return Some(vec![format!("write: {line}")]);
     }
+
     let mut tips = vec![format!("plan the change first, which changes nothing yet: {line}")];
     // A plan that clears data needs a consent token, and prints its own `apply` command.
     if !words.iter().any(|word| word.starts_with("--wipe-old-data")) {
-        tips.push(format!("then carry it out: {}", accepted(&["apply", &output?], &["--journal"], typed)?.0));
+        let (apply, _) = accepted(&["apply", &output?], &["--journal"], typed)?;
+        tips.push(format!("then carry it out: {apply}"));
     }
     Some(tips)
+}
+
+/// Detects `--wipe-old-data delete`, in which `delete` would be parsed as a host.
+fn wipe_option_lacks_equals(words: &[String]) -> bool {
+    option_value(&["--wipe-old-data"], words)
+        .is_some_and(|how| matches!(how.as_str(), "aside" | "delete") && words.contains(&how))
+}
+
+/// Turns `n4 with n5`, `n4 by n5` or `n4 n5` into `n4 --with n5`. Returns `None` if it is unclear where the
+/// new hosts begin.
+fn insert_with_option(mut words: Vec<String>) -> Option<Vec<String>> {
+    let names = words.iter().take_while(|word| !word.starts_with('-')).count();
+    match words.iter_mut().take(names).find(|word| *word == "with" || *word == "by") {
+        Some(word) => "--with".clone_into(word),
+        None if names == 2 => words.insert(1, "--with".to_owned()),
+        None => return None,
+    }
+    Some(words)
 }
 
 fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
@@ -182,6 +211,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
     {
         return of_command(change, words);
     }
+
     let name = wrong.split('=').next().unwrap_or(wrong);
     let is_init = words.iter().any(|word| word == "init");
     let tip = match name {
@@ -196,7 +226,8 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         "--force" | "-f" => "nothing can be forced: each refusal explains how to fix its cause",
         "--json" => "write: --format json",
         "--host" if takes_change(words) => {
-            "the configuration names the gateways; name what joins or leaves without an option, such as: scale-in n4 n5"
+            "the configuration names the gateways; name what joins or leaves without an option, such \
+             as: scale-in n4 n5"
         }
         "--node" | "--nodes" | "--hosts" if takes_change(words) => {
             "name nodes and hosts without an option, such as: scale-in n4 n5"
@@ -215,15 +246,17 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
 
 /// Returns a tip that converts `kwbase`'s connection options into an `init` command.
 fn of_connection(words: &[String]) -> String {
-    let file = "the configuration defines how the cluster is reached";
-    let value = |names: &[&str]| without(names, words).1;
-    let mut seed = value(&["--host", "--seed"]).unwrap_or_default();
+    let mut seed = option_value(&["--host", "--seed"], words).unwrap_or_default();
     if Address::new(&seed).port().is_none() {
-        seed = format!("{seed}:{}", value(&["--port"]).unwrap_or_else(|| PORT.to_string()));
+        let port = option_value(&["--port"], words).unwrap_or_else(|| PORT.to_string());
+        seed = format!("{seed}:{port}");
     }
-    let certs = value(&["--certs-dir", "--certs"]);
+
+    let certs = option_value(&["--certs-dir", "--certs"], words);
     let mut init = vec!["init", "--seed", &seed];
     init.extend(certs.iter().flat_map(|dir| ["--certs", dir]));
+
+    let file = "the configuration defines how the cluster is reached";
     match accepted(&init, &["--user"], words) {
         // `init` would refuse to overwrite the file.
         Some((_, cli)) if cli.global.cluster.exists() => {
@@ -235,11 +268,10 @@ fn of_connection(words: &[String]) -> String {
 }
 
 fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
-    let has = |name: &str| words.iter().any(|word| word == name);
     if missing.contains("--seed") {
         return vec!["name any member of the cluster, such as --seed 10.0.0.1:26257".to_owned()];
     }
-    if missing.contains("--with") && has("replace") {
+    if missing.contains("--with") && words.iter().any(|word| word == "replace") {
         return of_command("replace", words);
     }
     Vec::new()

@@ -66,7 +66,9 @@ pub(crate) struct RequestOptions {
 pub(super) fn wait(text: &str) -> Result<SignedDuration, String> {
     match text.parse::<SignedDuration>() {
         Ok(wait) if wait.is_positive() && wait <= LONGEST => Ok(wait),
-        _ => Err("expected a positive duration of at most one year, in hours, minutes or seconds, such as 30s, 10m or 1h".to_owned()),
+        _ => Err("expected a positive duration of at most one year, in hours, minutes or seconds, such \
+                  as 30s, 10m or 1h"
+            .to_owned()),
     }
 }
 
@@ -194,12 +196,14 @@ impl ChangeCommand {
     pub(crate) fn operation(&self) -> Goal {
         let hosts = |names: &[String]| names.iter().map(|h| HostName::new(h.clone())).collect();
         let refs = |names: &[String]| names.iter().map(|n| NodeRef::parse(n)).collect();
+
         match self {
             Self::ScaleOut { hosts: names } => Goal::ScaleOut { hosts: hosts(names) },
             Self::ScaleIn { nodes, gone: false, .. } => Goal::ScaleIn { nodes: refs(nodes) },
             Self::ScaleIn { nodes, gone: true, .. } => Goal::ScaleInGone { nodes: refs(nodes) },
             Self::Replace { nodes, with, gone, one_by_one } => {
-                let (nodes, hosts) = (refs(nodes), hosts(with));
+                let nodes = refs(nodes);
+                let hosts = hosts(with);
                 match (gone, one_by_one) {
                     (true, _) => Goal::ReplaceGone { nodes, hosts },
                     (false, true) => Goal::ReplaceOneByOne { nodes, hosts },
@@ -230,21 +234,36 @@ impl RequestOptions {
             ChangeCommand::ScaleIn { .. } => ("scale-in", "no host joins"),
             ChangeCommand::Replace { .. } | ChangeCommand::Reach { .. } => return Ok(()),
         };
-        let (all, fit) = (written(self.options()), written(fitting(self.options(), &self.goal(change))));
-        let idle = all.iter().filter(|option| !fit.contains(option));
-        let mut given: Vec<&str> = idle.filter_map(|option| option.split([' ', '=']).next()).collect();
-        given.extend(
-            (self.install.is_some() && self.goal(change).extra_options().install.is_none())
-                .then_some("--install"),
-        );
+
+        let given = self.options_without_effect(change);
         if given.is_empty() {
             return Ok(());
         }
+
         let (has, it) = if given.len() == 1 { ("has", "it") } else { ("have", "them") };
         Err(Failure::usage(format!(
             "{} {has} no effect on a {kind}, in which {why}: leave {it} out",
             given.join(" and ")
         )))
+    }
+
+    /// Returns the names of the given options that have no effect on `change`.
+    fn options_without_effect(&self, change: &ChangeCommand) -> Vec<String> {
+        let goal = self.goal(change);
+        let effective = written(fitting(self.options(), &goal));
+
+        let mut names = Vec::new();
+        for option in written(self.options()) {
+            if !effective.contains(&option)
+                && let Some(name) = option.split([' ', '=']).next()
+            {
+                names.push(name.to_owned());
+            }
+        }
+        if self.install.is_some() && goal.extra_options().install.is_none() {
+            names.push("--install".to_owned());
+        }
+        names
     }
 
     /// Returns the goal of `change`, with the options that are part of a goal.
@@ -257,6 +276,7 @@ impl RequestOptions {
             .install
             .clone()
             .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
+
         let mut options = ExtraOptions::default().streams(streams).install(install).rate(self.rate);
         options.take_over = matches!(change, ChangeCommand::ScaleIn { take_over: true, .. });
         change.operation().with(options)
@@ -308,6 +328,36 @@ pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
 
 /// Formats a change as the arguments of `plan` and `check`, quoted for a shell.
 pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
+    let extra = goal.extra_options();
+    let mut words = vec![change_subcommand(goal)];
+
+    if goal.is_gone() {
+        words.push("--gone".to_owned());
+    }
+    if goal.takes_over() {
+        words.push("--take-over".to_owned());
+    }
+    if goal.is_one_by_one() {
+        words.push("--one-by-one".to_owned());
+    }
+    match &extra.install {
+        Some(Install::Like(model)) => words.push(format!("--install={}", quote(model.as_str()))),
+        Some(_) => words.push("--install".to_owned()),
+        None => {}
+    }
+
+    words.extend(written(options));
+    if let Some(rate) = extra.rate {
+        words.push(format!("--rate {}", rate.to_string().replace(' ', "")));
+    }
+    if extra.streams == Streams::Ignore {
+        words.push("--streams ignore".to_owned());
+    }
+    words.join(" ")
+}
+
+/// Formats the kind of a change with its nodes and hosts, such as `replace 4 --with n5`.
+fn change_subcommand(goal: &Goal) -> String {
     let hosts =
         |hosts: &[HostName]| hosts.iter().map(|host| quote(host.as_str())).collect::<Vec<_>>().join(" ");
     let name = |node: &NodeRef| match node {
@@ -315,25 +365,13 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
         NodeRef::Host(host) => quote(host.as_str()),
     };
     let nodes = goal.leaving().iter().map(name).collect::<Vec<_>>().join(" ");
-    let mut words = vec![match (goal.members(), goal.joining()) {
+
+    match (goal.members(), goal.joining()) {
         (Some(members), _) => format!("reach {}", hosts(members)),
         (None, []) => format!("scale-in {nodes}"),
         (None, new) if nodes.is_empty() => format!("scale-out {}", hosts(new)),
         (None, new) => format!("replace {nodes} --with {}", hosts(new)),
-    }];
-    words.extend(goal.is_gone().then(|| "--gone".to_owned()));
-    words.extend(goal.takes_over().then(|| "--take-over".to_owned()));
-    words.extend(goal.is_one_by_one().then(|| "--one-by-one".to_owned()));
-    words.extend(goal.extra_options().install.map(|install| match install {
-        Install::Like(model) => format!("--install={}", quote(model.as_str())),
-        _ => "--install".to_owned(),
-    }));
-    words.extend(written(options));
-    words.extend(
-        goal.extra_options().rate.map(|rate| format!("--rate {}", rate.to_string().replace(' ', ""))),
-    );
-    words.extend((goal.extra_options().streams == Streams::Ignore).then(|| "--streams ignore".to_owned()));
-    words.join(" ")
+    }
 }
 
 /// Formats the options that differ from their defaults, each with its value.
@@ -353,6 +391,7 @@ fn written(options: Options) -> Vec<String> {
         (pace == Pace::Server, "--pace server"),
         (pace == Pace::Full, "--pace full"),
     ];
+
     let given = fixed.into_iter().filter(|(is_given, _)| *is_given).map(|(_, option)| option.to_owned());
     given.chain(batch.map(|batch| format!("--batch {batch}"))).collect()
 }
