@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use jiff::Timestamp;
-use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan, ResumeOptions};
+use kwdb_scale::{Cluster, Error, History, HostName, Operation, Outlook, Past, Plan, ResumeOptions};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::host_facts::CONTAINER;
 use kwdb_scale_core::plan::Plan as CorePlan;
@@ -31,19 +31,21 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     if args.run.own_session {
         leave_terminal();
     }
+
     let plan = read_plan(&args.plan)?;
-    let wanted = plan.consent();
-    if wanted.is_none() && args.consent.is_some() {
+    if plan.consent().is_none() && args.consent.is_some() {
         return Err(Failure::usage(format!(
             "--consent has no effect on plan {}, which clears no old data: leave it out",
             plan.id
         )));
     }
+
     let (cluster, journals) = cluster_with(global, args.journal.as_deref()).await?;
     if plan.is_empty() {
         cluster.start(plan.clone()).await?;
         return nothing_to_do(ui, &plan);
     }
+
     until::announce(ui, &plan, args.run)?;
     let order = match &args.consent {
         Some(consent) => plan.clone().approve(consent),
@@ -59,43 +61,87 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
             _ => refused(ui, global, &plan, args, e),
         });
     }
+
     let survey = Survey::read(global, &cluster, journals).await?;
-    let may_end_others = !plan.gone().is_empty() && !survey.history.unfinished().is_empty();
-    let review = if may_end_others { cluster.review(change_of(&plan)).await.ok() } else { None };
-    match review.filter(|review| !review.gives_way.is_empty()) {
-        Some(review) => gives_way(&review).for_each(|line| ui.say(line)),
-        None => survey.warn(ui),
-    }
+    warn_of_unfinished(ui, &cluster, &survey, &plan).await;
     if !args.yes && !confirmed(ui, &cluster, &plan, &args.plan).await? {
         return Err(Failure::other("not confirmed: nothing was done"));
     }
+
     journal_dir(&cluster, global, args.journal.as_deref())?;
     if args.run.detach {
-        // Pass the confirmed plan on standard input, because its file may change meanwhile.
-        let json =
-            plan.to_json().map_err(|e| Failure::other(format!("the plan cannot be passed on: {e}")))?;
-        let mut words: Vec<OsString> = vec!["apply".into(), "/dev/stdin".into()];
-        if let Some(consent) = &args.consent {
-            words.extend([OsString::from("--consent"), OsString::from(consent)]);
-        }
-        words.extend(args.run.until.map(|until| format!("--until={until}").into()));
-        return detach(ui, global, &cluster, words, args.journal.as_deref(), Some(&json)).await;
+        return apply_detached(ui, global, &cluster, &plan, args).await;
     }
+
     let gone = gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
-    let before = survey.newest().ok().flatten().filter(|_| plan.gone().is_empty());
     let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
-    if let (Exit::Refused, Some(before)) = (exit, before) {
-        ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
-    } else if exit == Exit::Refused && args.plan.is_file() && !ui.json() && args.run.events.is_none() {
-        let commands = after_drift(global, &cluster, &plan, &args.plan).await;
-        if !commands.is_empty() {
-            ui.say(format_args!("what may help:\n  {}", commands.join("\n  ")));
-        }
+
+    if exit == Exit::Refused {
+        advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
     say_gone(ui, exit, &gone);
     left_by_others(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)
+}
+
+/// Names the unfinished operations that the plan ends first. If it ends none, warns about all of them.
+async fn warn_of_unfinished(ui: &Ui, cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) {
+    let may_end_others = !plan.gone().is_empty() && !survey.history.unfinished().is_empty();
+    if may_end_others
+        && let Ok(review) = cluster.review(change_of(plan)).await
+        && !review.gives_way.is_empty()
+    {
+        for line in gives_way(&review) {
+            ui.say(line);
+        }
+    } else {
+        survey.warn(ui);
+    }
+}
+
+async fn apply_detached(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    plan: &Plan,
+    args: &ApplyArgs,
+) -> Result<Exit, Failure> {
+    // Pass the confirmed plan on standard input, because its file may change meanwhile.
+    let json = plan.to_json().map_err(|e| Failure::other(format!("the plan cannot be passed on: {e}")))?;
+    let mut words: Vec<OsString> = vec!["apply".into(), "/dev/stdin".into()];
+    if let Some(consent) = &args.consent {
+        words.extend([OsString::from("--consent"), OsString::from(consent)]);
+    }
+    if let Some(until) = args.run.until {
+        words.push(format!("--until={until}").into());
+    }
+
+    detach(ui, global, cluster, words, args.journal.as_deref(), Some(&json)).await
+}
+
+/// Says what to do after a plan was refused. `survey` is from before the plan was started.
+async fn advise_after_refusal(
+    ui: &Ui,
+    cluster: &Cluster,
+    survey: &Survey<'_>,
+    plan: &Plan,
+    args: &ApplyArgs,
+) {
+    // The removal of dead nodes does not wait for an unfinished operation.
+    if let Ok(Some(before)) = survey.newest()
+        && plan.gone().is_empty()
+    {
+        ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
+        return;
+    }
+
+    if args.plan.is_file() && !ui.json() && args.run.events.is_none() {
+        let commands = after_drift(survey.global, cluster, plan, &args.plan).await;
+        if !commands.is_empty() {
+            ui.say(format_args!("what may help:\n  {}", commands.join("\n  ")));
+        }
+    }
 }
 
 /// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
@@ -103,7 +149,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
 async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     // If the progress cannot be read, the lock decides, and its error says what can still be done.
     let Ok(Some(running)) = cluster.progress().await else { return Ok(()) };
-    let lease = cluster.store().map_or("", |_| "\n  if its process has just died, try again in 20 s");
+    let lease =
+        if cluster.store().is_some() { "\n  if its process has just died, try again in 20 s" } else { "" };
     Err(Failure::new(
         Exit::Refused,
         format!(
@@ -117,7 +164,8 @@ async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
 /// Opens the cluster, with the journals that `--journal` names.
 async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, JournalPlace), Failure> {
     let cluster = open_with(global, given).await?;
-    // This decides where the journals are. It must not refuse a repair, and the library refuses anything else.
+    // This decides where the journals are. It must not refuse a repair, and the library refuses anything
+    // else.
     let _ = cluster.check_store().await;
     let journals = JournalPlace::new(&cluster, given);
     Ok((cluster, journals))
@@ -130,14 +178,15 @@ fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error
             shown_again(ui, plan, &args.plan);
             let other = args.consent.as_ref().map(|given| format!("--consent {given} is not this plan's: "));
             format!(
-                "{}plan {} clears old data, as shown above; nothing was done; if that is wanted, pass --consent {wanted}",
+                "{}plan {} clears old data, as shown above; nothing was done; if that is wanted, pass \
+                 --consent {wanted}",
                 other.unwrap_or_default(),
                 plan.id
             )
         }
         Error::OtherCluster { wanted, found, .. } => format!(
-            "plan {} is for cluster {wanted}, and {} leads to cluster {found}: name the file of the plan's cluster with \
-             --cluster, or make a plan for this one",
+            "plan {} is for cluster {wanted}, and {} leads to cluster {found}: name the file of the \
+             plan's cluster with --cluster, or make a plan for this one",
             plan.id,
             global.cluster.display()
         ),
@@ -150,30 +199,33 @@ fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error
 /// `--gone`.
 fn gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
     let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
-    hosts
-        .filter_map(|name| {
-            let host = cluster.hosts().iter().find(|h| h.name == name)?;
-            let scripted =
-                cluster.deploy_script().is_some_and(|(_, hosts)| hosts.iter().any(|h| h.name == name));
-            let mut what = match &host.owner {
-                _ if scripted => vec!["unit kaiwudb".to_owned()],
-                owner if owner.is_service() => vec![owner.to_string()],
-                _ => Vec::new(),
-            };
-            // Docker restarts the installer's container without its unit.
-            if host.has_program_in_image() {
-                what.push(format!("container {CONTAINER}"));
-            }
-            what.extend(host.stores.iter().map(|store| format!("store {}", store.path)));
-            Some(format!("host {name}: {}", what.join(", ")))
-        })
-        .collect()
+    hosts.filter_map(|name| describe_services_and_stores(cluster, &name)).collect()
+}
+
+fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<String> {
+    let host = cluster.hosts().iter().find(|host| host.name == *name)?;
+    let uses_deploy_script =
+        cluster.deploy_script().is_some_and(|(_, hosts)| hosts.iter().any(|host| host.name == *name));
+
+    let mut what = match &host.owner {
+        _ if uses_deploy_script => vec!["unit kaiwudb".to_owned()],
+        owner if owner.is_service() => vec![owner.to_string()],
+        _ => Vec::new(),
+    };
+    // Docker restarts the installer's container without its unit.
+    if host.has_program_in_image() {
+        what.push(format!("container {CONTAINER}"));
+    }
+    what.extend(host.stores.iter().map(|store| format!("store {}", store.path)));
+    Some(format!("host {name}: {}", what.join(", ")))
 }
 
 /// After a successful removal with `--gone`, names the services and stores that must never be started again.
 fn say_gone(ui: &Ui, exit: Exit, machines: &[String]) {
     if exit == Exit::Done {
-        machines.iter().for_each(|line| ui.say(format_args!("never start again: {line}")));
+        for line in machines {
+            ui.say(format_args!("never start again: {line}"));
+        }
     }
 }
 
@@ -198,37 +250,47 @@ async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &
     if exit != Exit::Done {
         return;
     }
-    let told = async {
-        let leftovers = cluster.tidy().await?;
-        if leftovers.is_empty() {
-            return Ok(());
-        }
-        let survey = Survey::read(global, cluster, journals.clone()).await?;
-        for leftover in leftovers {
-            match leftover.why {
-                None => ui.say(&leftover),
-                Some(_) => ui.say(format_args!("{leftover}{}", survey.explain(&leftover.by))),
-            }
-        }
-        Ok::<_, Error>(())
-    };
-    if let Err(e) = told.await {
+    if let Err(e) = tidy_and_report(ui, global, cluster, journals).await {
         ui.say(format_args!("warning: cannot check for certificate files that older operations left: {e}"));
     }
+}
+
+async fn tidy_and_report(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    journals: &JournalPlace,
+) -> Result<(), Error> {
+    let leftovers = cluster.tidy().await?;
+    if leftovers.is_empty() {
+        return Ok(());
+    }
+
+    let survey = Survey::read(global, cluster, journals.clone()).await?;
+    for leftover in leftovers {
+        match leftover.why {
+            None => ui.say(&leftover),
+            Some(_) => ui.say(format_args!("{leftover}{}", survey.explain(&leftover.by))),
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Result<Exit, Failure> {
     if args.run.own_session {
         leave_terminal();
     }
+
     let named = args.journal.as_deref().filter(|given| operation_of(given).is_some());
     let dir = args.journal.as_deref().and_then(directory_of);
     if let Some(dir) = dir.filter(|dir| !dir.exists()) {
         return Err(Failure::usage(format!(
-            "--journal {}: there is no such directory or file; name the one that apply was given, or leave it out",
+            "--journal {}: there is no such directory or file; name the one that apply was given, or \
+             leave it out",
             dir.display()
         )));
     }
+
     let (cluster, journals) = cluster_with(global, dir).await?;
     let survey = survey(global, &cluster, journals).await?;
     let past = match to_resume(&survey, named).await {
@@ -239,80 +301,128 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
             return Err(missing);
         }
     };
-    let ledger = past.ledger();
-    let plan = &ledger.plan;
+
     is_free(global, &cluster).await?;
     FileLock::in_dir(own_journals(&cluster))
         .must_be_free()
         .await
         .map_err(|e| Failure::from(Error::Busy(e)))?;
-    let done = ledger.cursor.min(plan.steps.len());
+
+    say_steps_done(ui, &survey, &past);
+    check_until_and_undo(ui, &survey, &past, args)?;
+    journal_dir(&cluster, global, dir)?;
+    warn_of_obstacles(ui, &survey, &past, args);
+    if !args.yes && !confirm_resume(ui, &survey, &past, args)? {
+        return Err(Failure::other("not confirmed: nothing was done"));
+    }
+
+    if args.run.detach {
+        return resume_detached(ui, global, &cluster, args).await;
+    }
+
+    let operation = if args.undo {
+        cluster.undo(&past).await?
+    } else if args.streams.is_some() {
+        cluster.resume_with(&past, ResumeOptions::default().ignore_streams()).await?
+    } else {
+        cluster.resume(&past).await?
+    };
+    let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
+
+    if !args.undo && !is_being_undone(&past) {
+        say_gone(ui, exit, &gone_machines(&cluster, &past.ledger().plan));
+    }
+    left_by_others(ui, global, &cluster, &survey.journals, exit).await;
+    Ok(exit)
+}
+
+fn is_being_undone(past: &Past) -> bool {
+    past.ledger().cancel == Some(Cancel::Undo)
+}
+
+fn say_steps_done(ui: &Ui, survey: &Survey<'_>, past: &Past) {
+    let steps = past.ledger().plan.steps.len();
+    let done = past.ledger().cursor.min(steps);
     ui.say(format_args!(
-        "{}, {done} of {} steps done; its journal is {}",
+        "{}, {done} of {steps} steps done; its journal is {}",
         past.goal(),
-        plan.steps.len(),
-        survey.path(&past).display()
+        survey.path(past).display()
     ));
-    let is_undone = ledger.cancel == Some(Cancel::Undo);
-    if is_undone && args.run.until.is_some() {
+}
+
+/// Fails if the operation cannot be paused or undone as requested. Announces the pause of `--until`.
+fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<(), Failure> {
+    let plan = &past.ledger().plan;
+    if is_being_undone(past) && args.run.until.is_some() {
         return Err(Failure::usage(
             "--until: the operation is being undone, and an undo cannot be paused; leave it out",
         ));
     }
     until::announce(ui, plan, args.run)?;
-    if (args.undo || is_undone)
-        && let Some(why) = survey.bars_undo(&past)
+
+    if (args.undo || is_being_undone(past))
+        && let Some(why) = survey.bars_undo(past)
     {
         return Err(Failure::new(Exit::Refused, format!("plan {} is not undone: {why}", plan.id)));
     }
-    journal_dir(&cluster, global, dir)?;
-    if let Some(why) = survey.bars_resume(&past).filter(|_| !args.undo) {
+    Ok(())
+}
+
+/// Warns if the operation cannot be resumed or, with `--undo`, if it cannot be undone completely.
+fn warn_of_obstacles(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) {
+    if let Some(why) = survey.bars_resume(past)
+        && !args.undo
+    {
         ui.say(format_args!("warning: {why}"));
     }
+
+    let ledger = past.ledger();
     if args.undo && !ledger.stopped.is_empty() {
-        let stopped: Vec<String> = ledger.stopped.iter().map(|node| plan.name_of(*node)).collect();
+        let stopped: Vec<String> = ledger.stopped.iter().map(|node| ledger.plan.name_of(*node)).collect();
         ui.say(format_args!("already told to stop, which cannot be undone: {}", stopped.join(", ")));
     }
-    if !args.yes {
-        let question = if is_undone {
-            "It is being undone. Continue recommissioning its nodes and restoring its settings?"
-        } else if args.undo && plan.request.operation.takes_over() && survey.outlook(&past).marked.is_empty()
-        {
-            "Restore its settings? The mark that it took over stays as it is."
-        } else if args.undo && ledger.marked.is_empty() {
-            "Restore its settings? Nodes that have joined stay."
-        } else if args.undo {
-            "Recommission its nodes and restore its settings?"
-        } else {
-            for (index, _) in plan.steps.iter().enumerate().skip(done) {
-                ui.say(format_args!("  {}. {}", index + 1, plan.describe(index)));
-            }
-            "Continue with these steps?"
-        };
-        if !ui.confirm(question)? {
-            return Err(Failure::other("not confirmed: nothing was done"));
+}
+
+/// Says what resuming or undoing the operation will do, and asks for confirmation.
+fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<bool, Failure> {
+    let ledger = past.ledger();
+    let plan = &ledger.plan;
+
+    let question = if is_being_undone(past) {
+        "It is being undone. Continue recommissioning its nodes and restoring its settings?"
+    } else if !args.undo {
+        for index in ledger.cursor..plan.steps.len() {
+            ui.say(format_args!("  {}. {}", index + 1, plan.describe(index)));
         }
-    }
-    if args.run.detach {
-        let mut words: Vec<OsString> = vec!["resume".into()];
-        if args.undo {
-            words.push("--undo".into());
-        }
-        words.extend(args.streams.iter().map(|how| format!("--streams={how}").into()));
-        words.extend(args.run.until.map(|until| format!("--until={until}").into()));
-        return detach(ui, global, &cluster, words, args.journal.as_deref(), None).await;
-    }
-    let operation = match (args.undo, &args.streams) {
-        (true, _) => cluster.undo(&past).await?,
-        (false, Some(_)) => cluster.resume_with(&past, ResumeOptions::default().ignore_streams()).await?,
-        (false, None) => cluster.resume(&past).await?,
+        "Continue with these steps?"
+    } else if plan.request.operation.takes_over() && survey.outlook(past).marked.is_empty() {
+        "Restore its settings? The mark that it took over stays as it is."
+    } else if ledger.marked.is_empty() {
+        "Restore its settings? Nodes that have joined stay."
+    } else {
+        "Recommission its nodes and restore its settings?"
     };
-    let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
-    if !args.undo && !is_undone {
-        say_gone(ui, exit, &gone_machines(&cluster, plan));
+    ui.confirm(question)
+}
+
+async fn resume_detached(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    args: &ResumeArgs,
+) -> Result<Exit, Failure> {
+    let mut words: Vec<OsString> = vec!["resume".into()];
+    if args.undo {
+        words.push("--undo".into());
     }
-    left_by_others(ui, global, &cluster, &survey.journals, exit).await;
-    Ok(exit)
+    if let Some(how) = &args.streams {
+        words.push(format!("--streams={how}").into());
+    }
+    if let Some(until) = args.run.until {
+        words.push(format!("--until={until}").into());
+    }
+
+    detach(ui, global, cluster, words, args.journal.as_deref(), None).await
 }
 
 async fn survey<'a>(
@@ -325,6 +435,7 @@ async fn survey<'a>(
         // Without journals, there is no need to contact the cluster.
         return Ok(Survey::new(global, journals, History::default()));
     }
+
     let mut survey = Survey::new(global, journals, cluster.history().await?);
     // Only the list of older operations needs the nodes' current state. Skip the read otherwise, so that it
     // does not delay an undo.
@@ -337,43 +448,55 @@ async fn survey<'a>(
 /// Returns the operation that `named` names, or else the newest operation if it is unfinished.
 async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Failure> {
     if let Some(file) = named {
-        let id = operation_of(file).unwrap_or_default();
-        if let Some(past) = survey.history.get(id) {
-            return Ok(past.clone());
-        }
-        if let Some(journal) = survey.history.damaged().find(|journal| journal.id == id) {
-            return Err(unfinished::damage(journal));
-        }
-        if !file.is_file() {
-            let history = command(survey.global, "history");
-            return Err(Failure::usage(format!(
-                "{}: there is no such operation; list them with {history}",
-                file.display()
-            )));
-        }
-        let records = FileJournal::open(file).await.map_err(Failure::from)?.records().await?;
-        return Err(Failure::usage(match Ledger::replay(records.iter().map(|r| &r.record)) {
-            Err(_) if records.is_empty() => {
-                format!("{}: nothing was recorded, so nothing was done", file.display())
-            }
-            Err(e) => format!("{}: {e}", file.display()),
-            Ok(ledger) => format!(
-                "{}: it belongs to cluster {}, and {} leads to another one; name the file of its cluster with --cluster",
-                file.display(),
-                ledger.plan.cluster_id,
-                survey.global.cluster.display()
-            ),
-        }));
+        return find_named_operation(survey, file).await;
     }
     if let Some(past) = survey.newest()? {
         return Ok(past.clone());
     }
-    let more = match survey.texts() {
-        older if older.is_empty() => "begin one with plan -o and apply".to_owned(),
-        older => format!("the newest has ended, and an older one has not:\n{}", older.join("\n")),
+
+    let older = survey.texts();
+    let more = if older.is_empty() {
+        "begin one with plan -o and apply".to_owned()
+    } else {
+        format!("the newest has ended, and an older one has not:\n{}", older.join("\n"))
     };
     let dir = &survey.journals;
     Err(Failure::usage(format!("there is no operation to resume in {dir}; {more}")))
+}
+
+/// Returns the operation that `--journal` names by its file or as `store:ID`.
+async fn find_named_operation(survey: &Survey<'_>, file: &Path) -> Result<Past, Failure> {
+    let id = operation_of(file).unwrap_or_default();
+    if let Some(past) = survey.history.get(id) {
+        return Ok(past.clone());
+    }
+
+    if let Some(journal) = survey.history.damaged().find(|journal| journal.id == id) {
+        return Err(unfinished::damage(journal));
+    }
+    if !file.is_file() {
+        let history = command(survey.global, "history");
+        return Err(Failure::usage(format!(
+            "{}: there is no such operation; list them with {history}",
+            file.display()
+        )));
+    }
+
+    // The file is not part of this cluster's history. Read it only to say why.
+    let records = FileJournal::open(file).await.map_err(Failure::from)?.records().await?;
+    Err(Failure::usage(match Ledger::replay(records.iter().map(|r| &r.record)) {
+        Err(_) if records.is_empty() => {
+            format!("{}: nothing was recorded, so nothing was done", file.display())
+        }
+        Err(e) => format!("{}: {e}", file.display()),
+        Ok(ledger) => format!(
+            "{}: it belongs to cluster {}, and {} leads to another one; name the file of its cluster \
+             with --cluster",
+            file.display(),
+            ledger.plan.cluster_id,
+            survey.global.cluster.display()
+        ),
+    }))
 }
 
 /// Undoes an operation as far as possible: recommissions its nodes, restores its settings and ends its
@@ -407,22 +530,29 @@ pub(crate) async fn run(
     events: Option<EventsArg>,
     until: Option<Timestamp>,
 ) -> Result<(End, Outlook), Failure> {
-    until.map(|until| operation.suspend_at(until)).transpose()?;
-    if let Some(means) = operation.means().filter(|_| ui.verbose) {
+    if let Some(until) = until {
+        operation.suspend_at(until)?;
+    }
+    if let Some(means) = operation.means()
+        && ui.verbose
+    {
         ui.say(with_what(&operation.ledger().plan, means));
     }
+
     watch_signals(*ui, operation.clone(), until.is_some())?;
     watch::show(ui, operation.events(), events).await;
-    Ok(match operation.wait().await {
-        Ok(proof) => (
-            operation.snapshot().end.unwrap_or_else(|| End::Done(proof.lines().to_vec())),
-            Outlook::default(),
-        ),
-        Err(stopped) => (stopped.end().clone(), stopped.outlook().clone()),
-    })
+
+    match operation.wait().await {
+        Ok(proof) => {
+            let end = operation.snapshot().end.unwrap_or_else(|| End::Done(proof.lines().to_vec()));
+            Ok((end, Outlook::default()))
+        }
+        Err(stopped) => Ok((stopped.end().clone(), stopped.outlook().clone())),
+    }
 }
 
-/// Runs the operation and reports its result. `given` is the journal or directory that the command line names.
+/// Runs the operation and reports its result. `given` is the journal or directory that the command line
+/// names.
 async fn drive(
     ui: &Ui,
     global: &Global,
@@ -433,19 +563,23 @@ async fn drive(
 ) -> Result<Exit, Failure> {
     let (end, outlook) = run(ui, &operation, args.events, args.until).await?;
     let exit = exit_of(&end);
+
     if args.events.is_some() {
         watch::last_event(ui, exit, Some(&operation.snapshot()));
     } else {
         let actions = Actions::new(global, given, &operation.ledger().plan, &outlook);
         outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &actions)?;
     }
-    if let (Some(until), End::Stopped(stopped)) = (args.until, &end)
+
+    if let Some(until) = args.until
+        && let End::Stopped(stopped) = &end
         && stopped.reason != StopReason::Suspended
         && !stopped.reason.is_final()
         && !operation.ledger().is_outdated
     {
         ui.say(format_args!(
-            "warning: the pause at {} will not happen, so data can keep moving after that time\n  pause now with {}",
+            "warning: the pause at {} will not happen, so data can keep moving after that time\n  pause \
+             now with {}",
             clock(until),
             command_in(global, given, "pause")
         ));
@@ -461,15 +595,18 @@ async fn drive(
 fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), Failure> {
     let mut signals = StopSignals::watch()?;
     tokio::spawn(async move {
-        if signals.next().await == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
+        let first = signals.next().await;
+        if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
             ui.say("pausing now, because the terminal has closed before the time of --until");
         } else {
             ui.say(
-            "stopping after the current action, and once no range is dropping replicas; nodes stay marked, and data keeps moving \
-             unless you use the pause command (press Ctrl-C again to exit at once)",
-        );
+                "stopping after the current action, and once no range is dropping replicas; nodes stay \
+                 marked, and data keeps moving unless you use the pause command (press Ctrl-C again to \
+                 exit at once)",
+            );
             tokio::spawn(async move { operation.stop().await });
         }
+
         signals.next().await;
         std::process::exit(i32::from(Exit::Stopped as u8));
     });

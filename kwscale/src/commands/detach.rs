@@ -46,47 +46,69 @@ pub(crate) async fn detach(
     input: Option<&str>,
 ) -> Result<Exit, Failure> {
     let dir = own_journals(cluster);
-    let (log, result) = (dir.join(LOG), dir.join(RESULT));
-    let said = create(&log)?;
-    let printed = if ui.json() { create(&result)? } else { clone(&said)? };
-    let program = std::env::current_exe().map_err(|e| failed("this program cannot be found", &e))?;
-    let mut command = outliving_login(program)?;
-    command.arg("--cluster").arg(&global.cluster).args(["--format", if ui.json() { "json" } else { "text" }]);
-    command.args(words).args(["--yes", "--own-session"]);
-    command.args(global.verbose.then_some("--verbose"));
-    if let Some(journal) = journal {
-        command.arg("--journal").arg(journal);
-    }
-    command.stdin(stdin(input)?).stdout(printed).stderr(said);
+    let log = dir.join(LOG);
+    let result = dir.join(RESULT);
+    let stderr = create(&log)?;
+    let stdout = if ui.json() { create(&result)? } else { clone(&stderr)? };
+
+    let mut command = background_command(ui, global, words, journal)?;
+    command.stdin(stdin(input)?).stdout(stdout).stderr(stderr);
+
     let mut interrupt =
         signal(SignalKind::interrupt()).map_err(|e| failed("signals cannot be watched", &e))?;
     let mut terminate =
         signal(SignalKind::terminate()).map_err(|e| failed("signals cannot be watched", &e))?;
     let mut child = command.spawn().map_err(|e| failed("kwscale cannot be started", &e))?;
-    let until = Instant::now() + PATIENCE;
+
+    let deadline = Instant::now() + PATIENCE;
     loop {
         // Read the progress before the exit status, so that an exit in between is not missed.
-        let stands = cluster
-            .running()?
-            .filter(|running| running.pid == child.id() && has_begun(running, input.is_some()));
-        match (child.try_wait().map_err(|e| failed("kwscale cannot be waited for", &e))?, stands) {
-            (Some(status), _) => return ended(ui, status, &log, &result),
-            (None, Some(running)) => return begun(ui, global, journal, &running, &log),
-            (None, None) if Instant::now() > until => {
-                return Err(Failure::other(format!(
-                    "the operation has not begun yet, and process {} is still trying; see {}",
-                    child.id(),
-                    log.display()
-                )));
-            }
-            (None, None) => {}
+        let running = cluster.running()?;
+        if let Some(status) = child.try_wait().map_err(|e| failed("kwscale cannot be waited for", &e))? {
+            return ended(ui, status, &log, &result);
         }
+        if let Some(running) = running
+            && running.pid == child.id()
+            && has_begun(&running, input.is_some())
+        {
+            return begun(ui, global, journal, &running, &log);
+        }
+        if Instant::now() > deadline {
+            return Err(Failure::other(format!(
+                "the operation has not begun yet, and process {} is still trying; see {}",
+                child.id(),
+                log.display()
+            )));
+        }
+
         tokio::select! {
             _ = interrupt.recv() => stop(&child),
             _ = terminate.recv() => stop(&child),
             () = tokio::time::sleep(POLL) => {}
         }
     }
+}
+
+/// Builds the command line of the background process: `words`, with this process's global options.
+fn background_command(
+    ui: &Ui,
+    global: &Global,
+    words: Vec<OsString>,
+    journal: Option<&Path>,
+) -> Result<Command, Failure> {
+    let program = std::env::current_exe().map_err(|e| failed("this program cannot be found", &e))?;
+    let mut command = outliving_login(program)?;
+
+    command.arg("--cluster").arg(&global.cluster);
+    command.args(["--format", if ui.json() { "json" } else { "text" }]);
+    command.args(words).args(["--yes", "--own-session"]);
+    if global.verbose {
+        command.arg("--verbose");
+    }
+    if let Some(journal) = journal {
+        command.arg("--journal").arg(journal);
+    }
+    Ok(command)
 }
 
 /// Returns a command for `program` that keeps running after a logout.
@@ -96,13 +118,16 @@ fn outliving_login(program: PathBuf) -> Result<Command, Failure> {
         .stdin(Stdio::null())
         .output();
     let output = asked.map_err(|e| failed("sh cannot be started", &e))?;
+
     let fate = Logout::parse(&String::from_utf8_lossy(&output.stdout));
     if fate == Logout::Killed {
         return Err(Failure::usage(
-            "this machine ends your processes when you log out (KillUserProcesses=yes), so --detach would not keep the operation \
-             running; run `sudo loginctl enable-linger $USER` once, then repeat the command",
+            "this machine ends your processes when you log out (KillUserProcesses=yes), so --detach \
+             would not keep the operation running; run `sudo loginctl enable-linger $USER` once, then \
+             repeat the command",
         ));
     }
+
     let Some((first, rest)) = fate.prefix().split_first() else { return Ok(Command::new(program)) };
     let mut command = Command::new(first);
     command.args(rest).arg(program);
@@ -144,9 +169,12 @@ fn begun(
 }
 
 fn begun_text(running: &Snapshot, watch: &str, log: &Path) -> String {
-    let (goal, pid, log) = (&running.goal, running.pid, log.display());
+    let goal = &running.goal;
+    let pid = running.pid;
+    let log = log.display();
     format!(
-        "{goal} has started, and continues in the background\n  follow it with {watch}\n  it runs as process {pid}, and logs to {log}"
+        "{goal} has started, and continues in the background\n  follow it with {watch}\n  it runs as \
+         process {pid}, and logs to {log}"
     )
 }
 
@@ -157,6 +185,7 @@ fn ended(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit,
     if ui.json() {
         ui.print(read(result).unwrap_or_default());
     }
+
     let exits = [Exit::Done, Exit::Failed, Exit::Usage, Exit::Refused, Exit::Stopped, Exit::NeedsPerson];
     match exits.into_iter().find(|exit| status.code() == Some(i32::from(*exit as u8))) {
         Some(exit) => Ok(exit),
@@ -166,13 +195,14 @@ fn ended(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit,
 
 fn stdin(input: Option<&str>) -> Result<Stdio, Failure> {
     let Some(text) = input else { return Ok(Stdio::null()) };
-    let written = || -> std::io::Result<File> {
-        let mut file = tempfile::tempfile()?;
-        file.write_all(text.as_bytes())?;
-        file.rewind()?;
-        Ok(file)
-    };
-    written().map(Stdio::from).map_err(|e| failed("the plan cannot be passed on", &e))
+    temp_file_with(text).map(Stdio::from).map_err(|e| failed("the plan cannot be passed on", &e))
+}
+
+fn temp_file_with(text: &str) -> std::io::Result<File> {
+    let mut file = tempfile::tempfile()?;
+    file.write_all(text.as_bytes())?;
+    file.rewind()?;
+    Ok(file)
 }
 
 fn create(path: &Path) -> Result<File, Failure> {
@@ -195,7 +225,8 @@ mod tests {
 
     #[test]
     fn detach_message_matches_snapshots() {
-        let (watch, log) = (command_in(&global(), None, "watch"), Path::new("kwscale-journal/operation.log"));
+        let watch = command_in(&global(), None, "watch");
+        let log = Path::new("kwscale-journal/operation.log");
         keep("detached", |_| begun_text(&a_snapshot(), &watch, log));
     }
 }

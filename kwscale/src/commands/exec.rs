@@ -55,7 +55,8 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
     let json = args.json || ui.json();
     let total = hosts.len();
     let mut worst = Exit::Done;
-    let (mut failed, mut lost) = (std::collections::BTreeSet::new(), 0_usize);
+    let mut failed = std::collections::BTreeSet::new();
+    let mut lost = 0_usize;
     let mut signals = StopSignals::watch()?;
     let mut under_way = stream::iter(hosts)
         .map(|host| Box::pin(rounds(fleet.as_ref(), host, &work, args.rounds)))
@@ -400,9 +401,10 @@ fn user(args: &ExecArgs) -> Result<String, Failure> {
 fn key_file(path: &Path) -> KeyFile {
     let mut beside = path.as_os_str().to_owned();
     beside.push("-cert.pub");
-    let key = match Path::new(&beside).is_file() {
-        true => KeyFile::new(path).certificate(beside),
-        false => KeyFile::new(path),
+    let key = if Path::new(&beside).is_file() {
+        KeyFile::new(path).certificate(beside)
+    } else {
+        KeyFile::new(path)
     };
     match std::env::var(PASSPHRASE) {
         Ok(passphrase) if !passphrase.is_empty() => key.passphrase(Secret::new(passphrase)),
@@ -414,9 +416,10 @@ fn host_keys(files: &[PathBuf]) -> Result<HostKeyPolicy, Failure> {
     for file in files {
         readable("the known_hosts file", file)?;
     }
-    Ok(match files.is_empty() {
-        true => HostKeyPolicy::default_files(),
-        false => HostKeyPolicy::Strict { files: files.to_vec() },
+    Ok(if files.is_empty() {
+        HostKeyPolicy::default_files()
+    } else {
+        HostKeyPolicy::Strict { files: files.to_vec() }
     })
 }
 
@@ -449,7 +452,8 @@ mod tests {
     }
 
     fn ended(end: CommandEnd) -> Outcome {
-        let (stdout, stderr) = ("out\n".to_owned(), String::new());
+        let stdout = "out\n".to_owned();
+        let stderr = String::new();
         of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
     }
 
@@ -493,10 +497,12 @@ mod tests {
     #[test]
     fn command_fails_if_its_output_is_too_long_but_not_if_a_child_keeps_the_pipe_open() {
         let printed = |end, length, truncated| {
-            let (stdout, stderr) = ("x".repeat(length), String::new());
+            let stdout = "x".repeat(length);
+            let stderr = String::new();
             of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
         };
-        let (cap, success) = (OUTPUT_MIB << 20, CommandEnd::Exit(0));
+        let cap = OUTPUT_MIB << 20;
+        let success = CommandEnd::Exit(0);
         let cut = printed(success, cap, true);
         assert_eq!(cut.exit(), Exit::Failed);
         assert_eq!(cut.json(1)["truncated"], true);

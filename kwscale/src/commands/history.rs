@@ -18,7 +18,7 @@ use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
 use crate::outcome::{causes, exit_of};
 use crate::screen::{Size, cut, width};
-use crate::ui::{Ui, table};
+use crate::ui::{Ui, column_width, table};
 use crate::when::{clock, date_and_time};
 
 /// An operation in JSON.
@@ -121,11 +121,15 @@ impl<'a> Record<'a> {
         let mut removed: Vec<(Option<HostName>, String)> = Vec::new();
         let operations: Vec<&Past> = self.survey.history.operations().collect();
         for past in operations.into_iter().rev() {
-            let (ledger, plan) = (past.ledger(), &past.ledger().plan);
+            let ledger = past.ledger();
+            let plan = &past.ledger().plan;
             removed.retain(|(host, _)| host.as_ref().is_none_or(|host| !ledger.joined.contains_key(host)));
+
             if matches!(ledger.ended, Some(End::Done(_))) {
-                let host = |node| plan.leaving(node).and_then(|leaving| leaving.host.clone());
-                removed.extend(plan.change.remove.iter().map(|node| (host(*node), plan.name_of(*node))));
+                for &node in &plan.change.remove {
+                    let host = plan.leaving(node).and_then(|leaving| leaving.host.clone());
+                    removed.push((host, plan.name_of(node)));
+                }
             }
         }
         removed.into_iter().map(|(_, name)| name).collect()
@@ -137,18 +141,21 @@ impl<'a> Record<'a> {
 
     /// Returns how long an operation took, or has been running.
     fn took(&self, past: &Past) -> SignedDuration {
-        let more = match self.runs(past) {
-            true => Timestamp::now().duration_since(past.last_seen()),
-            false => SignedDuration::ZERO,
-        };
-        past.duration().saturating_add(more)
+        if !self.runs(past) {
+            return past.duration();
+        }
+        let since_last_record = Timestamp::now().duration_since(past.last_seen());
+        past.duration().saturating_add(since_last_record)
     }
 
     /// Returns the path that commands need in `--journal`, or `None` if they find the operation without it.
     fn journal(&self, past: &Past) -> Option<PathBuf> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
-        (self.survey.journals.given().is_some() || newest.is_none_or(|newest| newest.id() != past.id()))
-            .then(|| self.survey.path(past))
+        let is_newest = newest.is_some_and(|newest| newest.id() == past.id());
+        if is_newest && self.survey.journals.given().is_none() {
+            return None;
+        }
+        Some(self.survey.path(past))
     }
 
     pub(crate) fn actions(&self, past: &Past) -> Actions {
@@ -156,8 +163,12 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {
-        let (ledger, runs) = (past.ledger(), self.runs(past));
-        let ended = ledger.ended.as_ref().filter(|_| !runs);
+        let ledger = past.ledger();
+        let runs = self.runs(past);
+        let ended = if runs { None } else { ledger.ended.as_ref() };
+        let is_unfinished = past.why().is_some();
+        let has_settings_to_restore = is_unfinished && !ledger.restorable().is_empty();
+
         Entry {
             id: past.id().to_owned(),
             plan: ledger.plan.id.clone(),
@@ -166,7 +177,7 @@ impl<'a> Record<'a> {
             by: past.by().map(str::to_owned),
             began: past.began(),
             resumed: past.resumed().to_vec(),
-            ended: past.ended().filter(|_| !runs),
+            ended: if runs { None } else { past.ended() },
             seconds: self.took(past).as_secs(),
             result: if runs { "running" } else { result(past) },
             exit: ended.map(|end| exit_of(end) as u8),
@@ -174,10 +185,8 @@ impl<'a> Record<'a> {
                 Some(End::Stopped(stopped)) => Some(stopped.message.clone()),
                 _ => None,
             },
-            balancing_off_since: ledger
-                .suspended
-                .filter(|_| past.why().is_some() && !ledger.restorable().is_empty()),
-            failed_hooks: if past.why().is_none() { ledger.failed_hooks() } else { Vec::new() },
+            balancing_off_since: if has_settings_to_restore { ledger.suspended } else { None },
+            failed_hooks: if is_unfinished { Vec::new() } else { ledger.failed_hooks() },
             steps_done: ledger.cursor.min(ledger.plan.steps.len()),
             steps: ledger.plan.steps.len(),
             journal: self.survey.path(past).display().to_string(),
@@ -191,25 +200,33 @@ impl<'a> Record<'a> {
         let at = clock(past.ended().unwrap_or(past.last_seen()));
         let by = people(past).map(|people| format!("; {people}")).unwrap_or_default();
         let mut text = format!("{}: {} {at}", entry.goal, words(past));
-        match past.why() {
-            None => text.push_str(&format!(" after {}{by}", in_words(past.duration()))),
-            Some(_) => {
-                text.push_str(&format!(" with {} of {} steps done{by}", entry.steps_done, entry.steps))
-            }
+        let is_unfinished = past.why().is_some();
+        if is_unfinished {
+            text.push_str(&format!(" with {} of {} steps done{by}", entry.steps_done, entry.steps));
+        } else {
+            text.push_str(&format!(" after {}{by}", in_words(past.duration())));
         }
+
         if let Some(End::Stopped(stopped)) = &past.ledger().ended {
             text.push_str(&format!("\n  {}", stopped.message));
-            causes(stopped, past.ledger())
-                .for_each(|line| text.push_str(&format!("\n    {}", line.replace('\n', "\n    "))));
+            for line in causes(stopped, past.ledger()) {
+                text.push_str(&format!("\n    {}", line.replace('\n', "\n    ")));
+            }
         }
-        entry.failed_hooks.iter().for_each(|line| text.push_str(&format!("\n  {line}")));
+        for line in &entry.failed_hooks {
+            text.push_str(&format!("\n  {line}"));
+        }
         if let Some(since) = entry.balancing_off_since {
             text.push_str(&format!(
                 "\n  balancing is off since {}, until the operation is resumed or undone",
                 clock(since)
             ));
         }
-        text + &past.why().map(|_| self.survey.lines(past, self.journal(past).as_deref())).unwrap_or_default()
+
+        if is_unfinished {
+            text.push_str(&self.survey.lines(past, self.journal(past).as_deref()));
+        }
+        text
     }
 }
 
@@ -260,15 +277,15 @@ fn words(past: &Past) -> &'static str {
 pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
     cluster.check_store().await?;
+
     let mut record = Record::read_all(global, args.journal.as_deref(), &cluster).await?;
     record.survey.history = of_one(ui, &cluster, record.survey.history).await;
-    for journal in record.survey.history.damaged() {
-        ui.say(format_args!("warning: {}", super::unfinished::damage(journal)));
-    }
+    record.survey.warn_of_damage(ui);
     // Only commands need the cluster's current state, and the table shows none.
     if args.id.is_some() || ui.json() {
         record.survey.ask(&cluster).await;
     }
+
     match &args.id {
         None => list(ui, &record),
         Some(id) => details(ui, &record, find(&record, id)?),
@@ -281,6 +298,7 @@ async fn of_one(ui: &Ui, cluster: &Cluster, history: History) -> History {
     if ids.len() < 2 {
         return history;
     }
+
     match tokio::time::timeout(PATIENCE, cluster.id()).await {
         Ok(Ok(id)) => history.only(&id),
         _ => {
@@ -310,30 +328,27 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
     const HEADER: [&str; 6] = ["", "began", "took", "by", "operation", "result"];
     const GOAL: usize = 4;
     const SHORTEST_GOAL: usize = 16;
+
     let count = record.survey.history.operations().count();
-    let mut rows: Vec<Vec<String>> = record
-        .survey
-        .history
-        .operations()
-        .enumerate()
-        .map(|(index, past)| {
-            let entry = record.entry(past);
-            vec![
-                (count - index).to_string(),
-                clock(past.began()),
-                in_words(record.took(past)),
-                // The last user knows most about the operation's state.
-                last_by(past).unwrap_or("?").to_owned(),
-                entry.goal,
-                words(past).to_owned(),
-            ]
-        })
-        .collect();
+    let mut rows = Vec::new();
+    for (index, past) in record.survey.history.operations().enumerate() {
+        rows.push(vec![
+            (count - index).to_string(),
+            clock(past.began()),
+            in_words(record.took(past)),
+            // The last user knows most about the operation's state.
+            last_by(past).unwrap_or("?").to_owned(),
+            past.goal(),
+            words(past).to_owned(),
+        ]);
+    }
+
     if let Some(page) = page {
-        let over = table(&HEADER, &rows).lines().map(width).max().unwrap_or(0).saturating_sub(page.columns);
-        let widest = rows.iter().filter_map(|row| row.get(GOAL)).map(|goal| width(goal)).max().unwrap_or(0);
+        let table_width = table(&HEADER, &rows).lines().map(width).max().unwrap_or(0);
+        let excess = table_width.saturating_sub(page.columns);
+        let goal_width = column_width(&rows, GOAL).saturating_sub(excess).max(SHORTEST_GOAL);
         for goal in rows.iter_mut().filter_map(|row| row.get_mut(GOAL)) {
-            *goal = cut(goal, widest.saturating_sub(over).max(SHORTEST_GOAL));
+            *goal = cut(goal, goal_width);
         }
     }
     table(&HEADER, &rows)
@@ -343,10 +358,13 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
 /// oldest operation, so they do not change.
 fn find<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
     let history = &record.survey.history;
-    let index = id.parse().ok().and_then(|number| history.operations().count().checked_sub(number));
-    if let Some(past) = index.and_then(|index| history.operations().nth(index)) {
+    if let Ok(number) = id.parse()
+        && let Some(index) = history.operations().count().checked_sub(number)
+        && let Some(past) = history.operations().nth(index)
+    {
         return Ok(past);
     }
+
     let begins = |past: &&Past| past.id().starts_with(id) || past.ledger().plan.id.starts_with(id);
     let found: Vec<&Past> = history.operations().filter(begins).collect();
     match found.as_slice() {
@@ -390,12 +408,15 @@ fn details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
 }
 
 fn details_text(record: &Record<'_>, past: &Past) -> String {
-    let mut text = match record.running.as_ref().filter(|_| record.runs(past)) {
-        Some(snapshot) => running(snapshot),
-        None => record.text(past),
+    let mut text = match &record.running {
+        Some(snapshot) if record.runs(past) => running(snapshot),
+        _ => record.text(past),
     };
+
     text.push_str(&format!("\nbegan {}", date_and_time(past.began())));
-    if let Some(ended) = past.ended().filter(|_| !record.runs(past)) {
+    if let Some(ended) = past.ended()
+        && !record.runs(past)
+    {
         text.push_str(&format!(", ended {}", date_and_time(ended)));
     }
     text.push_str(&format!(", ran {}\n", in_words(record.took(past))));
@@ -404,23 +425,25 @@ fn details_text(record: &Record<'_>, past: &Past) -> String {
         text.push_str(&format!("resumed {}{by}\n", date_and_time(*at)));
     }
     text.push('\n');
-    let rows: Vec<Vec<String>> = past
-        .steps()
-        .iter()
-        .enumerate()
-        .map(|(index, step)| {
-            let took = in_words(step.took);
-            let took = if step.ended.is_some() { took } else { format!("{took}, not done") };
-            vec![(index + 1).to_string(), date_and_time(step.began), took, step.what.clone()]
-        })
-        .collect();
-    if !rows.is_empty() {
-        text.push_str(&table(&["", "began", "took", "step"], &rows));
+
+    if !past.steps().is_empty() {
+        text.push_str(&steps_table(past.steps()));
         text.push('\n');
     }
+
     text.extend(past.ledger().stream_gaps.iter().map(|gap| format!("{gap}\n")));
     text.push_str(&format!("journal: {}", record.survey.path(past).display()));
     text
+}
+
+fn steps_table(steps: &[PastStep]) -> String {
+    let mut rows = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        let took = in_words(step.took);
+        let took = if step.ended.is_some() { took } else { format!("{took}, not done") };
+        rows.push(vec![(index + 1).to_string(), date_and_time(step.began), took, step.what.clone()]);
+    }
+    table(&["", "began", "took", "step"], &rows)
 }
 
 #[cfg(test)]

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use kwdb_scale::Cluster;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{
-    CertificateDirectory, Container, Installed, Limit, Machine, NodeProcess, Unit, first_names,
+    CertificateDirectory, Container, Installed, Limit, Machine, NodeProcess, Space, StoreFacts, Unit,
+    first_names,
 };
 use kwdb_scale_core::ports::{HostFacts, StoreContent};
 use kwdb_scale_core::topology::{Address, HostName};
@@ -24,30 +26,22 @@ struct Report<'a> {
 
 pub(crate) async fn hosts(ui: &Ui, global: &Global, names: &[String]) -> Result<Exit, Failure> {
     let cluster = open(global).await?;
-    let known: Vec<&HostName> = cluster.hosts().iter().map(|h| &h.name).collect();
-    let mut wanted: Vec<HostName> = names.iter().map(|n| HostName::new(n.clone())).collect();
-    if let Some(stranger) = wanted.iter().find(|name| !known.contains(name)) {
-        let list: Vec<&str> = known.iter().map(|h| h.as_str()).collect();
-        let (file, stranger) = (global.cluster.display(), stranger.as_str().escape_debug());
-        return Err(Failure::usage(format!("{file} has no host '{stranger}'; it has {}", list.join(", "))));
-    }
-    let mut seen = BTreeSet::new();
-    wanted.retain(|name| seen.insert(name.clone()));
-    if wanted.is_empty() {
-        wanted = known.into_iter().cloned().collect();
-    }
+    let wanted = select_hosts(global, &cluster, names)?;
+
     let lifecycle = cluster.ports().lifecycle;
-    let looks = wanted.iter().map(|name| async {
+    let inspections = wanted.iter().map(|name| async {
         let facts = lifecycle.inspect(name).await;
         (name.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
     });
-    let found: BTreeMap<HostName, Fact<HostFacts>> = join_all(looks).await.into_iter().collect();
+    let found: BTreeMap<HostName, Fact<HostFacts>> = join_all(inspections).await.into_iter().collect();
+
     if ui.json() {
         ui.print_json(&Report { schema: "kwscale.hosts/v1", hosts: &found })?;
     } else {
         let sections: Vec<String> = wanted.iter().filter_map(|n| Some(section(n, found.get(n)?))).collect();
         ui.show(sections.join("\n"));
     }
+
     let missing: Vec<&str> =
         found.iter().filter(|(_, f)| f.known().is_none()).map(|(name, _)| name.as_str()).collect();
     if missing.is_empty() {
@@ -55,6 +49,26 @@ pub(crate) async fn hosts(ui: &Ui, global: &Global, names: &[String]) -> Result<
     }
     ui.say(format_args!("kwscale: not every host could be inspected: {}", missing.join(", ")));
     Ok(Exit::Refused)
+}
+
+/// Returns the named hosts without duplicates, or all hosts if none is named. Fails for an unknown name.
+fn select_hosts(global: &Global, cluster: &Cluster, names: &[String]) -> Result<Vec<HostName>, Failure> {
+    let known: Vec<HostName> = cluster.hosts().iter().map(|host| host.name.clone()).collect();
+    if names.is_empty() {
+        return Ok(known);
+    }
+
+    let mut wanted: Vec<HostName> = names.iter().map(|name| HostName::new(name.clone())).collect();
+    if let Some(unknown) = wanted.iter().find(|name| !known.contains(name)) {
+        let list: Vec<&str> = known.iter().map(HostName::as_str).collect();
+        let file = global.cluster.display();
+        let unknown = unknown.as_str().escape_debug();
+        return Err(Failure::usage(format!("{file} has no host '{unknown}'; it has {}", list.join(", "))));
+    }
+
+    let mut seen = BTreeSet::new();
+    wanted.retain(|name| seen.insert(name.clone()));
+    Ok(wanted)
 }
 
 /// The text for one host: labels and values in two aligned columns.
@@ -94,12 +108,13 @@ fn shown<T>(out: &mut Section, name: &str, fact: &Fact<T>, show: impl FnOnce(&T)
 
 fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     shown(out, "system", &machine.system, ToString::to_string);
-    if let (Fact::Known(user), Fact::Known(sudo)) = (&machine.user, &machine.sudo) {
-        out.line(
-            "user",
-            format!("{user}, {}", if *sudo { "may become root" } else { "may not become root" }),
-        );
+    if let Fact::Known(user) = &machine.user
+        && let Fact::Known(sudo) = machine.sudo
+    {
+        let privilege = if sudo { "may become root" } else { "may not become root" };
+        out.line("user", format!("{user}, {privilege}"));
     }
+
     shown(out, "installed", &machine.installed, |i| {
         i.as_ref().map_or_else(|| "not by KWDB's installer".to_owned(), installation)
     });
@@ -110,53 +125,10 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     shown(out, "container", &machine.container, |c| {
         c.as_ref().map_or_else(|| "no kaiwudb-container".to_owned(), container)
     });
-    shown(out, "nodes", &machine.processes, |list| {
-        // Several hosts may share a machine. The nodes of the other hosts are only counted.
-        let own: Vec<String> = list.iter().filter(|node| facts.runs_as(node)).map(process).collect();
-        match (own.is_empty(), list.len().saturating_sub(own.len())) {
-            (true, 0) => "none is running".to_owned(),
-            (true, others) => format!("none for this host is running, {others} with other stores"),
-            (false, 0) => own.join("\n"),
-            (false, others) => format!("{}\nand {others} with other stores", own.join("\n")),
-        }
-    });
-    for store in &facts.stores {
-        let content = match &store.content {
-            Fact::Known(StoreContent::Absent) => "absent".to_owned(),
-            Fact::Known(StoreContent::Empty) => "empty".to_owned(),
-            Fact::Known(StoreContent::InUse(names)) => format!("holds data ({})", first_names(names)),
-            Fact::Unknown(why) => format!("unknown ({why})"),
-        };
-        let leads = store.leads_to.as_ref().map(|real| format!("; it resolves to {real}"));
-        let mounts = match &store.mounts {
-            Fact::Known(places) if places.is_empty() => None,
-            Fact::Known(places) => Some(format!("; mounted there: {}", first_names(places))),
-            Fact::Unknown(why) => Some(format!("; what is mounted there is unknown: {why}")),
-        };
-        let asides =
-            (!store.asides.is_empty()).then(|| format!("; beside it: {}", first_names(&store.asides)));
-        let more = [leads, mounts, asides].into_iter().flatten().collect::<String>();
-        out.line("store", format!("{}: {content}{more}", store.path));
-    }
-    for file_system in &machine.file_systems {
-        shown(out, "room", &file_system.space, |space| {
-            let (unit, power) = if space.size >> 30 > 0 { ("GiB", 30) } else { ("MiB", 20) };
-            let [free, size] = [space.free, space.size].map(|bytes| bytes as f64 / f64::from(1 << power));
-            format!(
-                "{}: {free:.1} of {size:.1} {unit} free on {} ({})",
-                file_system.directory, space.mount, space.source
-            )
-        });
-    }
-    let closed: Vec<&str> = machine
-        .writable
-        .iter()
-        .filter(|w| w.writable == Fact::Known(false))
-        .map(|w| w.directory.as_str())
-        .collect();
-    if !closed.is_empty() {
-        out.line("read-only", closed.join(", "));
-    }
+    shown(out, "nodes", &machine.processes, |processes| describe_nodes(facts, processes));
+
+    add_storage(out, facts, machine);
+
     shown(out, "listening", &facts.listening, |list| {
         let own: Vec<&str> = list.iter().map(Address::as_str).collect();
         if own.is_empty() { "nothing at its addresses".to_owned() } else { own.join(", ") }
@@ -165,11 +137,13 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
         let others = own.iter().filter(|n| !n.ip.is_loopback()).map(ToString::to_string);
         others.collect::<Vec<_>>().join(", ")
     });
+
     out.line("limits", limits(machine));
     shown(out, "clock", &machine.clock, |clock| {
         let ms = |d: jiff::SignedDuration| d.as_secs_f64() * 1e3;
         format!("{:+.1} ms from here, ± {:.1} ms", ms(clock.offset), ms(clock.uncertainty))
     });
+
     if facts.secure {
         shown(out, "certs", &machine.certificates, |dir| {
             dir.as_ref().map_or_else(|| "the directory does not exist".to_owned(), certificates)
@@ -178,7 +152,71 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     shown(out, "left over", &machine.leftovers, |list| {
         lines(list.iter().map(|l| format!("{} (mode {:03o}, owner {})", l.path, l.mode, l.owner)))
     });
+
     out.line("unknown", machine.unknowns().join("\n"));
+}
+
+/// Adds the stores, the free space and the directories that cannot be written.
+fn add_storage(out: &mut Section, facts: &HostFacts, machine: &Machine) {
+    for store in &facts.stores {
+        out.line("store", describe_store(store));
+    }
+    for file_system in &machine.file_systems {
+        shown(out, "room", &file_system.space, |space| describe_space(&file_system.directory, space));
+    }
+
+    let read_only: Vec<&str> = machine
+        .writable
+        .iter()
+        .filter(|probe| probe.writable == Fact::Known(false))
+        .map(|probe| probe.directory.as_str())
+        .collect();
+    if !read_only.is_empty() {
+        out.line("read-only", read_only.join(", "));
+    }
+}
+
+fn describe_nodes(facts: &HostFacts, processes: &[NodeProcess]) -> String {
+    // Several hosts may share a machine. The nodes of the other hosts are only counted.
+    let own: Vec<String> = processes.iter().filter(|node| facts.runs_as(node)).map(process).collect();
+    let others = processes.len().saturating_sub(own.len());
+
+    match (own.len(), others) {
+        (0, 0) => "none is running".to_owned(),
+        (0, _) => format!("none for this host is running, {others} with other stores"),
+        (_, 0) => own.join("\n"),
+        _ => format!("{}\nand {others} with other stores", own.join("\n")),
+    }
+}
+
+fn describe_store(store: &StoreFacts) -> String {
+    let content = match &store.content {
+        Fact::Known(StoreContent::Absent) => "absent".to_owned(),
+        Fact::Known(StoreContent::Empty) => "empty".to_owned(),
+        Fact::Known(StoreContent::InUse(names)) => format!("holds data ({})", first_names(names)),
+        Fact::Unknown(why) => format!("unknown ({why})"),
+    };
+    let mut text = format!("{}: {content}", store.path);
+
+    if let Some(real) = &store.leads_to {
+        text.push_str(&format!("; it resolves to {real}"));
+    }
+    match &store.mounts {
+        Fact::Known(places) if places.is_empty() => {}
+        Fact::Known(places) => text.push_str(&format!("; mounted there: {}", first_names(places))),
+        Fact::Unknown(why) => text.push_str(&format!("; what is mounted there is unknown: {why}")),
+    }
+    if !store.asides.is_empty() {
+        text.push_str(&format!("; beside it: {}", first_names(&store.asides)));
+    }
+    text
+}
+
+fn describe_space(directory: &str, space: &Space) -> String {
+    let (unit, unit_bytes) = if space.size >= 1 << 30 { ("GiB", 1 << 30) } else { ("MiB", 1 << 20) };
+    let free = space.free as f64 / f64::from(unit_bytes);
+    let size = space.size as f64 / f64::from(unit_bytes);
+    format!("{directory}: {free:.1} of {size:.1} {unit} free on {} ({})", space.mount, space.source)
 }
 
 fn lines(items: impl Iterator<Item = String>) -> String {
@@ -208,18 +246,21 @@ fn process(process: &NodeProcess) -> String {
 }
 
 fn limits(machine: &Machine) -> String {
-    let one = |n: Option<u64>| n.map_or_else(|| "unlimited".to_owned(), |n| n.to_string());
-    let limit = |fact: &Fact<Limit>| match fact {
-        Fact::Known(limit) if limit.soft == limit.hard => one(limit.soft),
-        Fact::Known(limit) => format!("{} to {}", one(limit.soft), one(limit.hard)),
-        Fact::Unknown(_) => "?".to_owned(),
-    };
     let maps = machine.limits.max_map_count.known().map_or_else(|| "?".to_owned(), u64::to_string);
     format!(
         "open files {}, locked memory {}, vm.max_map_count {maps}",
         limit(&machine.limits.open_files),
         limit(&machine.limits.locked_memory)
     )
+}
+
+fn limit(fact: &Fact<Limit>) -> String {
+    let amount = |n: Option<u64>| n.map_or_else(|| "unlimited".to_owned(), |n| n.to_string());
+    match fact {
+        Fact::Known(limit) if limit.soft == limit.hard => amount(limit.soft),
+        Fact::Known(limit) => format!("{} to {}", amount(limit.soft), amount(limit.hard)),
+        Fact::Unknown(_) => "?".to_owned(),
+    }
 }
 
 fn certificates(dir: &CertificateDirectory) -> String {
@@ -240,6 +281,7 @@ fn certificates(dir: &CertificateDirectory) -> String {
             None => {}
         }
     }
+
     for line in dir.damage(&["ca", "node", "client.root"]) {
         text.push_str(&format!("\ndamaged: {line}"));
     }

@@ -36,25 +36,8 @@ impl Target {
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
-        let (host, port) = match text.strip_prefix('[').map(|rest| rest.split_once(']')) {
-            Some(Some((host, "")))
-                if host.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok()) =>
-            {
-                (host, None)
-            }
-            // An inventory group such as `[db]`. Ignoring the line would run the command on the hosts of all
-            // groups.
-            Some(Some((_, ""))) => {
-                return Err("it looks like a group of an inventory, and groups are not supported");
-            }
-            Some(Some((host, rest))) => (host, Some(rest.strip_prefix(':').ok_or("it has text after ']'")?)),
-            Some(None) => return Err("its '[' is not closed"),
-            None => match text.split_once(':') {
-                // More than one colon: an IPv6 address.
-                Some((host, port)) if !port.contains(':') => (host, Some(port)),
-                _ => (text, None),
-            },
-        };
+        let (host, port) = split_host_and_port(text)?;
+
         // Reject characters that are special to a shell, an option parser or a known_hosts file.
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%');
         if text.contains('@') {
@@ -63,6 +46,7 @@ impl Target {
         if host.is_empty() || host.starts_with('-') || !host.chars().all(plain) {
             return Err("it is not a DNS name or an IP address");
         }
+
         let port = match port.map(str::parse) {
             None => None,
             Some(Ok(port)) if port > 0 => Some(port),
@@ -70,6 +54,30 @@ impl Target {
         };
         Ok(Self { host: host.to_owned(), port })
     }
+}
+
+/// Splits `host`, `host:port`, `[address]` or `[address]:port`.
+fn split_host_and_port(text: &str) -> Result<(&str, Option<&str>), &'static str> {
+    let Some(bracketed) = text.strip_prefix('[') else {
+        return Ok(match text.split_once(':') {
+            Some((host, port)) if !port.contains(':') => (host, Some(port)),
+            // No colon, or the several colons of an IPv6 address.
+            _ => (text, None),
+        });
+    };
+
+    let (host, rest) = bracketed.split_once(']').ok_or("its '[' is not closed")?;
+    if !rest.is_empty() {
+        let port = rest.strip_prefix(':').ok_or("it has text after ']'")?;
+        return Ok((host, Some(port)));
+    }
+
+    // Ignoring an inventory group such as `[db]` would run the command on the hosts of all groups.
+    let is_ip_address = host.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok());
+    if !is_ip_address {
+        return Err("it looks like a group of an inventory, and groups are not supported");
+    }
+    Ok((host, None))
 }
 
 /// Reads and parses the file. An error names the file, the line, the reason and the remedy.
@@ -90,6 +98,7 @@ fn parse(text: &str) -> Result<Vec<Target>, String> {
         if word.is_empty() {
             continue;
         }
+
         let target = Target::parse(word).map_err(|why| {
             let word = word.escape_debug();
             format!(
@@ -104,10 +113,11 @@ fn parse(text: &str) -> Result<Vec<Target>, String> {
         }
         targets.push(target);
     }
-    match targets.is_empty() {
-        true => Err(" names no host; write one per line".to_owned()),
-        false => Ok(targets),
+
+    if targets.is_empty() {
+        return Err(" names no host; write one per line".to_owned());
     }
+    Ok(targets)
 }
 
 #[cfg(test)]

@@ -24,38 +24,46 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     if file.symlink_metadata().is_ok() {
         return Err(exists(file));
     }
+
     let dir = must_have_directory(file)?;
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let draft = Cluster::builder(seed(args, &dir)).directory(&dir).draft().await.map_err(|error| {
-        let is_tls = matches!(&error, Error::Unreadable(e) if e.kind() == PortErrorKind::Tls);
-        let mut failure = Failure::from(error);
-        // With `--certs`, the error already includes its remedy.
-        if is_tls && args.certs.is_none() {
-            failure.message.push_str("; for a secure cluster add --certs DIR");
-        }
-        failure
-    })?;
+    let builder = Cluster::builder(seed(args, &dir)).directory(&dir);
+    let draft = builder.draft().await.map_err(|error| with_certs_hint(error, args))?;
+
     write_new(file, &draft.to_string())?;
     tell(ui, global, &draft)?;
     Ok(Exit::Done)
 }
 
+/// Converts an error, and suggests `--certs` if TLS failed without it.
+fn with_certs_hint(error: Error, args: &InitArgs) -> Failure {
+    let is_tls = matches!(&error, Error::Unreadable(e) if e.kind() == PortErrorKind::Tls);
+    let mut failure = Failure::from(error);
+    // With `--certs`, the error already includes its remedy.
+    if is_tls && args.certs.is_none() {
+        failure.message.push_str("; for a secure cluster add --certs DIR");
+    }
+    failure
+}
+
 /// Builds the initial configuration from the arguments. Paths are converted, because the file's are relative
 /// to `dir` and the command line's to the working directory.
 fn seed(args: &InitArgs, dir: &Path) -> ClusterSpec {
-    let place = |path: &PathBuf| {
-        let whole = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-        whole.strip_prefix(dir).map_or_else(|_| whole.clone(), Path::to_owned)
-    };
     let mut spec = match &args.certs {
-        Some(certs) => ClusterSpec::secure("cluster", place(certs), []),
+        Some(certs) => ClusterSpec::secure("cluster", relative_to(dir, certs), []),
         None => ClusterSpec::insecure("cluster", []),
     };
     spec.cluster.seeds = Some(vec![args.seed.clone()]);
     spec.sql.user = args.user.clone();
-    spec.sql.password_file = args.password_file.as_ref().map(place);
+    spec.sql.password_file = args.password_file.as_ref().map(|file| relative_to(dir, file));
     spec.sql.password_env = args.password_env.clone();
     spec
+}
+
+/// Returns `path` relative to `dir` if it is inside it, and as an absolute path otherwise.
+fn relative_to(dir: &Path, path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    absolute.strip_prefix(dir).unwrap_or(&absolute).to_owned()
 }
 
 fn exists(file: &Path) -> Failure {
@@ -69,6 +77,7 @@ fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
     let mut part = tempfile::NamedTempFile::new_in(must_have_directory(file)?).map_err(|e| fail(&e))?;
     part.write_all(text.as_bytes()).map_err(|e| fail(&e))?;
     part.as_file().set_permissions(Permissions::from_mode(0o644)).map_err(|e| fail(&e))?;
+
     match part.persist_noclobber(file) {
         Ok(_) => Ok(()),
         Err(e) if e.error.kind() == ErrorKind::AlreadyExists => Err(exists(file)),
@@ -88,6 +97,7 @@ fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
             "next": command(global, "status"),
         }));
     }
+
     let names: Vec<&str> = hosts.iter().map(|host| host.as_str()).collect();
     let open = draft.open_questions().map(|(host, _)| host.map_or("all hosts", HostName::as_str));
     let [result, advice] = texts(global, &names, open.collect());

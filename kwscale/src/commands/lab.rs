@@ -28,6 +28,7 @@ impl From<LabError> for Failure {
             | LabError::Unfit { .. } => Exit::Usage,
             _ => Exit::Failed,
         };
+
         match error.source() {
             Some(cause) => Self::new(exit, format!("{error}: {cause}")),
             None => Self::new(exit, error.to_string()),
@@ -49,6 +50,37 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
+    check_up_args(args)?;
+    let options = lab_options(args)?;
+    let mut flags = args.flags.clone();
+    if let Some(zones) = args.zones {
+        flags.push(format!("--locality=zone=z{{n%{zones}}}"));
+    }
+
+    ui.say(format_args!("starting {} nodes in {} …", args.nodes, args.dir.display()));
+    let started = make(options, flags, &mut StopSignals::watch()?).await?;
+
+    let info = started.info();
+    let file = lab::cluster_file(info);
+    if ui.json() {
+        let hosts = info.hosts.iter().map(|host| json!({"name": host.name, "address": host.address}));
+        ui.print_json(&json!({
+            "schema": "kwscale.lab/v1",
+            "dir": info.dir,
+            "cluster": file,
+            "kwbase": info.kwbase,
+            "real": info.real,
+            "hosts": hosts.collect::<Vec<_>>(),
+        }))?;
+    } else {
+        ui.print(file.display());
+    }
+    suggest_first_commands(ui, args, &file, info.hosts.len());
+    Ok(Exit::Done)
+}
+
+/// Rejects arguments of `lab up` that are invalid or contradict each other.
+fn check_up_args(args: &UpArgs) -> Result<(), Failure> {
     if !(args.speed > 0.0 && args.speed <= FASTEST) {
         return Err(Failure::usage(format!(
             "--speed {} is out of range: expected more than 0 and at most {FASTEST}",
@@ -65,10 +97,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     {
         return Err(Failure::usage(format!("--kwbase {}: there is no such program", kwbase.display())));
     }
-    let login = match args.login {
-        LoginArg::Root => Login::Root,
-        LoginArg::Kaiwudb => Login::Ordinary,
-    };
+
     let deploy = args.method == MethodArg::DeploySh;
     if deploy && args.stores_per_node > 1 {
         return Err(Failure::usage(
@@ -80,8 +109,16 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
             "--zones sets --locality, so it cannot be used with --method deploy.sh or --flag=--locality",
         ));
     }
-    let mut flags = args.flags.clone();
-    flags.extend(args.zones.map(|zones| format!("--locality=zone=z{{n%{zones}}}")));
+    Ok(())
+}
+
+/// Converts the arguments. Fails if one of them needs `--hosts netns`, and that is not given.
+fn lab_options(args: &UpArgs) -> Result<LabOptions, Failure> {
+    let login = match args.login {
+        LoginArg::Root => Login::Root,
+        LoginArg::Kaiwudb => Login::Ordinary,
+    };
+    let deploy = args.method == MethodArg::DeploySh;
     let hosts = match args.hosts {
         HostsArg::Netns => Hosts::Netns(NetnsOptions { login, deploy, ..NetnsOptions::default() }),
         HostsArg::Processes if deploy => {
@@ -94,7 +131,8 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
         }
         HostsArg::Processes => Hosts::Processes,
     };
-    let options = LabOptions {
+
+    Ok(LabOptions {
         hosts,
         nodes: args.nodes as usize,
         secure: args.secure,
@@ -104,41 +142,34 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
         speed: args.speed,
         kwbase: args.kwbase.clone(),
         ..LabOptions::new(&args.dir)
-    };
-    ui.say(format_args!("starting {} nodes in {} …", args.nodes, args.dir.display()));
-    let made = make(options, flags, &mut StopSignals::watch()?).await?;
-    let info = made.info();
-    let file = lab::cluster_file(info);
-    if ui.json() {
-        ui.print_json(&json!({
-            "schema": "kwscale.lab/v1",
-            "dir": info.dir,
-            "cluster": file,
-            "kwbase": info.kwbase,
-            "real": info.real,
-            "hosts": info.hosts.iter().map(|h| json!({"name": h.name, "address": h.address})).collect::<Vec<_>>(),
-        }))?;
-    } else {
-        ui.print(file.display());
-    }
-    let (dir, shown) = (quoted(&args.dir), quoted(&file));
-    let next = info.hosts.len() + 1;
+    })
+}
+
+/// Prints commands to try on a new lab, whose configuration is in `file`.
+fn suggest_first_commands(ui: &Ui, args: &UpArgs, file: &Path, nodes: usize) {
+    let dir = quoted(&args.dir);
+    let next = nodes + 1;
     // A single-replica cluster is never scaled in.
-    let scale_in = match args.single_replica {
-        true => String::new(),
-        false => {
-            format!("\n  kwscale plan scale-in {} -o in.json\n  kwscale apply in.json", info.hosts.len())
-        }
+    let scale_in = if args.single_replica {
+        String::new()
+    } else {
+        format!("\n  kwscale plan scale-in {nodes} -o in.json\n  kwscale apply in.json")
     };
     // `deploy.sh` issues the new node's certificates itself, so it needs the CA key from the archive.
-    let archive = if deploy && args.secure { " --certificates archive" } else { "" };
+    let archive =
+        if args.method == MethodArg::DeploySh && args.secure { " --certificates archive" } else { "" };
+
     ui.say(format_args!(
-        "{} nodes are up. Try:\n  export KWSCALE_CLUSTER={}\n  kwscale status\n  kwscale lab add --dir {dir}\n  \
-         kwscale plan scale-out n{next}{archive} -o out.json\n  kwscale apply out.json{scale_in}\n  kwscale lab down --dir {dir}",
-        info.hosts.len(),
-        shown,
+        "{} nodes are up. Try:\n  \
+         export KWSCALE_CLUSTER={}\n  \
+         kwscale status\n  \
+         kwscale lab add --dir {dir}\n  \
+         kwscale plan scale-out n{next}{archive} -o out.json\n  \
+         kwscale apply out.json{scale_in}\n  \
+         kwscale lab down --dir {dir}",
+        nodes,
+        quoted(file)
     ));
-    Ok(Exit::Done)
 }
 
 /// Starts a lab. On a signal, stops whatever has been started.
@@ -147,8 +178,10 @@ pub(super) async fn make(
     flags: Vec<String>,
     signals: &mut StopSignals,
 ) -> Result<Lab, Failure> {
-    let (dir, cancel) = (options.dir.clone(), Arc::clone(&options.cancel));
+    let dir = options.dir.clone();
+    let cancel = Arc::clone(&options.cancel);
     let mut making = std::pin::pin!(blocking(move || lab::up(options, flags)));
+
     tokio::select! {
         made = &mut making => made,
         _ = signals.next() => {
@@ -172,6 +205,7 @@ pub(crate) async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
     let certs = !args.without_certs;
     let host =
         blocking(move || if certs { lab::add(&mut lab) } else { lab::add_without_certs(&mut lab) }).await?;
+
     if ui.json() {
         ui.print_json(
             &json!({"schema": "kwscale.lab/v1", "host": {"name": host.name, "address": host.address}}),
@@ -184,13 +218,15 @@ pub(crate) async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
 }
 
 pub(crate) async fn kill(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
-    let (lab, target) = (Lab::open(dir)?, name.to_owned());
+    let lab = Lab::open(dir)?;
+    let target = name.to_owned();
     blocking(move || lab.kill(&target)).await?;
     done(ui, name, "killed")
 }
 
 pub(crate) async fn restart(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
-    let (lab, target) = (Lab::open(dir)?, name.to_owned());
+    let lab = Lab::open(dir)?;
+    let target = name.to_owned();
     blocking(move || lab.restart(&target)).await?;
     done(ui, name, "started")
 }
@@ -210,8 +246,9 @@ pub(crate) fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     for host in &info.hosts {
         hosts.push((host, lab.runs(host.name.as_str())?));
     }
+
     if ui.json() {
-        let one = |(host, runs): &(&LabHost, bool)| {
+        let host_json = |(host, runs): &(&LabHost, bool)| {
             json!({
                 "name": host.name,
                 "address": host.address,
@@ -225,10 +262,11 @@ pub(crate) fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
             "dir": info.dir,
             "cluster": lab::cluster_file(info),
             "real": info.real,
-            "hosts": hosts.iter().map(one).collect::<Vec<_>>(),
+            "hosts": hosts.iter().map(host_json).collect::<Vec<_>>(),
         }))?;
         return Ok(Exit::Done);
     }
+
     for (host, runs) in hosts {
         let runs = if runs { "runs" } else { "no node" };
         let namespace = info.net.as_ref().map(|net| format!("  {}", net.namespace(host.name.as_str())));
@@ -279,7 +317,8 @@ async fn act_on_host(
     how: &'static str,
     what: fn(&Lab, &str) -> Result<(), LabError>,
 ) -> Result<Exit, Failure> {
-    let (lab, name) = (Lab::open(&args.dir)?, args.name.clone());
+    let lab = Lab::open(&args.dir)?;
+    let name = args.name.clone();
     blocking(move || what(&lab, &name)).await?;
     done(ui, &args.name, how)
 }

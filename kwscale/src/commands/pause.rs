@@ -1,12 +1,14 @@
 //! `pause`: stops an operation so that no more data moves.
 
+use std::path::Path;
 use std::time::Duration;
 
-use kwdb_scale::Why;
+use kwdb_scale::{Cluster, Past, Why};
 use kwdb_scale_core::execute::{End, StopReason};
 
 use super::apply;
 use super::history::Record;
+use super::unfinished::Survey;
 use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
@@ -21,63 +23,85 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     cluster.check_store().await?;
     let mut record = Record::read(global, journal, &cluster).await?;
     record.survey.ask(&cluster).await;
-    let history = &record.survey.history;
-    let past = match args.journal.as_deref().and_then(operation_of) {
-        Some(id) => history.unfinished().into_iter().find(|past| past.id() == id),
-        None => match history.operations().find(|past| past.why() == Some(Why::Running)) {
-            Some(running) => Some(running),
-            None => record.survey.newest()?,
-        },
-    };
-    let Some(past) = past.cloned() else {
-        return Err(Failure::usage(format!(
-            "there is no operation to pause in {}",
-            args.journal
-                .as_ref()
-                .map_or(record.survey.journals.to_string(), |given| given.display().to_string())
-        )));
-    };
+
+    let past = find_operation_to_pause(&record.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
     must_be_pausable(plan)?;
-    if let Some(warning) = plan.regrowth().filter(|_| {
-        !record.survey.outlook(&past).marked.is_empty()
-            || plan.request.operation.takes_over()
-            || past.why() == Some(Why::Running)
-    }) {
+    if let Some(warning) = plan.regrowth()
+        && may_have_marked_nodes(&record.survey, &past)
+    {
         ui.say(format_args!("warning: {warning}"));
         if !args.yes && ui.can_ask && !ui.confirm("Pause anyway?")? {
             return Err(Failure::other("not confirmed: nothing was done"));
         }
     }
+
     if past.why() == Some(Why::Running) {
         cluster.suspend_running(&past).await?;
         ui.say(format_args!("pausing the {}", past.goal()));
-        let mut said = None;
-        // This loop needs no timeout, because every wait of the operation has a deadline.
-        while let Some(running) = cluster.progress().await? {
-            let words =
-                running.waiting_for.as_ref().map(|text| text.replace(|c: char| c.is_ascii_digit(), ""));
-            if let Some(text) = running.waiting_for.filter(|_| running.wait_reason.is_none() && said != words)
-            {
-                ui.say(format_args!("  waiting: {text}"));
-                said = words;
-            }
-            tokio::time::sleep(POLL).await;
-        }
+        wait_until_idle(ui, &cluster).await?;
     } else {
         journal_dir(&cluster, global, journal)?;
         apply::run(ui, &cluster.suspend(&past).await?, None, None).await?;
     }
+
+    // Read the journal again, to report how the pause has ended.
     let mut record = Record::read(global, journal, &cluster).await?;
     record.survey.ask(&cluster).await;
     let past = record.survey.history.get(past.id()).unwrap_or(&past);
-    match ui.json() {
-        true => ui.print_json(&record.entry(past))?,
-        false => ui.show(record.text(past)),
+    if ui.json() {
+        ui.print_json(&record.entry(past))?;
+    } else {
+        ui.show(record.text(past));
     }
+
     Ok(match &past.ledger().ended {
         Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => Exit::Done,
         Some(end) => crate::outcome::exit_of(end),
         None => Exit::Stopped,
     })
+}
+
+/// Returns the operation that `--journal` names, or else the running one, or else the newest if it is
+/// unfinished.
+fn find_operation_to_pause<'a>(survey: &'a Survey<'_>, given: Option<&Path>) -> Result<&'a Past, Failure> {
+    let history = &survey.history;
+    let found = if let Some(id) = given.and_then(operation_of) {
+        history.unfinished().into_iter().find(|past| past.id() == id)
+    } else if let Some(running) = history.operations().find(|past| past.why() == Some(Why::Running)) {
+        Some(running)
+    } else {
+        survey.newest()?
+    };
+
+    found.ok_or_else(|| {
+        let place = given.map_or(survey.journals.to_string(), |given| given.display().to_string());
+        Failure::usage(format!("there is no operation to pause in {place}"))
+    })
+}
+
+fn may_have_marked_nodes(survey: &Survey<'_>, past: &Past) -> bool {
+    !survey.outlook(past).marked.is_empty()
+        || past.ledger().plan.request.operation.takes_over()
+        || past.why() == Some(Why::Running)
+}
+
+/// Waits until no operation runs. Prints what it waits for, unless only the numbers have changed.
+async fn wait_until_idle(ui: &Ui, cluster: &Cluster) -> Result<(), Failure> {
+    let mut last_wording = None;
+
+    // This loop needs no timeout, because every wait of the operation has a deadline.
+    while let Some(running) = cluster.progress().await? {
+        if let Some(text) = running.waiting_for
+            && running.wait_reason.is_none()
+        {
+            let wording = Some(text.replace(|c: char| c.is_ascii_digit(), ""));
+            if wording != last_wording {
+                ui.say(format_args!("  waiting: {text}"));
+                last_wording = wording;
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
 }

@@ -45,8 +45,11 @@ pub(crate) async fn check(
     if options.output.is_some() {
         return Err(Failure::usage("check writes no plan: leave -o out, or use plan"));
     }
+
     let (cluster, review) = review(ui, global, options, change).await?;
-    report(ui, &review, &what_helps(global, &cluster, &review, None).await)?;
+    let suggestions = what_helps(global, &cluster, &review, None).await;
+    report(ui, &review, &suggestions)?;
+
     if review.forecast.is_some() && !ui.json() {
         let plan =
             format!("plan {} -o plan.json", change_line(&review.request.operation, review.request.options));
@@ -62,6 +65,7 @@ pub(crate) async fn plan(
     change: &ChangeCommand,
 ) -> Result<Exit, Failure> {
     let planned = make(ui, global, options, change).await;
+
     if let Some(file) = &options.output
         && !matches!(planned, Ok(Exit::Done))
         // Reading a pipe could block for ever.
@@ -81,22 +85,30 @@ async fn make(
     options: &RequestOptions,
     change: &ChangeCommand,
 ) -> Result<Exit, Failure> {
-    options.output.as_deref().map(must_have_directory).transpose()?;
+    if let Some(file) = &options.output {
+        must_have_directory(file)?;
+    }
+
     let (cluster, review) = review(ui, global, options, change).await?;
     let Some(plan) = &review.plan else {
-        report(ui, &review, &what_helps(global, &cluster, &review, options.output.as_deref()).await)?;
+        let suggestions = what_helps(global, &cluster, &review, options.output.as_deref()).await;
+        report(ui, &review, &suggestions)?;
         return Ok(Exit::Refused);
     };
+
     let json = plan.to_json().map_err(|e| Failure::other(e.to_string()))?;
     if let Some(file) = &options.output {
         write(file, &json)?;
     }
+
     if ui.json() {
         ui.print(json);
     } else {
-        let mut forecast = Vec::from_iter(
-            review.forecast.iter().flat_map(|cost| [lines(cost), screen::disks(&cost.disks)].concat()),
-        );
+        let mut forecast = Vec::new();
+        if let Some(cost) = &review.forecast {
+            forecast.extend(lines(cost));
+            forecast.extend(screen::disks(&cost.disks));
+        }
         forecast.extend(gives_way(&review));
         // With `-o`, reserve lines for the `apply` command that is printed below the plan.
         let taken = if options.output.is_some() { 4 } else { 1 };
@@ -104,19 +116,35 @@ async fn make(
             CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
         print(ui, &shown, &called(Some(cluster.label())), &forecast, taken);
     }
-    if let (Some(file), true) = (&options.output, plan.is_empty()) {
-        ui.say(format_args!("plan {}, which has no steps, written to {}", plan.id, file.display()));
-    } else if let Some(file) = &options.output {
-        if let Some(why) = barred(global, &cluster, &review.observation, plan).await {
-            ui.say(format_args!("plan {} written to {}, but cannot begin: {why}", plan.id, file.display()));
-            return Ok(Exit::Done);
-        }
-        ui.say(format_args!("plan {} written to {}; carry it out with:", plan.id, file.display()));
-        let consent = plan.consent().map(|token| format!(" --consent {token}")).unwrap_or_default();
-        let apply = format!("apply {}{consent}", quoted(file));
-        ui.say(format_args!("  {}", command(global, apply)));
+
+    if let Some(file) = &options.output {
+        say_how_to_apply(ui, global, &cluster, &review.observation, plan, file).await;
     }
     Ok(Exit::Done)
+}
+
+/// Says that a plan was written to `file`, and gives the `apply` command if the plan can begin.
+async fn say_how_to_apply(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    observation: &Observation,
+    plan: &Plan,
+    file: &Path,
+) {
+    if plan.is_empty() {
+        ui.say(format_args!("plan {}, which has no steps, written to {}", plan.id, file.display()));
+        return;
+    }
+    if let Some(why) = barred(global, cluster, observation, plan).await {
+        ui.say(format_args!("plan {} written to {}, but cannot begin: {why}", plan.id, file.display()));
+        return;
+    }
+
+    ui.say(format_args!("plan {} written to {}; carry it out with:", plan.id, file.display()));
+    let consent = plan.consent().map(|token| format!(" --consent {token}")).unwrap_or_default();
+    let apply = format!("apply {}{consent}", quoted(file));
+    ui.say(format_args!("  {}", command(global, apply)));
 }
 
 /// Describes each unfinished operation that is ended before dead nodes are removed.
@@ -143,8 +171,13 @@ async fn barred(
 ) -> Option<String> {
     let mut record = Record::read(global, None, cluster).await.ok()?;
     record.survey.see(observation);
+
     // `may_start` briefly takes the operation lock, so call it only if there are settings to restore.
-    record.survey.newest().ok()?.filter(|past| !past.ledger().restorable().is_empty())?;
+    let unfinished = record.survey.newest().ok().flatten()?;
+    if unfinished.ledger().restorable().is_empty() {
+        return None;
+    }
+
     let order = plan.clone().approve(plan.consent().unwrap_or_default());
     let Err(Error::Unfinished { id, settings }) = cluster.may_start(&order).await else { return None };
     Some(record.survey.left_settings(&id, &settings))
@@ -175,7 +208,7 @@ pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
 
 /// Prints a plan, and leaves room on the terminal for `taken` more lines.
 fn print(ui: &Ui, plan: &CorePlan, cluster: &str, forecast: &[String], taken: usize) {
-    let page = ui.page().filter(|_| !ui.verbose);
+    let page = ui.size_to_fit();
     ui.show(with_room(page, taken, |evidence| screen::plan(plan, cluster, forecast, ui.verbose, evidence)));
 }
 
@@ -190,6 +223,7 @@ pub(crate) async fn confirmed(ui: &Ui, cluster: &Cluster, plan: &Plan, file: &Pa
     if let Ok(review) = cluster.review(change_of(plan)).await {
         forecast.extend(review.forecast.iter().flat_map(lines));
     }
+
     let called = called(Some(cluster.label()));
     let (text, question) = screen::question(plan, file, &called, &forecast, ui.verbose, ui.talk_page());
     ui.say(text.trim_end());
@@ -206,6 +240,7 @@ pub(crate) fn read_plan(file: &Path) -> Result<Plan, Failure> {
     let text = read_text(file).map_err(|e| {
         Failure::usage(format!("{} cannot be read: {e}; make a plan with plan -o", file.display()))
     })?;
+
     Plan::from_json(&text).map_err(|e| {
         let what = match e {
             PlanError::Read(ReadError::Shape { reason, .. }) => format!("this is not a plan: {reason}"),
@@ -229,32 +264,36 @@ async fn review(
     let cluster = open(global).await?;
     let change = Change::from(options.goal(change)).options(options.options());
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
+
     if cluster.check_store().await.is_ok()
         && let Ok(Some(snapshot)) = cluster.progress().await
     {
         let watch = command(global, "watch");
         ui.say(format_args!("another operation is running: {}; follow it with {watch}", running(&snapshot)));
     }
+
     let waiting = report_waiting(ui);
     let review = cluster.review(ReviewRequest::new(change).patience(patience).on_wait(waiting)).await?;
-    let Review { request, assessment, .. } = &review;
-    let after_install = std::env::args_os().skip_while(|word| word != "--install").nth(1);
-    let is_model = |host: &&HostName| {
-        after_install.as_ref().is_some_and(|word| word == host.as_str())
-            && !assessment.change.add.contains(host)
-    };
-    if let Some(host) = request
-        .operation
-        .joining()
-        .iter()
-        .find(is_model)
-        .filter(|_| !assessment.change.add.is_empty() && !assessment.refused())
-    {
+
+    if let Some(host) = install_model_parsed_as_host(&review) {
         return Err(Failure::usage(format!(
-            "--install {host} names {host} as a host to add, but it is a member; to copy it, write --install={host}"
+            "--install {host} names {host} as a host to add, but it is a member; to copy it, write \
+             --install={host}"
         )));
     }
     Ok((cluster, review))
+}
+
+/// Detects `--install n1` in place of `--install=n1`, which makes the member `n1` a host to add.
+fn install_model_parsed_as_host(review: &Review) -> Option<&HostName> {
+    let new_hosts = &review.assessment.change.add;
+    if new_hosts.is_empty() || review.assessment.refused() {
+        return None;
+    }
+
+    let after_install = std::env::args_os().skip_while(|word| word != "--install").nth(1)?;
+    let named_hosts = review.request.operation.joining();
+    named_hosts.iter().find(|host| after_install == host.as_str() && !new_hosts.contains(host))
 }
 
 /// Returns a function that prints the reasons for a wait whenever they change.
@@ -278,38 +317,47 @@ async fn what_helps(
     output: Option<&Path>,
 ) -> Vec<String> {
     let Review { request, observation, assessment, .. } = review;
-    if let (None, Some(first)) = (&review.plan, &review.first) {
+    if review.plan.is_none()
+        && let Some(first) = &review.first
+    {
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.see(observation);
         return record.survey.history.get(id).map(|past| record.actions(past).commands()).unwrap_or_default();
     }
+
     commands(global, cluster, observation, request, assessment, output).await
 }
 
 /// Prints the findings of the checks.
 fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
     let Review { request, observation, assessment, .. } = review;
-    let (change, findings, forecast) = (&assessment.change, review.findings(), review.forecast.as_ref());
+    let change = &assessment.change;
+    let findings = review.findings();
+    let forecast = review.forecast.as_ref();
     let refused = review.plan.is_none();
     if ui.json() {
         let schema = "kwscale.check/v1";
         return ui.print_json(&Report { schema, refused, change, findings, commands, forecast });
     }
+
     let names = Names::of(observation, &request.inventory);
     // A request that names invalid nodes or hosts has no change to summarize.
     let title = match change.kind {
         OperationKind::Nothing if refused => "the request names no possible change".to_owned(),
         _ => change.summary(|id| names.of_node(*id)),
     };
+
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
-    let page = ui.page();
-    let names = if page.is_some() { names } else { Names::default() };
+    let names = if ui.page().is_some() { names } else { Names::default() };
     let forecast = &forecast.map(lines).unwrap_or_default();
-    let (title, findings, verbose) = (&title, &with_options(findings, assessment), ui.verbose);
-    let room = page.filter(|_| !verbose);
-    let checked = Checked { title, findings, commands, forecast, names: &names, verbose, room };
+    let findings = &with_options(findings, assessment);
+    let room = ui.size_to_fit();
+    let checked =
+        Checked { title: &title, findings, commands, forecast, names: &names, verbose: ui.verbose, room };
+
     // After a forecast, reserve lines for the `plan` command that `check` prints.
-    ui.show(with_room(room, if forecast.is_empty() { 1 } else { 4 }, |evidence| checked.text(evidence)));
+    let reserved = if forecast.is_empty() { 1 } else { 4 };
+    ui.show(with_room(room, reserved, |evidence| checked.text(evidence)));
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kwdb_scale::{Change, Cluster, Past};
+use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::request::{Inventory, NodeRef};
@@ -22,6 +23,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     if let Err(e) = journal_dir(&cluster, global, args.journal.as_deref()) {
         ui.say(format_args!("warning: {e}; recommissioning without the lock"));
     }
+
     let observation = cluster.observe().await?;
     let inventory = cluster.inventory();
     let mut named: BTreeSet<NodeId> = BTreeSet::new();
@@ -30,81 +32,124 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         can_come_back(global, &cluster, &observation, node).await?;
         named.insert(node.id);
     }
-    let is_marked =
-        |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.decommissioning == Fact::Known(true));
-    let (mut ids, clear): (BTreeSet<NodeId>, BTreeSet<NodeId>) = named.iter().copied().partition(is_marked);
-    let mut recommissioned = ids.clone();
-    for id in &clear {
+
+    let (marked, unmarked): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+        named.iter().copied().partition(|id| is_marked(&observation, id) == Some(true));
+    for id in &unmarked {
         ui.say(format_args!("node {} is not marked: nothing to do for it", id.0));
     }
+
     // Undo the operation that marked the nodes, so that its journal ends and it cannot be resumed.
     let mut undone = Vec::new();
-    if let Some(past) = marked_by(ui, &cluster, &named).await {
-        let ledger = past.ledger();
-        // The operation's nodes: those it marked or, if it stopped before that, those it planned to remove.
-        // Removed nodes need not be named.
-        let is_there = |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.class != NodeClass::Removed);
-        let mut ours = ledger.marked.clone();
-        if ours.is_empty() && !ledger.restorable().is_empty() {
-            ours.extend(ledger.plan.leaving.iter().map(|l| l.node));
-        }
-        ours.retain(is_there);
-        if !ours.is_empty() && ours.is_subset(&named) {
-            // An undo does not clear a mark that the operation took over, so clear it here.
-            let adopted = Vec::from_iter(
-                ids.iter().copied().filter(|id| ledger.plan.adopts(*id) && !ledger.stopped.contains(id)),
-            );
-            if !adopted.is_empty() {
-                cluster.recommission(&adopted).await?;
-            }
+    let mut left_to_clear = marked.clone();
+    let operation = marked_by(&cluster, &named).await.unwrap_or_else(|e| {
+        ui.say(format_args!("warning: the journals cannot be read, so no operation is undone: {e}"));
+        None
+    });
+    if let Some(past) = operation {
+        let its_nodes = nodes_of_operation(past.ledger(), &observation);
+        if !its_nodes.is_empty() && its_nodes.is_subset(&named) {
+            clear_adopted_marks(&cluster, past.ledger(), &marked).await?;
             undone = apply::undo(ui, global, &cluster, &past, args.journal.as_deref()).await?;
-            ids.retain(|id| !ours.contains(id));
-        } else if !ours.is_disjoint(&named) {
-            let others: Vec<NodeId> = ours.difference(&named).copied().collect();
+            left_to_clear.retain(|id| !its_nodes.contains(id));
+        } else if !its_nodes.is_disjoint(&named) {
+            let others: Vec<NodeId> = its_nodes.difference(&named).copied().collect();
             ui.say(format_args!(
-                "warning: the operation that marked it also marked node {}, so that operation is not undone, and cannot continue; name \
-                 all its nodes here, or undo it with {}",
+                "warning: the operation that marked it also marked node {}, so that operation is not \
+                 undone, and cannot continue; name all its nodes here, or undo it with {}",
                 crate::report::ids(&others),
                 command_in(global, args.journal.as_deref(), "resume --undo")
             ));
         }
     }
-    if !ids.is_empty() {
-        cluster.recommission(&ids.iter().copied().collect::<Vec<_>>()).await?;
+    if !left_to_clear.is_empty() {
+        cluster.recommission(&Vec::from_iter(left_to_clear)).await?;
     }
+
     // An undo does not recommission nodes that were already told to stop. Find out which those are.
-    let mut going = BTreeSet::new();
-    if !undone.is_empty() {
+    let (recommissioned, leaving) = if undone.is_empty() {
+        (marked, BTreeSet::new())
+    } else {
         let after = cluster.observe().await?;
-        let is_back =
-            |id: &NodeId| after.nodes.get(id).is_some_and(|n| n.decommissioning == Fact::Known(false));
-        (recommissioned, going) = recommissioned.into_iter().partition(is_back);
-    }
-    for id in &going {
+        marked.into_iter().partition(|id| is_marked(&after, id) == Some(false))
+    };
+
+    for id in &leaving {
         ui.say(format_args!("node {} was already told to stop, so it stays marked and leaves", id.0));
     }
-    let drained = |id: &&NodeId| observation.nodes.get(*id).is_some_and(|n| n.draining == Fact::Known(true));
-    for id in recommissioned.iter().filter(drained) {
-        ui.say(format_args!(
-            "warning: node {} is drained: it refuses clients, and no other node may leave, until it is restarted with its existing store",
-            id.0
-        ));
+    warn_of_drained_nodes(ui, &observation, &recommissioned);
+    print_result(ui, &recommissioned, &unmarked, &leaving, &undone)?;
+    Ok(if leaving.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Returns whether a node is marked as decommissioning, if that is known.
+fn is_marked(observation: &Observation, id: &NodeId) -> Option<bool> {
+    observation.nodes.get(id)?.decommissioning.known().copied()
+}
+
+/// Returns the nodes that an operation marked or, if it has only changed settings so far, those it planned
+/// to remove. Removed nodes are left out, because the user need not name them.
+fn nodes_of_operation(ledger: &Ledger, observation: &Observation) -> BTreeSet<NodeId> {
+    let mut nodes = ledger.marked.clone();
+    if nodes.is_empty() && !ledger.restorable().is_empty() {
+        nodes.extend(ledger.plan.leaving.iter().map(|leaving| leaving.node));
     }
+    nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed));
+    nodes
+}
+
+/// Clears the marks that an operation took over, which its undo does not do.
+async fn clear_adopted_marks(
+    cluster: &Cluster,
+    ledger: &Ledger,
+    marked: &BTreeSet<NodeId>,
+) -> Result<(), Failure> {
+    let adopted: Vec<NodeId> =
+        marked.iter().copied().filter(|id| ledger.plan.adopts(*id) && !ledger.stopped.contains(id)).collect();
+    if !adopted.is_empty() {
+        cluster.recommission(&adopted).await?;
+    }
+    Ok(())
+}
+
+fn warn_of_drained_nodes(ui: &Ui, observation: &Observation, nodes: &BTreeSet<NodeId>) {
+    for id in nodes {
+        if observation.nodes.get(id).is_some_and(|node| node.draining == Fact::Known(true)) {
+            ui.say(format_args!(
+                "warning: node {} is drained: it refuses clients, and no other node may leave, until it \
+                 is restarted with its existing store",
+                id.0
+            ));
+        }
+    }
+}
+
+fn print_result(
+    ui: &Ui,
+    recommissioned: &BTreeSet<NodeId>,
+    unmarked: &BTreeSet<NodeId>,
+    leaving: &BTreeSet<NodeId>,
+    undone: &[String],
+) -> Result<(), Failure> {
     let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|n| n.0).collect::<Vec<_>>();
     if ui.json() {
-        ui.print_json(&serde_json::json!({
+        return ui.print_json(&serde_json::json!({
             "schema": "kwscale.recommission/v1",
-            "recommissioned": list(&recommissioned),
-            "not_marked": list(&clear),
-            "going": list(&going),
+            "recommissioned": list(recommissioned),
+            "not_marked": list(unmarked),
+            "going": list(leaving),
             "undone": undone,
-        }))?;
-    } else {
-        let [talk, result] = texts(&undone, &Vec::from_iter(recommissioned));
-        talk.inspect(|text| ui.say(text));
-        result.inspect(|text| ui.print(text));
+        }));
     }
-    Ok(if going.is_empty() { Exit::Done } else { Exit::Failed })
+
+    let [message, result] = texts(undone, &Vec::from_iter(recommissioned.iter().copied()));
+    if let Some(message) = message {
+        ui.say(message);
+    }
+    if let Some(result) = result {
+        ui.print(result);
+    }
+    Ok(())
 }
 
 /// Returns the message about the undo and the list of recommissioned nodes, each if there is one.
@@ -128,8 +173,8 @@ async fn can_come_back(
     match (node.class, &node.decommissioning) {
         (NodeClass::Removed, _) => {
             let mut why = format!(
-                "{} is removed: it holds nothing and its process is gone; without its mark it would count as a \
-                 dead member; cure: let its host join as a new node",
+                "{} is removed: it holds nothing and its process is gone; without its mark it would \
+                 count as a dead member; cure: let its host join as a new node",
                 node.id
             );
             if let Some(host) = HostMap::new(observation, &cluster.inventory()).host_of(node).cloned()
@@ -147,25 +192,19 @@ async fn can_come_back(
     }
 }
 
-/// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if that is unfinished.
-async fn marked_by(ui: &Ui, cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Option<Past> {
-    let found = match cluster.history().await {
-        Ok(history) => match history.newest_unfinished() {
-            Ok(newest) => {
-                let is_ours = |past: &&Past| {
-                    let marked = &past.ledger().marked;
-                    !marked.is_empty()
-                        && marked.is_subset(nodes)
-                        && history.undo_overlaps(past).is_ok_and(|newer| newer.is_empty())
-                };
-                return history.unfinished().into_iter().find(is_ours).or(newest).cloned();
-            }
-            Err(damaged) => unfinished::damage(damaged),
-        },
-        Err(e) => Failure::from(e),
-    };
-    ui.say(format_args!("warning: the journals cannot be read, so no operation is undone: {found}"));
-    None
+/// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if
+/// that is unfinished.
+async fn marked_by(cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Result<Option<Past>, Failure> {
+    let history = cluster.history().await?;
+    let newest = history.newest_unfinished().map_err(unfinished::damage)?;
+
+    let undoable = history.unfinished().into_iter().find(|past| {
+        let marked = &past.ledger().marked;
+        !marked.is_empty()
+            && marked.is_subset(nodes)
+            && history.undo_overlaps(past).is_ok_and(|newer| newer.is_empty())
+    });
+    Ok(undoable.or(newest).cloned())
 }
 
 fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> Result<&'a Node, Failure> {
@@ -175,6 +214,7 @@ fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> 
             node_on(observation, inventory, &host).map_err(|why| Failure::new(Exit::Refused, why))?
         }
     };
+
     observation.nodes.get(&id).ok_or_else(|| {
         let known = crate::report::ids(&Vec::from_iter(observation.nodes.keys().copied()));
         Failure::new(Exit::Refused, format!("no {id} is in the cluster's liveness table; it has {known}"))

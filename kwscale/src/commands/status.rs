@@ -7,12 +7,12 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kwdb_scale::{Cluster, Status};
 use kwdb_scale_core::kwbase::parse::StatusRow;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use serde::Serialize;
-
-use kwdb_scale::Cluster;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::history::{Record, running};
 use super::unwatched;
@@ -37,10 +37,14 @@ pub(crate) async fn status(
             Record::empty(global, &cluster)
         }
     };
+
     // Print the running operation first: it is known even if the cluster is slow or unreachable.
-    if let Some(snapshot) = record.running.as_ref().filter(|_| !ui.json()) {
+    if let Some(snapshot) = &record.running
+        && !ui.json()
+    {
         ui.show(format_args!("{}\n\n", running(snapshot)));
     }
+
     let observation = match cluster.observe().await {
         Ok(observation) => observation,
         Err(e) => {
@@ -54,24 +58,17 @@ pub(crate) async fn status(
             return Err(e.into());
         }
     };
+
     record.survey.see(&observation);
     let status = cluster.status_of(&observation).await;
-    let said = if deploy { Some(scripts(&cluster).await) } else { None };
-    let unfinished = record.survey.history.unfinished();
+    let deploy_statuses = if deploy { Some(scripts(&cluster).await) } else { None };
     if ui.json() {
-        let mut shown = json!(status);
-        if let Some(fields) = shown.as_object_mut() {
-            // Add what the library's status lacks: the journal paths, and the commands that continue
-            // operations.
-            fields.insert("last".to_owned(), json!(record.last().map(|past| record.entry(past))));
-            let entries = Vec::from_iter(unfinished.iter().map(|past| record.entry(past)));
-            fields.insert("unfinished".to_owned(), json!(entries));
-            fields.extend(said.map(|said| ("deploy".to_owned(), json!(said))));
-        }
-        ui.print_json(&shown)?;
+        ui.print_json(&status_json(&status, &record, deploy_statuses))?;
         return Ok(Exit::Done);
     }
+
     let holder = cluster.ports().lock.holder().await.ok().flatten();
+    let is_locked = holder.is_some();
     match (&record.running, &holder) {
         (Some(_), _) => {}
         // The lock is held without progress data: the operation has just begun, or an older version runs it.
@@ -81,34 +78,93 @@ pub(crate) async fn status(
     if let Some(store) = &status.store {
         ui.show(format_args!("shared store: {store}\n"));
     }
-    ui.print(Report(&status).text(global, holder.is_some(), ui.verbose));
+    ui.print(Report(&status).text(global, is_locked, ui.verbose));
     for finding in &status.findings {
         ui.say(finding);
     }
-    let leaving =
-        observation.of_class(NodeClass::Leaving).filter(|node| !node.is_drained()).map(|node| node.id);
-    let is_known =
-        |id: &NodeId| record.last().iter().chain(&unfinished).any(|past| past.ledger().marked.contains(id));
-    let unexplained: Vec<NodeId> = leaving.filter(|id| !is_known(id)).collect();
-    let advice =
-        |nodes| unwatched::advice(global, journal, nodes, unwatched::way(&record.survey, &status, nodes));
-    if let ([first, ..], None, None) = (unexplained.as_slice(), &holder, &status.unwatched) {
+
+    warn_of_unguarded_decommission(ui, journal, &record, &observation, &status, is_locked);
+    let already_printed = if record.running.is_none() && !is_locked { record.last() } else { None };
+    record.survey.warn_but(ui, already_printed);
+
+    if let Some(statuses) = &deploy_statuses {
+        print_deploy_statuses(ui, statuses);
+    }
+    Ok(Exit::Done)
+}
+
+/// Returns the library's status with what it lacks: the journal paths, and the commands that continue
+/// operations.
+fn status_json(
+    status: &Status,
+    record: &Record<'_>,
+    deploy_statuses: Option<BTreeMap<HostName, DeployStatus>>,
+) -> Value {
+    let mut object = json!(status);
+    let Some(fields) = object.as_object_mut() else { return object };
+
+    let last = record.last().map(|past| record.entry(past));
+    let unfinished: Vec<_> =
+        record.survey.history.unfinished().iter().map(|past| record.entry(past)).collect();
+    fields.insert("last".to_owned(), json!(last));
+    fields.insert("unfinished".to_owned(), json!(unfinished));
+    if let Some(statuses) = deploy_statuses {
+        fields.insert("deploy".to_owned(), json!(statuses));
+    }
+    object
+}
+
+/// Warns about a decommission that no operation guards, or that no recorded operation began.
+fn warn_of_unguarded_decommission(
+    ui: &Ui,
+    journal: Option<&Path>,
+    record: &Record<'_>,
+    observation: &Observation,
+    status: &Status,
+    is_locked: bool,
+) {
+    let advice = |nodes: &[NodeId]| {
+        let way = unwatched::way(&record.survey, status, nodes);
+        unwatched::advice(record.survey.global, journal, nodes, way)
+    };
+
+    if let Some(found) = &status.unwatched {
+        ui.say(unwatched::warning(&found.nodes, found.ranges) + &advice(&found.nodes));
+        return;
+    }
+
+    let unexplained = nodes_leaving_without_record(record, observation);
+    if let Some(first) = unexplained.first()
+        && !is_locked
+    {
         ui.say(format_args!(
             "{first} is being decommissioned, but not by an operation recorded here{}",
             advice(&unexplained)
         ));
     }
-    if let Some(found) = &status.unwatched {
-        ui.say(unwatched::warning(&found.nodes, found.ranges) + &advice(&found.nodes));
+}
+
+/// Returns the leaving nodes, except drained ones, that neither the last operation nor an unfinished one
+/// has marked.
+fn nodes_leaving_without_record(record: &Record<'_>, observation: &Observation) -> Vec<NodeId> {
+    let mut operations = record.survey.history.unfinished();
+    operations.extend(record.last());
+
+    observation
+        .of_class(NodeClass::Leaving)
+        .filter(|node| !node.is_drained())
+        .map(|node| node.id)
+        .filter(|id| !operations.iter().any(|past| past.ledger().marked.contains(id)))
+        .collect()
+}
+
+fn print_deploy_statuses(ui: &Ui, statuses: &BTreeMap<HostName, DeployStatus>) {
+    for (host, status) in statuses {
+        ui.print(format_args!("\n{host} according to its deploy.sh (for information only)\n{status}"));
     }
-    record.survey.warn_but(ui, record.last().filter(|_| record.running.is_none() && holder.is_none()));
-    for (host, said) in said.iter().flatten() {
-        ui.print(format_args!("\n{host} according to its deploy.sh (for information only)\n{said}"));
-    }
-    if said.is_some_and(|said| said.is_empty()) {
+    if statuses.is_empty() {
         ui.say("kwscale: no configured host has method = \"deploy.sh\"");
     }
-    Ok(Exit::Done)
 }
 
 /// Lists the unfinished operations in the journal directory, for when the shared store is down.
@@ -145,6 +201,7 @@ enum DeployStatus {
 async fn scripts(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
     let Some((script, hosts)) = cluster.deploy_script() else { return BTreeMap::new() };
     let hosts = hosts.iter().map(|host| host.name.clone());
+
     let ask = |host: HostName| async move {
         let said = match script.show(&host).await {
             Err(e) => DeployStatus::Unknown(e.chain()),
@@ -171,14 +228,17 @@ impl fmt::Display for DeployStatus {
                 (running, decommission_progress, cluster_status, kw_status)
             }
         };
-        let running = running.map_or("does not say whether KWDB runs", |runs| match runs {
-            true => "KWDB runs",
-            false => "KWDB does not run",
-        });
+
+        let running = match running {
+            Some(true) => "KWDB runs",
+            Some(false) => "KWDB does not run",
+            None => "does not say whether KWDB runs",
+        };
         let listed = |nodes: &[NodeId]| match nodes {
             [] => "nothing".to_owned(),
             nodes => format!("nodes {}", ids(nodes)),
         };
+
         writeln!(f, "  status                 {running}")?;
         writeln!(f, "  cluster --status       lists {}", listed(cluster))?;
         writeln!(f, "  kw-status              lists {}", listed(kw))?;
@@ -188,30 +248,34 @@ impl fmt::Display for DeployStatus {
 }
 
 pub(crate) async fn observe(ui: &Ui, global: &Global, output: Option<&Path>) -> Result<Exit, Failure> {
-    output.map(must_have_directory).transpose()?;
+    if let Some(file) = output {
+        must_have_directory(file)?;
+    }
+
     let cluster = open(global).await?;
     let observation = cluster.observe().await?;
-    match output {
-        None => ui.print_json(&observation)?,
-        Some(file) => {
-            let mut text = serde_json::to_string_pretty(&observation)
-                .map_err(|e| Failure::other(format!("the observation cannot be written as JSON: {e}")))?;
-            text.push('\n');
-            write(file, &text)?;
-            if ui.json() {
-                ui.print_json(&serde_json::json!({
-                    "schema": "kwscale.observe/v1",
-                    "output": file.display().to_string(),
-                    "nodes": observation.nodes.len(),
-                }))?;
-            } else {
-                ui.say(format_args!(
-                    "observation of {} nodes written to {}",
-                    observation.nodes.len(),
-                    file.display()
-                ));
-            }
-        }
+    let Some(file) = output else {
+        ui.print_json(&observation)?;
+        return Ok(Exit::Done);
+    };
+
+    let mut text = serde_json::to_string_pretty(&observation)
+        .map_err(|e| Failure::other(format!("the observation cannot be written as JSON: {e}")))?;
+    text.push('\n');
+    write(file, &text)?;
+
+    if ui.json() {
+        ui.print_json(&serde_json::json!({
+            "schema": "kwscale.observe/v1",
+            "output": file.display().to_string(),
+            "nodes": observation.nodes.len(),
+        }))?;
+    } else {
+        ui.say(format_args!(
+            "observation of {} nodes written to {}",
+            observation.nodes.len(),
+            file.display()
+        ));
     }
     Ok(Exit::Done)
 }
@@ -234,22 +298,17 @@ pub(crate) fn must_have_directory(file: &Path) -> Result<&Path, Failure> {
 
 /// Replaces a file atomically, following symbolic links. Devices and pipes are written directly.
 pub(crate) fn write(file: &Path, text: &str) -> Result<(), Failure> {
-    let fail = |e: std::io::Error| {
-        // Use only the OS error, because the full message may name the temporary file.
-        let bare = e.raw_os_error().or_else(|| e.get_ref()?.downcast_ref::<std::io::Error>()?.raw_os_error());
-        let why = bare
-            .map_or_else(|| e.kind().to_string(), |code| std::io::Error::from_raw_os_error(code).to_string());
-        Failure::usage(format!("{} cannot be written: {why}", file.display()))
-    };
+    let fail = |error| write_failure(file, &error);
+
     let target = match std::fs::canonicalize(file) {
         Ok(target) => target,
         Err(e) if file.is_symlink() => return Err(fail(e)),
         Err(_) => file.to_owned(),
     };
-    match std::fs::metadata(&target) {
-        Ok(found) if !found.is_file() => return std::fs::write(&target, text).map_err(fail),
-        _ => {}
+    if std::fs::metadata(&target).is_ok_and(|found| !found.is_file()) {
+        return std::fs::write(&target, text).map_err(fail);
     }
+
     let dir = must_have_directory(&target)?;
     // The temporary file is deleted on drop if a later call fails.
     let mut part = tempfile::NamedTempFile::new_in(dir).map_err(fail)?;
@@ -260,6 +319,17 @@ pub(crate) fn write(file: &Path, text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+fn write_failure(file: &Path, error: &std::io::Error) -> Failure {
+    // Use only the OS error, because the full message may name the temporary file.
+    let code =
+        error.raw_os_error().or_else(|| error.get_ref()?.downcast_ref::<std::io::Error>()?.raw_os_error());
+    let why = match code {
+        Some(code) => std::io::Error::from_raw_os_error(code).to_string(),
+        None => error.kind().to_string(),
+    };
+    Failure::usage(format!("{} cannot be written: {why}", file.display()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -267,7 +337,8 @@ mod tests {
     #[test]
     fn write_replaces_files_but_keeps_symlinks_and_devices() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("plan.json"), dir.path().join("link"));
+        let file = dir.path().join("plan.json");
+        let link = dir.path().join("link");
         write(&file, "one").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
         write(&link, "two").unwrap();

@@ -33,6 +33,7 @@ fn describe(past: &Past) -> String {
         _ if done < plan.steps.len() => format!("current step: {}", plan.describe(done)),
         _ => "only its end is not recorded".to_owned(),
     };
+
     format!(
         "{} of plan {}, begun {}, has not ended: {done} of {} steps done, {stands}",
         plan.kind(),
@@ -102,9 +103,11 @@ impl<'a> Survey<'a> {
         self.history.outlook(of, self.observation.as_ref())
     }
 
-    /// Returns why an operation must not be undone, with the commands that undo the newer ones first, if there are such commands.
+    /// Returns why an operation must not be undone, with the commands that undo the newer ones first, if
+    /// there are such commands.
     pub(crate) fn bars_undo(&self, of: &Past) -> Option<String> {
-        let (mut reasons, mut cures) = (Vec::new(), Vec::new());
+        let mut reasons = Vec::new();
+        let mut cures = Vec::new();
         for obstacle in self.outlook(of).obstacles {
             let overlap = match obstacle {
                 Obstacle::Overlap(overlap) => overlap,
@@ -113,7 +116,9 @@ impl<'a> Survey<'a> {
                 }
                 _ => continue,
             };
-            let (path, plan) = (self.path(&overlap.by), &overlap.by.ledger().plan);
+
+            let path = self.path(&overlap.by);
+            let plan = &overlap.by.ledger().plan;
             let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
             reasons.push(format!(
                 "the {} of plan {} has changed {} since, and an undo would revert that ({})",
@@ -122,10 +127,15 @@ impl<'a> Survey<'a> {
                 changed.join(", "),
                 path.display()
             ));
+
             // A finished operation cannot be undone.
             cures.push(overlap.by.why().map(|_| command_in(self.global, Some(&path), "resume --undo")));
         }
-        let why = (!reasons.is_empty()).then(|| reasons.join("; "))?;
+
+        if reasons.is_empty() {
+            return None;
+        }
+        let why = reasons.join("; ");
         Some(match cures.into_iter().collect::<Option<Vec<String>>>() {
             Some(cures) => {
                 format!("{why}; undo the newer one first, with {}", cures.join("\n  and then with "))
@@ -154,10 +164,17 @@ impl<'a> Survey<'a> {
     /// Returns the possible actions on new, indented lines. A first line says if resuming is impossible or
     /// would continue an undo.
     pub(crate) fn lines(&self, of: &Past, journal: Option<&Path>) -> String {
-        let undoing = (of.ledger().cancel == Some(Cancel::Undo))
-            .then(|| "it is being undone; resuming continues the undo".to_owned());
-        undoing.or_else(|| self.bars_resume(of)).map(|line| format!("\n  {line}")).unwrap_or_default()
-            + &self.actions(of, journal).lines()
+        let note = if of.ledger().cancel == Some(Cancel::Undo) {
+            Some("it is being undone; resuming continues the undo".to_owned())
+        } else {
+            self.bars_resume(of)
+        };
+
+        let actions = self.actions(of, journal).lines();
+        match note {
+            Some(note) => format!("\n  {note}{actions}"),
+            None => actions,
+        }
     }
 
     /// Like [`lines`](Self::lines), but names the journal, and adds why the operation cannot be undone.
@@ -182,14 +199,21 @@ impl<'a> Survey<'a> {
     }
 
     fn texts_but(&self, told: Option<&Past>) -> Vec<String> {
-        let text = |past: &&Past| {
+        let mut texts = Vec::new();
+        for past in self.history.unfinished() {
+            let is_reported = told.is_some_and(|told| told.id() == past.id());
+            if past.why() == Some(Why::Running) || is_reported {
+                continue;
+            }
+
             let actions = self.explain(past);
-            format!("{}\n  its journal is {}{actions}", describe(past), self.path(past).display())
-        };
-        let is_new = |past: &&&Past| {
-            past.why() != Some(Why::Running) && told.is_none_or(|told| told.id() != past.id())
-        };
-        self.history.unfinished().iter().filter(is_new).map(text).collect()
+            texts.push(format!(
+                "{}\n  its journal is {}{actions}",
+                describe(past),
+                self.path(past).display()
+            ));
+        }
+        texts
     }
 
     /// Warns about unfinished operations before another one begins.
@@ -211,6 +235,7 @@ impl<'a> Survey<'a> {
     /// reported.
     pub(crate) fn warn_but(&self, ui: &Ui, told: Option<&Past>) {
         self.warn_of_damage(ui);
+
         let silence = if self.journals.is_store() {
             ""
         } else {

@@ -8,13 +8,14 @@ use crate::ui::Ui;
 use crate::when::clock;
 
 pub(super) fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
-    match plan.gone().is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Exit::Refused,
-            "the removal of dead nodes (--gone) cannot be paused, because a repair must not wait; let it finish",
-        )),
+    if plan.gone().is_empty() {
+        return Ok(());
     }
+    Err(Failure::new(
+        Exit::Refused,
+        "the removal of dead nodes (--gone) cannot be paused, because a repair must not wait; let it \
+         finish",
+    ))
 }
 
 /// Checks that the plan can be paused, and prints when `--until` will pause it.
@@ -22,6 +23,7 @@ pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failur
     let Some(until) = args.until else { return Ok(()) };
     must_be_pausable(plan)
         .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
+
     let regrowth = plan.regrowth().map(|warning| format!("; {warning}")).unwrap_or_default();
     ui.say(format_args!("pauses at {} unless it is done by then{regrowth}", clock(until)));
     Ok(())

@@ -25,6 +25,7 @@ pub(crate) enum Way {
 pub(crate) fn way(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> Way {
     let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
     let newest = survey.newest().ok().flatten().filter(resumes);
+
     if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
         Way::Resume
     } else if status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some()) {
@@ -38,8 +39,8 @@ pub(crate) fn way(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> Way
 
 pub(crate) fn warning(nodes: &[NodeId], ranges: usize) -> String {
     format!(
-        "warning: no operation is guarding the decommission of node {}: {ranges} ranges still have more replicas than they will need. If a \
-         member goes down now, KWDB removes live replicas",
+        "warning: no operation is guarding the decommission of node {}: {ranges} ranges still have more \
+         replicas than they will need. If a member goes down now, KWDB removes live replicas",
         ids(nodes)
     )
 }
@@ -50,7 +51,11 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
     let finish = match way {
         Way::Resume => format!("continue with {}", command_in(global, journal, "resume")),
         Way::TakeOver => format!("if no other machine is working on it, see how to finish it with {check}"),
-        Way::Gone => return "\n  it is down: restart it with its existing store, or remove it with --gone if its machine is lost".to_owned(),
+        Way::Gone => {
+            return "\n  it is down: restart it with its existing store, or remove it with --gone if its \
+                    machine is lost"
+                .to_owned();
+        }
         Way::None => "continue where it was started".to_owned(),
     };
     format!("\n  {finish}\n  or recommission with {}", command_in(global, journal, recommission(nodes)))

@@ -1,6 +1,6 @@
 //! `watch`: follows the running operation until it ends. `apply` also uses this module to show events.
 
-use kwdb_scale::{Event, Events, Snapshot};
+use kwdb_scale::{Cluster, Event, Events, Snapshot};
 use kwdb_scale_core::execute::Progress;
 use serde_json::json;
 
@@ -40,52 +40,44 @@ pub(crate) fn last_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>) {
 pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
     cluster.check_store().await?;
-    // Both streams have all events from the start. One is displayed, and the other yields the result.
-    let (shown, heard) = (cluster.follow().await?, cluster.follow().await?);
-    let mut last = None;
-    if let (Some(shown), Some(heard)) = (shown, heard) {
-        if args.events.is_none()
-            && let Some(snapshot) = cluster.progress().await?
-        {
-            ui.say(running(&snapshot));
-            if ui.terminal {
-                ui.say("Ctrl-C ends watch, not the operation");
-            }
-        }
-        last = tokio::join!(show(ui, shown, args.events), final_snapshot(heard)).1;
-    }
+    let followed = follow_to_end(ui, &cluster, args.events).await?;
+
     let mut record = Record::read(global, args.journal.as_deref(), &cluster).await?;
     if args.events.is_none() {
         record.survey.ask(&cluster).await;
     }
     record.survey.warn_of_damage(ui);
-    let past = match &last {
-        Some(last) => record.survey.history.get(&last.id),
+
+    let past = match &followed {
+        Some(snapshot) => record.survey.history.get(&snapshot.id),
         None => record.last(),
     };
-    if last.is_none() && past.is_some() && args.events.is_none() {
-        ui.say("no operation is running; the last one:");
-    }
-    let end = last.as_ref().and_then(|last| last.end.as_ref());
-    let exit = match (end.or(past.and_then(|past| past.ledger().ended.as_ref())), past) {
-        (Some(end), _) => exit_of(end),
-        // The operation's process died without recording a result.
-        (None, Some(_)) => Exit::Stopped,
-        (None, None) if last.is_some() => Exit::Stopped,
-        (None, None) => {
+    if followed.is_none() {
+        if past.is_none() {
             let dir = &record.survey.journals;
             return Err(Failure::usage(format!("no operation is running, and none is recorded in {dir}")));
         }
-    };
-    match (past, &last) {
-        _ if args.events.is_some() => last_event(ui, exit, last.as_ref()),
+        if args.events.is_none() {
+            ui.say("no operation is running; the last one:");
+        }
+    }
+
+    let seen_end = followed.as_ref().and_then(|snapshot| snapshot.end.as_ref());
+    let recorded_end = past.and_then(|past| past.ledger().ended.as_ref());
+    // Without either, the operation's process died before it recorded a result.
+    let exit = seen_end.or(recorded_end).map_or(Exit::Stopped, exit_of);
+
+    match (past, &followed) {
+        _ if args.events.is_some() => last_event(ui, exit, followed.as_ref()),
         (Some(past), _) if ui.json() => ui.print_json(&record.entry(past))?,
         (Some(past), Some(last @ Snapshot { end: Some(end), .. })) => {
             outcome::tell(ui, past.ledger(), end, &record.actions(past), last);
         }
         (Some(past), _) => {
             ui.show(record.text(past));
-            past.ledger().stream_gaps.iter().for_each(|gap| ui.show(gap));
+            for gap in &past.ledger().stream_gaps {
+                ui.show(gap);
+            }
         }
         // The operation's journal is in another directory.
         (None, Some(last)) if ui.json() => ui.print_json(last)?,
@@ -95,12 +87,37 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     Ok(exit)
 }
 
+/// Shows the running operation until it ends, and returns its snapshot. Returns `None` if none is running.
+async fn follow_to_end(
+    ui: &Ui,
+    cluster: &Cluster,
+    form: Option<EventsArg>,
+) -> Result<Option<Snapshot>, Failure> {
+    // Both streams have all events from the start.
+    let for_display = cluster.follow().await?;
+    let for_result = cluster.follow().await?;
+    let Some((for_display, for_result)) = for_display.zip(for_result) else { return Ok(None) };
+
+    if form.is_none()
+        && let Some(snapshot) = cluster.progress().await?
+    {
+        ui.say(running(&snapshot));
+        if ui.terminal {
+            ui.say("Ctrl-C ends watch, not the operation");
+        }
+    }
+
+    let ((), snapshot) = tokio::join!(show(ui, for_display, form), final_snapshot(for_result));
+    Ok(snapshot)
+}
+
 /// Consumes the events, and returns the initial snapshot with the operation's result added.
 async fn final_snapshot(mut events: Events) -> Option<Snapshot> {
     let Some(Event::Snapshot(mut snapshot)) = events.next().await else { return None };
     while let Some(event) = events.next().await {
         if let Event::Progress { at, progress: Progress::Ended { end } } = event {
-            (snapshot.end, snapshot.ended) = (Some(end), Some(at));
+            snapshot.end = Some(end);
+            snapshot.ended = Some(at);
         }
     }
     Some(snapshot)

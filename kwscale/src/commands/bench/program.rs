@@ -31,8 +31,11 @@ pub(super) async fn finished(program: &Path, arguments: &[&str]) -> Result<Finis
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     let mut child = command.spawn().map_err(failed)?;
-    let (mut noticed, mut printed, mut told) = (None, String::new(), String::new());
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let mut noticed = None;
+    let mut printed = String::new();
+    let mut told = String::new();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let telling = async {
         match stderr {
             Some(mut stderr) => stderr.read_to_string(&mut told).await,
@@ -59,10 +62,9 @@ pub(super) async fn finished(program: &Path, arguments: &[&str]) -> Result<Finis
     let status = status
         .map_err(|_| Failure::other(format!("{} did not end within {} s", said(), LONGEST.as_secs())))?;
     let status = status.map_err(failed)?;
-    match status.success() {
-        true => Ok(Finished { at: Instant::now(), noticed }),
-        false => {
-            Err(Failure::other(format!("{} ended with {status}:\n{printed}{}", said(), told.trim_end())))
-        }
+    if status.success() {
+        Ok(Finished { at: Instant::now(), noticed })
+    } else {
+        Err(Failure::other(format!("{} ended with {status}:\n{printed}{}", said(), told.trim_end())))
     }
 }

@@ -15,12 +15,12 @@ use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo};
 use tokio::time::{sleep, timeout};
 
-use super::super::lab::blocking;
 use super::program::{Finished, finished};
 use super::series::Sensors;
 use super::session::Session;
 use super::{HOSTS, LONGEST, POLL, load};
 use crate::cli::{BenchArgs, change_line};
+use crate::commands::lab::blocking;
 use crate::failure::Failure;
 use crate::lab;
 use crate::ui::Ui;
@@ -50,7 +50,9 @@ pub(super) struct Rig<'a> {
 impl<'a> Rig<'a> {
     /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores.
     pub(super) async fn prepare(ui: &Ui, args: &'a BenchArgs, members: usize) -> Result<Self, Failure> {
-        let (dir, count, range_size) = (args.dir.clone(), args.ranges, args.relational_range_size());
+        let dir = args.dir.clone();
+        let count = args.ranges;
+        let range_size = args.relational_range_size();
         let info = blocking(move || {
             let mut lab = Lab::open(&dir)?;
             load::fill(&lab, count, range_size)?;
@@ -63,7 +65,8 @@ impl<'a> Rig<'a> {
         let (Some(first), Some(last)) = (info.hosts.first().cloned(), info.hosts.last().cloned()) else {
             return Err(Failure::other("the cluster has no hosts"));
         };
-        let (file, control) = (lab::cluster_file(&info), control_file(&info));
+        let file = lab::cluster_file(&info);
+        let control = control_file(&info);
         let text = std::fs::read_to_string(&file)
             .map_err(|e| Failure::other(format!("{} cannot be read: {e}", file.display())))?;
         std::fs::write(&control, text.replacen("[cluster]\n", "[cluster]\ncontrol = \"rpc\"\n", 1))
@@ -101,7 +104,8 @@ impl<'a> Rig<'a> {
         copy(&self.stores(), &copy_of(&self.info), true).await?;
         start(&self.info, &self.cluster, self.members).await?;
         if let Some(range_size) = self.args.relational_range_size() {
-            let (dir, count) = (self.info.dir.clone(), self.args.ranges);
+            let dir = self.info.dir.clone();
+            let count = self.args.ranges;
             blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
         }
         let change = if self.members < HOSTS { "scale-out" } else { "scale-in" };
@@ -150,7 +154,8 @@ impl<'a> Rig<'a> {
         work: impl Future<Output = Result<T, Failure>>,
         mut see: impl FnMut(&[RangeRow]) -> Duration,
     ) -> Result<(T, load::Latencies), Failure> {
-        let (facts, gateway) = (self.cluster.ports().facts, &self.first.sql_address);
+        let facts = self.cluster.ports().facts;
+        let gateway = &self.first.sql_address;
         let listing = async {
             loop {
                 let answer = timeout(POLL * 5, facts.fetch(gateway, &Query::Ranges)).await;
@@ -229,7 +234,8 @@ pub(super) async fn settle(cluster: &Cluster) -> Result<usize, Failure> {
 
 /// Kills all running nodes.
 async fn stop(info: &LabInfo) -> Result<(), Failure> {
-    let (dir, hosts) = (info.dir.clone(), info.hosts.clone());
+    let dir = info.dir.clone();
+    let hosts = info.hosts.clone();
     blocking(move || {
         let lab = Lab::open(&dir)?;
         for host in &hosts {
@@ -245,7 +251,8 @@ async fn stop(info: &LabInfo) -> Result<(), Failure> {
 /// Starts all nodes at once, because none is ready before there is a quorum, and waits for a healthy cluster.
 async fn start(info: &LabInfo, cluster: &Cluster, members: usize) -> Result<(), Failure> {
     let starts = info.hosts.iter().take(members).map(|host| {
-        let (dir, name) = (info.dir.clone(), host.name.clone());
+        let dir = info.dir.clone();
+        let name = host.name.clone();
         tokio::spawn(blocking(move || Lab::open(&dir)?.restart(name.as_str())))
     });
     for start in starts.collect::<Vec<_>>() {

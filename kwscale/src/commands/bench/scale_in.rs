@@ -58,7 +58,8 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     let (documented, kwscale, runs) =
         compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
     let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);
-    let (ranges, bytes) = (rig.ranges, rig.bytes);
+    let ranges = rig.ranges;
+    let bytes = rig.bytes;
     let report = Report { schema: "kwscale.bench/v1", ranges, documented, kwscale, ratio, bytes, runs };
     if ui.json() {
         return ui.print_json(&report);
@@ -80,7 +81,8 @@ impl Report {
             )
         };
         let replicas = self.documented.replicas.map_or("unknown".to_owned(), |n| n.to_string());
-        let (ours, theirs) = (&self.kwscale, &self.documented);
+        let ours = &self.kwscale;
+        let theirs = &self.documented;
         format!(
             "{} ranges, {replicas} replicas on the leaving node, 4 nodes to 3\n\n{:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n{}{}{:<24}{:>12}{:>12}{:>12}{:>12}\n",
             self.ranges,
@@ -117,7 +119,10 @@ async fn watched(
     let store = observation.nodes.values().next_back().and_then(|node| node.stores.keys().next().copied());
     let store =
         store.ok_or_else(|| Failure::other("the cluster does not report the store of the leaving node"))?;
-    let (begun, mut empty, mut fewest, mut replicas) = (Instant::now(), None, None, None);
+    let begun = Instant::now();
+    let mut empty = None;
+    let mut fewest = None;
+    let mut replicas = None;
     let see = |ranges: &[RangeRow]| {
         let on = ranges.iter().filter(|r| r.replicas.contains(&store) || r.learners.contains(&store));
         let left = u64::try_from(on.count()).unwrap_or(u64::MAX);
@@ -145,7 +150,8 @@ async fn watched(
 
 /// Runs the steps of KWDB's manual: `node decommission`, `node status` and `quit`.
 async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
-    let (host, leaving) = (format!("--host={}", rig.first.address), format!("--host={}", rig.last.address));
+    let host = format!("--host={}", rig.first.address);
+    let leaving = format!("--host={}", rig.last.address);
     let security = match &rig.info.certs_dir {
         Some(dir) => format!("--certs-dir={}", dir.display()),
         None => "--insecure".to_owned(),

@@ -11,9 +11,9 @@ use kwdb_scale_core::words::{parse_size, size};
 use kwdb_scale_sim::lab::Lab;
 use serde::Serialize;
 
-use super::super::lab::blocking;
 use super::rig::{Rig, settle};
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
+use crate::commands::lab::blocking;
 use crate::failure::Failure;
 use crate::ui::Ui;
 
@@ -81,7 +81,8 @@ impl Report {
                 seconds(Some(way.whole_s)),
             ]
         };
-        let (ours, theirs) = (&self.kwscale, &self.documented);
+        let ours = &self.kwscale;
+        let theirs = &self.documented;
         let moves = ratio(Some(ours.moves as f64), Some(theirs.moves as f64));
         let ratios =
             [ratio(ours.spread_s, theirs.spread_s), moves, String::new(), String::new(), String::new()];
@@ -112,7 +113,10 @@ async fn watched<T>(
         Some(_) => None,
         None => rate.or_else(|| parse_size(observation.setting(REBALANCE_RATE).known().copied()??)),
     };
-    let (begun, mut spread, mut moves, mut last) = (Instant::now(), None, 0, None);
+    let begun = Instant::now();
+    let mut spread = None;
+    let mut moves = 0;
+    let mut last = None;
     let see = |ranges: &[RangeRow]| {
         let replicas: BTreeSet<_> =
             ranges.iter().flat_map(|r| r.replicas.iter().map(|store| (r.range_id, *store))).collect();
@@ -144,7 +148,8 @@ async fn watched<T>(
 
 /// Runs the step of KWDB's manual: `kwbase start --join`.
 async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
-    let (dir, name) = (rig.info.dir.clone(), rig.last.name.clone());
+    let dir = rig.info.dir.clone();
+    let name = rig.last.name.clone();
     watched(rig, None, blocking(move || Lab::open(&dir)?.restart(name.as_str()))).await
 }
 
