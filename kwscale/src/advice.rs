@@ -12,11 +12,11 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::{Certificates, OldData, Options, Request};
 use kwdb_scale_core::topology::NodeId;
 
-use crate::cli::{Global, change_line, fitting};
+use crate::cli::{Global, change_line, effective_options};
 use crate::screen::quoted;
 
 /// Appended to a suggested `plan` command if the cluster is still recovering.
-const WAIT: &str = " --wait-healthy 10m";
+const WAIT_OPTION: &str = " --wait-healthy 10m";
 
 /// Returns a `kwscale` command for the same cluster, ready to paste into a shell. It always has `--cluster`,
 /// because another shell may have a different `KWSCALE_CLUSTER`.
@@ -112,15 +112,15 @@ pub(crate) async fn plan(
     output: Option<&Path>,
 ) -> Option<String> {
     let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
-    let arguments = tried(cluster, change).await?;
+    let arguments = acceptable_plan_arguments(cluster, change).await?;
     Some(command(global, format_args!("plan {arguments}{output}")))
 }
 
 /// Reviews a change, and adds the options that its refusals ask for. Returns the arguments for `plan`, or
 /// `None` if the change is still refused.
-async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
+async fn acceptable_plan_arguments(cluster: &Cluster, change: Change) -> Option<String> {
     let goal = change.goal().clone();
-    let mut options = fitting(change.chosen_options(), &goal);
+    let mut options = effective_options(change.chosen_options(), &goal);
     loop {
         let review = cluster.review(Change::from(goal.clone()).options(options)).await.ok()?;
         if review.plan.is_some() {
@@ -129,7 +129,7 @@ async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
 
         let is_temporary = review.assessment.refusals().all(|f| matches!(f.retry, Some(Retry::After(_))));
         if is_temporary {
-            return Some(change_line(&goal, options) + WAIT);
+            return Some(change_line(&goal, options) + WAIT_OPTION);
         }
 
         options = with_required_options(options, &review.assessment)?;

@@ -3,7 +3,7 @@
 use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy};
 
 /// Returns the option, or the key of `cluster.toml`, for a choice.
-fn option(choice: Choice) -> Option<&'static str> {
+fn option_for(choice: Choice) -> Option<&'static str> {
     Some(match choice {
         Choice::MoveOldData => "--wipe-old-data",
         Choice::DeleteOldData => "--wipe-old-data=delete",
@@ -23,7 +23,7 @@ pub(crate) fn with_options(findings: &[Finding], assessment: &Assessment) -> Vec
     let mut findings = findings.to_vec();
     for finding in &mut findings {
         let options = assessment.remedies(finding).iter().filter_map(|remedy| match remedy {
-            Remedy::Choose(choice) => option(*choice),
+            Remedy::Choose(choice) => option_for(*choice),
             _ => None,
         });
         let options: Vec<&str> = options.collect();
@@ -43,6 +43,6 @@ mod tests {
 
     #[test]
     fn every_choice_in_a_remedy_maps_to_an_option_or_key() {
-        assert!(Choice::ALL.into_iter().all(|choice| option(choice).is_some()));
+        assert!(Choice::ALL.into_iter().all(|choice| option_for(choice).is_some()));
     }
 }

@@ -20,7 +20,7 @@ pub(crate) use init::{CompletionsArgs, InitArgs};
 pub(crate) use lab::{HostsArg, LoginArg, MethodArg, UpArgs};
 pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};
 pub(crate) use operation::{EventsArg, HistoryArgs, PauseArgs, RunArgs, WatchArgs};
-pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, fitting};
+pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, effective_options};
 
 /// Add, remove and replace nodes of a KWDB cluster safely.
 #[derive(Debug, Parser)]
@@ -45,7 +45,7 @@ const DEFAULT_CLUSTER: &str = "cluster.toml";
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Global {
     /// The configuration file of the cluster.
-    #[arg(long, global = true, value_name = "FILE", env = "KWSCALE_CLUSTER", default_value = DEFAULT_CLUSTER, value_parser = file)]
+    #[arg(long, global = true, value_name = "FILE", env = "KWSCALE_CLUSTER", default_value = DEFAULT_CLUSTER, value_parser = parse_cluster_path)]
     pub(crate) cluster: PathBuf,
     /// The output format.
     #[arg(long, global = true, value_enum, default_value = "text")]
@@ -56,7 +56,7 @@ pub(crate) struct Global {
 }
 
 /// Parses `--cluster`. An empty value, such as an empty `KWSCALE_CLUSTER`, selects the default.
-fn file(text: &str) -> Result<PathBuf, String> {
+fn parse_cluster_path(text: &str) -> Result<PathBuf, String> {
     Ok(PathBuf::from(if text.is_empty() { DEFAULT_CLUSTER } else { text }))
 }
 
@@ -242,7 +242,7 @@ pub(crate) struct ExecArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) rounds: u32,
     /// The number of hosts to run on concurrently. At most 8 connections are opened at a time.
-    #[arg(long, value_name = "N", default_value = "64", value_parser = at_once)]
+    #[arg(long, value_name = "N", default_value = "64", value_parser = parse_at_once)]
     pub(crate) at_once: usize,
     /// End a command after this time, which includes connecting.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = wait, allow_hyphen_values = true)]
@@ -252,7 +252,7 @@ pub(crate) struct ExecArgs {
     pub(crate) json: bool,
 }
 
-fn at_once(text: &str) -> Result<usize, String> {
+fn parse_at_once(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(hosts @ 1..=10_000) => Ok(hosts),
         _ => Err("expected a number from 1 to 10000".to_owned()),
@@ -300,7 +300,7 @@ mod tests {
             let cli =
                 Cli::try_parse_from(format!("kwscale plan {change} {option}").split_whitespace()).unwrap();
             let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-            options.must_fit(&change).err().map(|failure| (failure.exit, failure.message))
+            options.reject_ineffective(&change).err().map(|failure| (failure.exit, failure.message))
         };
         let joining =
             ["--certificates issue", "--certificates archive", "--wipe-old-data", "--no-await-balance"];

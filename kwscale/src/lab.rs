@@ -27,7 +27,7 @@ pub(crate) const JOURNAL_DIR: &str = "kwscale-journal";
 /// Fails if the lab cannot be started or the file cannot be written. Nodes that were started are stopped.
 pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabError> {
     let lab = Lab::up_with_flags(options, flags)?;
-    if let Err(error) = write_file(&lab) {
+    if let Err(error) = write_cluster_file(&lab) {
         lab.down()?;
         return Err(error);
     }
@@ -37,16 +37,16 @@ pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabErro
 /// Prepares one more host and appends its table to the [`CLUSTER_FILE`]. Starts no node.
 pub(crate) fn add(lab: &mut Lab) -> Result<LabHost, LabError> {
     let host = lab.add()?;
-    describe(lab, host)
+    append_host_table(lab, host)
 }
 
 /// Like [`add`], but the host has its own file system, without certificates.
 pub(crate) fn add_without_certs(lab: &mut Lab) -> Result<LabHost, LabError> {
     let host = lab.add_without_certs()?;
-    describe(lab, host)
+    append_host_table(lab, host)
 }
 
-fn describe(lab: &Lab, host: LabHost) -> Result<LabHost, LabError> {
+fn append_host_table(lab: &Lab, host: LabHost) -> Result<LabHost, LabError> {
     let path = cluster_file(lab.info());
     fs::OpenOptions::new()
         .append(true)
@@ -105,13 +105,13 @@ fn scaled_up(duration: SignedDuration, factor: f64) -> SignedDuration {
     SignedDuration::from_millis((duration.as_secs_f64() * factor.max(1.0) * 1000.0).round() as i64)
 }
 
-fn write_file(lab: &Lab) -> Result<(), LabError> {
+fn write_cluster_file(lab: &Lab) -> Result<(), LabError> {
     let path = cluster_file(lab.info());
-    fs::write(&path, text(lab.info()))
+    fs::write(&path, cluster_file_text(lab.info()))
         .map_err(|source| LabError::Io { what: format!("{} cannot be written", path.display()), source })
 }
 
-fn text(info: &LabInfo) -> String {
+fn cluster_file_text(info: &LabInfo) -> String {
     let secure = info.certs_dir.is_some();
     let kind = if info.real { "a real kwbase" } else { "simulated nodes" };
     let mut text = format!(
@@ -119,15 +119,15 @@ fn text(info: &LabInfo) -> String {
          # To describe your own cluster, run `kwscale init`, or copy docs/cluster.toml. \
          docs/cluster-toml.md lists every key.\n\
          [cluster]\nlabel = {}\nsecure = {secure}\n",
-        string("lab")
+        toml_string("lab")
     );
 
-    let seeds: Vec<String> = info.hosts.iter().map(|h| string(h.sql_address.as_str())).collect();
+    let seeds: Vec<String> = info.hosts.iter().map(|h| toml_string(h.sql_address.as_str())).collect();
     let _ = writeln!(text, "seeds = [{}]", seeds.join(", "));
     if secure {
         let _ = writeln!(text, "certs = \"certs\"");
     }
-    let _ = writeln!(text, "journal = {}", string(JOURNAL_DIR));
+    let _ = writeln!(text, "journal = {}", toml_string(JOURNAL_DIR));
 
     if info.net.is_some() {
         let _ = writeln!(text, "\n[ssh]\nconfig = \"ssh_config\"");
@@ -137,8 +137,8 @@ fn text(info: &LabInfo) -> String {
         && let Some(host) = info.hosts.first()
         && let Some(dir) = info.host_certs_dir()
     {
-        let host = string(host.name.as_str());
-        let key = string(&dir.join("ca.key").display().to_string());
+        let host = toml_string(host.name.as_str());
+        let key = toml_string(&dir.join("ca.key").display().to_string());
         let _ = writeln!(text, "\n[certificates]\nca_host = {host}\nca_key = {key}");
     }
 
@@ -168,7 +168,7 @@ fn append_policy_keys(text: &mut String, policy: &Policy) {
         ("max_clock_skew", policy.max_clock_skew, default.max_clock_skew),
     ] {
         if value != default {
-            let _ = writeln!(text, "{name} = {}", string(&format!("{value:#}")));
+            let _ = writeln!(text, "{name} = {}", toml_string(&format!("{value:#}")));
         }
     }
 }
@@ -188,8 +188,9 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
 
     // Hosts in network namespaces use the paths of KWDB's packages, which are the defaults.
     let is_machine = info.net.is_some();
-    let flags =
-        flag_keys(host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")));
+    let flags = flags_to_host_keys(
+        host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")),
+    );
     keys.extend(flags.iter().map(|(key, value)| (key.as_str(), value.clone())));
 
     if let Some(net) = &info.net {
@@ -222,7 +223,7 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
 }
 
 /// Converts flags of `kwbase start` to the keys of a `[[host]]` table.
-fn flag_keys<'a>(flags: impl Iterator<Item = &'a String>) -> Table {
+fn flags_to_host_keys<'a>(flags: impl Iterator<Item = &'a String>) -> Table {
     let mut keys = Table::new();
     for flag in flags {
         let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
@@ -257,7 +258,7 @@ fn push_to_array(table: &mut Table, key: &str, value: Value) {
     }
 }
 
-fn string(text: &str) -> String {
+fn toml_string(text: &str) -> String {
     Value::String(text.to_owned()).to_string()
 }
 

@@ -38,7 +38,7 @@ impl JournalPlace {
     /// `given` is the argument of `--journal`.
     pub(crate) fn new(cluster: &Cluster, given: Option<&Path>) -> Self {
         let given = given.and_then(directory_of);
-        let files = FileJournals::in_dir(given.unwrap_or(own_journals(cluster)));
+        let files = FileJournals::in_dir(given.unwrap_or(configured_journal_dir(cluster)));
         Self { files, has_store: cluster.store().is_some(), is_given: given.is_some() }
     }
 
@@ -69,12 +69,12 @@ impl fmt::Display for JournalPlace {
 ///
 /// # Errors
 /// Fails with exit code 2 if it is not.
-pub(crate) fn journal_dir(
+pub(crate) fn prepare_journal_dir(
     cluster: &Cluster,
     global: &Global,
     given: Option<&Path>,
 ) -> Result<PathBuf, Failure> {
-    let own = own_journals(cluster);
+    let own = configured_journal_dir(cluster);
     let dir = given.and_then(directory_of).unwrap_or(own).to_owned();
 
     // The lock file is always in the configured directory, even if `--journal` names another.
@@ -111,6 +111,6 @@ pub(crate) fn operation_of(given: &Path) -> Option<&str> {
 }
 
 /// Returns the journal directory that `cluster.toml` configures.
-pub(crate) fn own_journals(cluster: &Cluster) -> &Path {
+pub(crate) fn configured_journal_dir(cluster: &Cluster) -> &Path {
     cluster.journal_directory().unwrap_or(Path::new("."))
 }

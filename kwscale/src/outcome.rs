@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::actions::Actions;
 use crate::failure::{Exit, Failure};
-use crate::screen::{MORE_EVIDENCE, Names, with_room};
+use crate::screen::{MORE_EVIDENCE, Names, render_to_fit};
 use crate::ui::Ui;
 
 /// The output of `apply --format json` and `resume --format json`.
@@ -51,7 +51,7 @@ pub(crate) fn show(
     let exit = exit_of(end);
     let snapshot = operation.snapshot();
     if !ui.json() {
-        tell(ui, ledger, end, actions, &snapshot);
+        print_text(ui, ledger, end, actions, &snapshot);
         return Ok(());
     }
 
@@ -68,20 +68,20 @@ pub(crate) fn show(
         ended: snapshot.ended,
         seconds: snapshot.duration().map(|took| took.as_secs_f64()),
         joined: ledger.joined.iter().map(|(h, n)| (h.to_string(), n.0)).collect(),
-        marked: marked(ledger, end),
+        marked: nodes_left_marked(ledger, end),
         stopped: ledger.stopped.iter().map(|n| n.0).collect(),
         next: actions.commands(),
     })
 }
 
 /// Prints the result of an operation as text.
-pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, actions: &Actions, snapshot: &Snapshot) {
+pub(crate) fn print_text(ui: &Ui, ledger: &Ledger, end: &End, actions: &Actions, snapshot: &Snapshot) {
     let verbose = ui.verbose;
     let ending = Ending { end, ledger, actions, goal: &snapshot.goal, took: snapshot.duration(), verbose };
 
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
-    let names = if ui.page().is_some() { Names::of_plan(&ledger.plan) } else { Names::default() };
-    ui.show(with_room(ui.size_to_fit(), 1, |evidence| names.put_in(&ending.text(evidence))));
+    let names = if ui.stdout_size().is_some() { Names::of_plan(&ledger.plan) } else { Names::default() };
+    ui.show(render_to_fit(ui.size_to_fit(), 1, |evidence| names.add_host_names(&ending.text(evidence))));
 }
 
 /// Reports success for an empty plan.
@@ -110,7 +110,7 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
 }
 
 /// Returns the nodes that the operation left marked as decommissioning, according to its journal.
-fn marked(ledger: &Ledger, end: &End) -> Vec<u32> {
+fn nodes_left_marked(ledger: &Ledger, end: &End) -> Vec<u32> {
     let has_yielded = matches!(end, End::Stopped(s) if s.reason == StopReason::Yielded);
     ledger
         .marked
@@ -188,7 +188,7 @@ impl Ending<'_> {
 
     /// Appends why the operation stopped, the state that it left, and what to do.
     fn append_stop_details(&self, text: &mut String, stopped: &Stopped, evidence: usize) {
-        let mut why: Vec<String> = causes(stopped, self.ledger).cloned().collect();
+        let mut why: Vec<String> = stop_causes(stopped, self.ledger).cloned().collect();
         let cause_count = why.len();
         if cause_count > evidence {
             why.truncate(evidence);
@@ -223,7 +223,7 @@ fn append_list(text: &mut String, heading: &str, lines: &[String]) {
 }
 
 /// Returns the evidence of a stop without the lines that only describe the state of the operation.
-pub(crate) fn causes<'a>(
+pub(crate) fn stop_causes<'a>(
     stopped: &'a Stopped,
     ledger: &Ledger,
 ) -> impl Iterator<Item = &'a String> + use<'a> {
@@ -248,7 +248,7 @@ mod tests {
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
         let ending = Ending { end, ledger, actions: &actions, goal, took, verbose: false };
-        Names::of_plan(&ledger.plan).put_in(&ending.text(evidence))
+        Names::of_plan(&ledger.plan).add_host_names(&ending.text(evidence))
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
             .collect();
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";
         let end = stopped(StopReason::Stalled, message, ranges);
-        keep("stop_stalled", |size| with_room(Some(size), 1, |evidence| ending(&cut, &end, evidence)));
+        keep("stop_stalled", |size| render_to_fit(Some(size), 1, |evidence| ending(&cut, &end, evidence)));
     }
 
     #[test]

@@ -12,11 +12,11 @@ use crate::screen::{cut, safe, width, wrap};
 use crate::ui::Ui;
 
 /// Minimum interval between plain lines about the same wait.
-const QUIET: Duration = Duration::from_secs(5);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval before an identical line is repeated.
-const SAME: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Columns reserved for the numbers beside the bar, so that the bar's width stays constant.
-const FIGURES: usize = 60;
+const CAPTION_COLUMNS: usize = 60;
 /// Columns that the spinner and the space after it take.
 const SPINNER_COLUMNS: usize = 2;
 
@@ -27,22 +27,22 @@ const MIN_BYTES_SHOWN: u64 = 256 << 20;
 /// Shows events until the stream ends.
 pub(crate) async fn follow(ui: Ui, mut events: Events) {
     if ui.terminal {
-        on_terminal(ui, events).await;
+        follow_on_terminal(ui, events).await;
         return;
     }
 
-    let mut plain = Plain { ui, last: BTreeMap::new(), counted: String::new() };
+    let mut plain = PlainDisplay { ui, last: BTreeMap::new(), wait_reason: String::new() };
     while let Some(event) = events.next().await {
-        plain.event(&event);
+        plain.show_event(&event);
     }
 }
 
-async fn on_terminal(ui: Ui, mut events: Events) {
-    let mut screen = Screen::new(ProgressDrawTarget::stderr(), ui.colour(), ui.verbose);
-    ui.keep_below(Some(screen.bar.clone()));
+async fn follow_on_terminal(ui: Ui, mut events: Events) {
+    let mut screen = TerminalDisplay::new(ProgressDrawTarget::stderr(), ui.colour(), ui.verbose);
+    ui.set_progress_bar(Some(screen.bar.clone()));
 
     while let Some(event) = events.next().await {
-        screen.event(&event, ui.talk_page().map_or(80, |size| size.columns));
+        screen.show_event(&event, ui.stderr_size().map_or(80, |size| size.columns));
         // Animate only from the first step on, because a confirmation prompt may be open until then.
         if matches!(event, Event::Progress { progress: Progress::StepStarted { .. }, .. }) {
             screen.bar.enable_steady_tick(Duration::from_millis(120));
@@ -50,12 +50,12 @@ async fn on_terminal(ui: Ui, mut events: Events) {
     }
 
     screen.bar.finish_and_clear();
-    ui.keep_below(None);
+    ui.set_progress_bar(None);
 }
 
 /// The terminal display: permanent lines for the steps and their messages, and below them a status line for
 /// the current step.
-struct Screen {
+struct TerminalDisplay {
     bar: ProgressBar,
     /// The replicas that the current step moves.
     replicas: Option<Gauge>,
@@ -68,11 +68,11 @@ struct Screen {
     /// Number of steps in the plan.
     steps: usize,
     /// The text of the last `Progress::WaitReason`, which the bar already conveys.
-    counted: String,
+    wait_reason: String,
     verbose: bool,
 }
 
-impl Screen {
+impl TerminalDisplay {
     fn new(target: ProgressDrawTarget, colour: bool, verbose: bool) -> Self {
         let bar = ProgressBar::with_draw_target(None, target);
         let template = if colour { "{spinner:.cyan} {wide_msg}" } else { "{spinner} {wide_msg}" };
@@ -87,16 +87,16 @@ impl Screen {
             activity: None,
             last_overflow: String::new(),
             steps: 0,
-            counted: String::new(),
+            wait_reason: String::new(),
             verbose,
         }
     }
 
-    fn above(&self, text: &str, columns: usize) {
+    fn print_above(&self, text: &str, columns: usize) {
         self.bar.println(wrap(&safe(text), columns));
     }
 
-    fn event(&mut self, event: &Event, columns: usize) {
+    fn show_event(&mut self, event: &Event, columns: usize) {
         // Skip the initial snapshot: the step events repeat its content.
         let Event::Progress { progress, .. } = event else { return };
         let text = event.to_string();
@@ -107,7 +107,7 @@ impl Screen {
                 self.replicas = None;
                 self.bytes = None;
                 self.activity = None;
-                self.above(&text, columns);
+                self.print_above(&text, columns);
             }
             Progress::Replicas { left, of, .. } => {
                 self.replicas = Some(Gauge::from_remaining(*left, *of, text))
@@ -123,10 +123,10 @@ impl Screen {
                 self.replicas = Some(Gauge { moved: *ranges, total: *of, caption: text });
             }
             Progress::WaitReason { .. } => {
-                self.counted = text;
+                self.wait_reason = text;
                 self.activity = None;
             }
-            Progress::Waiting { .. } if self.replicas.is_some() && text == self.counted => {
+            Progress::Waiting { .. } if self.replicas.is_some() && text == self.wait_reason => {
                 self.activity = None;
             }
             Progress::Detail { .. } if !self.verbose => {}
@@ -140,7 +140,7 @@ impl Screen {
             Progress::Ended { .. } => return self.bar.finish_and_clear(),
             // Skip the note of the last step: the result, printed next, includes it.
             Progress::StepDone { step, .. } if *step == self.steps => {}
-            _ => self.above(&format!("      {text}"), columns),
+            _ => self.print_above(&format!("      {text}"), columns),
         }
 
         let line = safe(&self.status_line(columns));
@@ -151,7 +151,7 @@ impl Screen {
     fn set_activity(&mut self, text: String, columns: usize) {
         let wording: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
         if width(&text) + SPINNER_COLUMNS > columns && self.last_overflow != wording {
-            self.above(&format!("      {text}"), columns);
+            self.print_above(&format!("      {text}"), columns);
             self.last_overflow = wording;
         }
         self.activity = Some(text);
@@ -190,7 +190,7 @@ impl Gauge {
             return self.caption.clone();
         }
 
-        let caption_width = FIGURES.max(width(&self.caption));
+        let caption_width = CAPTION_COLUMNS.max(width(&self.caption));
         let cells = columns.saturating_sub(caption_width + 4).clamp(10, 40);
         let filled = u128::from(self.moved) * cells as u128 / u128::from(self.total);
         let filled = usize::try_from(filled).unwrap_or(cells).min(cells);
@@ -199,15 +199,15 @@ impl Gauge {
 }
 
 /// Prints one line for each event, and rate-limits lines that differ only in their numbers.
-struct Plain {
+struct PlainDisplay {
     ui: Ui,
     last: BTreeMap<String, (String, Instant)>,
     /// The text of the last `Progress::WaitReason`, which the printed counts already convey.
-    counted: String,
+    wait_reason: String,
 }
 
-impl Plain {
-    fn event(&mut self, event: &Event) {
+impl PlainDisplay {
+    fn show_event(&mut self, event: &Event) {
         let Event::Progress { progress, .. } = event else { return };
         let text = event.to_string();
 
@@ -216,15 +216,15 @@ impl Plain {
                 self.last.clear();
                 self.ui.say(text);
             }
-            Progress::Replicas { left, .. } => self.passing("replicas", &text, *left == 0),
+            Progress::Replicas { left, .. } => self.say_throttled("replicas", &text, *left == 0),
             Progress::Bytes { of, .. } | Progress::TimeSeriesBytes { of, .. } if *of < MIN_BYTES_SHOWN => {}
-            Progress::Bytes { .. } => self.passing("bytes", &text, false),
-            Progress::TimeSeriesBytes { .. } => self.passing("time-series bytes", &text, false),
-            Progress::Spread { .. } => self.passing("spread", &text, false),
-            Progress::WaitReason { .. } => self.counted = text,
-            Progress::Waiting { .. } if text == self.counted => {}
+            Progress::Bytes { .. } => self.say_throttled("bytes", &text, false),
+            Progress::TimeSeriesBytes { .. } => self.say_throttled("time-series bytes", &text, false),
+            Progress::Spread { .. } => self.say_throttled("spread", &text, false),
+            Progress::WaitReason { .. } => self.wait_reason = text,
+            Progress::Waiting { .. } if text == self.wait_reason => {}
             Progress::Detail { .. } if !self.ui.verbose => {}
-            Progress::Waiting { .. } => self.passing(&text, &text, false),
+            Progress::Waiting { .. } => self.say_throttled(&text, &text, false),
             Progress::Ended { .. } => {}
             _ => self.ui.say(format_args!("      {text}")),
         }
@@ -232,12 +232,12 @@ impl Plain {
 
     /// Prints `text`, unless a line of the same kind was printed recently. A final count is never held back,
     /// unless it repeats the last line.
-    fn passing(&mut self, kind: &str, text: &str, is_final_count: bool) {
+    fn say_throttled(&mut self, kind: &str, text: &str, is_final_count: bool) {
         let kind: String = kind.chars().filter(|c| !c.is_ascii_digit()).take(24).collect();
         let is_due = match self.last.get(&kind) {
             None => true,
-            Some((last_text, at)) if last_text == text => at.elapsed() >= SAME,
-            Some((_, at)) => at.elapsed() >= QUIET || is_final_count,
+            Some((last_text, at)) if last_text == text => at.elapsed() >= REPEAT_INTERVAL,
+            Some((_, at)) => at.elapsed() >= UPDATE_INTERVAL || is_final_count,
         };
 
         if is_due {
@@ -267,7 +267,7 @@ mod tests {
             per_minute,
             eta: eta.map(SignedDuration::from_secs),
         };
-        let counted =
+        let wait_reason =
             |left| Progress::WaitReason { reason: WaitReason::Replicas { nodes: vec![NodeId(5)], left } };
         vec![
             step(1, "mark n5 (node 5) as decommissioning"),
@@ -275,7 +275,7 @@ mod tests {
             done(1, "node 5 marked, seen through 2 members"),
             step(2, "wait until n5 holds no data"),
             replicas(1358, 0.0, None),
-            counted(1358),
+            wait_reason(1358),
             waits("1358 replicas to move"),
             replicas(731, 1213.0, Some(9130)),
             waits("731 replicas to move; r77 is being copied"),
@@ -283,7 +283,7 @@ mod tests {
                 "the cluster to recover, to mark node 5 again (node 1 at 10.0.0.1:26257 has not been heard of for 12 s)",
             ),
             replicas(1, 1213.0, Some(37)),
-            counted(1),
+            wait_reason(1),
             waits("1 replica to move"),
             replicas(0, 1213.0, Some(0)),
             waits("3 samples that agree on zero (1 so far)"),
@@ -322,11 +322,12 @@ mod tests {
     /// Returns the terminal's contents after each event that changes them.
     fn screens(progress: Vec<Progress>, columns: u16) -> String {
         let term = InMemoryTerm::new(24, columns);
-        let mut screen = Screen::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false, false);
+        let mut screen =
+            TerminalDisplay::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false, false);
         let mut shown = String::new();
         let mut last = String::new();
         for progress in progress {
-            screen.event(&Event::Progress { at: Timestamp::UNIX_EPOCH, progress }, columns.into());
+            screen.show_event(&Event::Progress { at: Timestamp::UNIX_EPOCH, progress }, columns.into());
             let now = term.contents();
             assert!(now.lines().all(|line| width(line) <= usize::from(columns)), "{now}");
             if now != last {

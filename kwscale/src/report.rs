@@ -10,7 +10,7 @@ use kwdb_scale_core::version::Version;
 use crate::advice::command;
 use crate::cli::Global;
 use crate::screen::{NO_LABEL, safe, width, wrap};
-use crate::ui::{page, table};
+use crate::ui::{stdout_size, table};
 
 /// The columns of the table of nodes.
 const COLUMNS: [&str; 11] = [
@@ -27,7 +27,7 @@ const COLUMNS: [&str; 11] = [
     "locality",
 ];
 /// Columns that move below the table if the terminal is too narrow, in the order in which they move.
-const MOVABLE: [&str; 4] = ["build", "locality", "draining", "available"];
+const MOVABLE_COLUMNS: [&str; 4] = ["build", "locality", "draining", "available"];
 
 /// Renders a status as text.
 pub(crate) struct Report<'a>(pub(crate) &'a Status);
@@ -35,7 +35,7 @@ pub(crate) struct Report<'a>(pub(crate) &'a Status);
 impl Report<'_> {
     /// Returns a table of nodes, followed by a summary of ranges and settings.
     pub(crate) fn text(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
-        self.text_at(global, is_busy, verbose, page().map(|page| page.columns))
+        self.text_at(global, is_busy, verbose, stdout_size().map(|page| page.columns))
     }
 
     /// Like [`text`](Self::text), for a terminal of the given width. `None` means no limit.
@@ -65,7 +65,7 @@ impl Report<'_> {
         );
 
         let (table, below) = self.table(columns, verbose);
-        format!("{}{table}{}\n{}", fit(head), fit(below), fit(self.rest(global, is_busy, verbose)))
+        format!("{}{table}{}\n{}", fit(head), fit(below), fit(self.summary(global, is_busy, verbose)))
     }
 
     /// Returns the table of nodes, and the lines that replace the columns that did not fit. KWDB lists
@@ -84,7 +84,7 @@ impl Report<'_> {
     }
 
     /// Names the members that are down, and says what to do. Returns `None` if all are up.
-    fn down(&self, global: &Global) -> Option<String> {
+    fn down_members_advice(&self, global: &Global) -> Option<String> {
         let mut names = Vec::new();
         let mut ids = Vec::new();
         for node in &self.0.nodes {
@@ -145,7 +145,7 @@ impl Report<'_> {
 
     /// Says what to do about nodes that are empty but still run, and about members that are down.
     fn node_advice(&self, global: &Global) -> String {
-        let down = self.down(global);
+        let down = self.down_members_advice(global);
 
         let mut text = String::new();
         for node in self.0.removed_running.iter().filter(|node| !self.is_stopped_by_resume(node)) {
@@ -165,7 +165,7 @@ impl Report<'_> {
     }
 
     /// Returns the text below the table: advice, idle hosts, ranges, settings, jobs and unknown facts.
-    fn rest(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
+    fn summary(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         // A running operation handles down and emptied nodes itself, so give no advice about them.
         let mut text = if is_busy { String::new() } else { self.node_advice(global) };
 
@@ -212,7 +212,7 @@ fn fit_node_table(nodes: &[&NodeStatus], max_width: Option<usize>) -> (String, S
     let mut rows: Vec<Vec<String>> = nodes.iter().map(|node| node_row(node)).collect();
 
     // First move the columns that have the same value for all nodes.
-    let mut movable = MOVABLE;
+    let mut movable = MOVABLE_COLUMNS;
     movable.sort_by_key(|name| {
         let column = COLUMNS.iter().position(|heading| heading == name);
         column.is_none_or(|column| group_by_value(nodes, &rows, column).len() > 1)

@@ -23,7 +23,7 @@ pub(crate) fn main() -> ExitCode {
         }
     };
 
-    if let Some(why) = ui.lost() {
+    if let Some(why) = ui.stdout_error() {
         ui.say(format_args!("kwscale: the result was lost: standard output cannot be written: {why}"));
         // Keep an exit code that already reports a failure, because it is more specific.
         if exit == Exit::Done {

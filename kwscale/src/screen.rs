@@ -8,8 +8,8 @@ mod names;
 pub(crate) mod tests;
 mod text;
 
-pub(crate) use change::{NO_LABEL, called, plan, question};
+pub(crate) use change::{NO_LABEL, cluster_name, plan, question};
 pub(crate) use disks::disks;
 pub(crate) use findings::{Checked, MORE_EVIDENCE, answer};
 pub(crate) use names::Names;
-pub(crate) use text::{Size, cut, fits, quoted, safe, width, with_room, wrap};
+pub(crate) use text::{Size, cut, fits, quoted, render_to_fit, safe, width, wrap};

@@ -7,7 +7,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::failure::Failure;
 
 /// Signals within this time count as one. `timeout` signals both the process and its group.
-const REPEAT: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// The kind of a signal.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -51,7 +51,7 @@ impl StopSignals {
                 _ = self.terminate.recv() => StopSignal::Request,
             };
 
-            if self.last.is_none_or(|last| last.elapsed() >= REPEAT) {
+            if self.last.is_none_or(|last| last.elapsed() >= DEBOUNCE) {
                 self.hangup = None;
                 self.last = Some(Instant::now());
                 return signal;

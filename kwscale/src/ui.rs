@@ -24,10 +24,10 @@ pub(crate) enum Format {
 }
 
 /// The first error in writing to standard output. It is global, like the stream.
-static LOST: OnceLock<String> = OnceLock::new();
+static STDOUT_ERROR: OnceLock<String> = OnceLock::new();
 
 /// The progress bar that is on the terminal, if any. Messages are written above it.
-static LIVE: Mutex<Option<ProgressBar>> = Mutex::new(None);
+static ACTIVE_BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 /// The output settings: format, verbosity, colours and terminal.
 #[derive(Clone, Copy, Debug)]
@@ -69,24 +69,24 @@ impl Ui {
 
     /// Returns the terminal size of standard output. `None` if it is no terminal: nothing is then wrapped or
     /// omitted.
-    pub(crate) fn page(&self) -> Option<Size> {
-        page()
+    pub(crate) fn stdout_size(&self) -> Option<Size> {
+        stdout_size()
     }
 
     /// Returns the size that a result is shortened to. Verbose output is never shortened.
     pub(crate) fn size_to_fit(&self) -> Option<Size> {
-        if self.verbose { None } else { self.page() }
+        if self.verbose { None } else { self.stdout_size() }
     }
 
     /// Returns the terminal size of standard error.
-    pub(crate) fn talk_page(&self) -> Option<Size> {
-        size_of(std::io::stderr())
+    pub(crate) fn stderr_size(&self) -> Option<Size> {
+        terminal_size(std::io::stderr())
     }
 
     /// Prints a message to standard error.
     pub(crate) fn say(&self, text: impl Display) {
-        let text = for_screen(&clipped(&text.to_string()), self.talk_page(), self.colour_err);
-        let live = LIVE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let text = for_screen(&clip_long_lines(&text.to_string()), self.stderr_size(), self.colour_err);
+        let live = ACTIVE_BAR.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let write = || drop(writeln!(std::io::stderr().lock(), "{text}"));
         match live {
             Some(bar) => bar.suspend(write),
@@ -95,19 +95,19 @@ impl Ui {
     }
 
     /// Registers the progress bar that must stay below all messages. `None` unregisters it.
-    pub(crate) fn keep_below(&self, bar: Option<ProgressBar>) {
-        *LIVE.lock().unwrap_or_else(PoisonError::into_inner) = bar;
+    pub(crate) fn set_progress_bar(&self, bar: Option<ProgressBar>) {
+        *ACTIVE_BAR.lock().unwrap_or_else(PoisonError::into_inner) = bar;
     }
 
     /// Prints text to standard output. On a terminal, long lines are wrapped.
     pub(crate) fn show(&self, text: impl Display) {
-        self.write(&for_screen(&text.to_string(), self.page(), self.colour_out));
+        self.write(&for_screen(&text.to_string(), self.stdout_size(), self.colour_out));
     }
 
     /// Prints text to standard output without wrapping, and adds a final newline if it lacks one.
     pub(crate) fn print(&self, text: impl Display) {
         let text = text.to_string();
-        let text = if self.page().is_some() { safe(&text) } else { text };
+        let text = if self.stdout_size().is_some() { safe(&text) } else { text };
         self.write(&text);
     }
 
@@ -120,13 +120,13 @@ impl Ui {
         if let Err(e) = written
             && e.kind() != ErrorKind::BrokenPipe
         {
-            let _ = LOST.set(e.to_string());
+            let _ = STDOUT_ERROR.set(e.to_string());
         }
     }
 
     /// Returns the first error in writing to standard output, such as a full disk.
-    pub(crate) fn lost(&self) -> Option<&'static str> {
-        LOST.get().map(String::as_str)
+    pub(crate) fn stdout_error(&self) -> Option<&'static str> {
+        STDOUT_ERROR.get().map(String::as_str)
     }
 
     /// Prints a value to standard output as JSON.
@@ -150,7 +150,7 @@ impl Ui {
 
         // Discard input that was typed before the question appeared.
         let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
-        let question = for_screen(&format!("{question} [y/N]"), self.talk_page(), false);
+        let question = for_screen(&format!("{question} [y/N]"), self.stderr_size(), false);
         let mut err = std::io::stderr().lock();
         let _ = write!(err, "{question} ");
         let _ = err.flush();
@@ -162,11 +162,11 @@ impl Ui {
 }
 
 /// Returns the terminal size of standard output, or `None` if it is no terminal.
-pub(crate) fn page() -> Option<Size> {
-    size_of(std::io::stdout())
+pub(crate) fn stdout_size() -> Option<Size> {
+    terminal_size(std::io::stdout())
 }
 
-fn size_of(stream: impl AsFd) -> Option<Size> {
+fn terminal_size(stream: impl AsFd) -> Option<Size> {
     let size = tcgetwinsize(stream).ok()?;
     // Assume 80 by 24 if the terminal reports a size of zero.
     let columns = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) };
@@ -176,7 +176,7 @@ fn size_of(stream: impl AsFd) -> Option<Size> {
 
 /// Cuts the middle out of very long lines, such as an error that quotes a whole file. The end is kept because
 /// it has the advice.
-fn clipped(text: &str) -> String {
+fn clip_long_lines(text: &str) -> String {
     text.split_inclusive('\n').map(clip_line).collect()
 }
 
@@ -197,11 +197,11 @@ fn clip_line(line: &str) -> String {
 fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
     let Some(size) = size else { return safe(text) };
     let text = wrap(&safe(text), size.columns);
-    if colour { text.split_inclusive('\n').map(painted).collect() } else { text }
+    if colour { text.split_inclusive('\n').map(colour_severity).collect() } else { text }
 }
 
 /// Colours the severity at the start of a finding.
-fn painted(line: &str) -> String {
+fn colour_severity(line: &str) -> String {
     for (word, colour) in [("refused", 31), ("warning", 33), ("info", 36)] {
         if let Some(rest) = line.strip_prefix(word)
             && rest.starts_with([' ', ':'])
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn clips_the_middle_of_a_very_long_line() {
-        let text = clipped(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
+        let text = clip_long_lines(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
         assert!(
             text.starts_with("short\nerror: 数")
                 && text.ends_with("数; cure\nshort")

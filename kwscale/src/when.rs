@@ -9,22 +9,22 @@ use jiff::{SignedDuration, Timestamp};
 
 /// Formats the time of day, with the date unless it is today.
 pub(crate) fn clock(at: Timestamp) -> String {
-    clock_in(&zone(), at, Timestamp::now())
+    clock_in(&local_zone(), at, Timestamp::now())
 }
 
 /// Formats the date and the time, to the second.
 pub(crate) fn date_and_time(at: Timestamp) -> String {
-    at.to_zoned_datetime(zone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
+    at.to_zoned_datetime(local_zone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
 /// Parses the value of `--until`.
 pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
-    until_in(&zone(), text, Timestamp::now()).ok_or_else(|| {
+    parse_until_in(&local_zone(), text, Timestamp::now()).ok_or_else(|| {
         "expected a local time such as 06:00, or a positive duration such as 4h or 90m".to_owned()
     })
 }
 
-fn until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
+fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
     if let Ok(exact) = text.parse() {
         return Some(exact);
     }
@@ -52,18 +52,18 @@ fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
 }
 
 /// Returns the time zone in `TZ`, or else this machine's. Falls back to UTC.
-fn zone() -> TimeZone {
-    let Ok(name) = std::env::var("TZ") else { return file(Path::new("/etc/localtime")) };
+fn local_zone() -> TimeZone {
+    let Ok(name) = std::env::var("TZ") else { return read_zone_file(Path::new("/etc/localtime")) };
     let name = name.trim_start_matches(':');
     match TimeZone::posix(name) {
         Ok(zone) => zone,
         Err(_) if name.is_empty() => TimeZone::UTC,
         // If `name` is an absolute path, `join` returns it unchanged.
-        Err(_) => file(&Path::new("/usr/share/zoneinfo").join(name)),
+        Err(_) => read_zone_file(&Path::new("/usr/share/zoneinfo").join(name)),
     }
 }
 
-fn file(path: &Path) -> TimeZone {
+fn read_zone_file(path: &Path) -> TimeZone {
     let zone = fs::read(path).ok().and_then(|data| TimeZone::tzif("", &data).ok());
     zone.unwrap_or(TimeZone::UTC)
 }
@@ -76,8 +76,9 @@ mod tests {
     fn until_resolves_to_the_next_matching_local_time() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         // 23:00 local time, in the night in which the clocks go forward.
-        let until =
-            |text| until_in(&zone, text, "2027-03-27T22:00:00Z".parse().unwrap()).map(|at| at.to_string());
+        let until = |text| {
+            parse_until_in(&zone, text, "2027-03-27T22:00:00Z".parse().unwrap()).map(|at| at.to_string())
+        };
         assert_eq!(until("23:30").as_deref(), Some("2027-03-27T22:30:00Z"));
         assert_eq!(until("6:00").as_deref(), Some("2027-03-28T04:00:00Z"));
         assert_eq!(until("4h").as_deref(), Some("2027-03-28T02:00:00Z"));

@@ -8,11 +8,12 @@ use kwdb_scale_core::topology::{Address, PORT};
 use super::{Cli, Command};
 
 /// Flags of `apply`, `kwbase` and other tools that are dropped from a suggested `plan` command.
-const IDLE_FLAGS: [&str; 8] =
+const IRRELEVANT_FLAGS: [&str; 8] =
     ["--dry-run", "--dryrun", "--yes", "-y", "--force", "-f", "--detach", "--insecure"];
-/// Like `IDLE_FLAGS`, for options with a value. The `--host` of `kwbase` names the gateway, never a node to
-/// remove.
-const IDLE_OPTIONS: [&str; 7] = ["--host", "--port", "--certs-dir", "--user", "--url", "--wait", "--journal"];
+/// Like `IRRELEVANT_FLAGS`, for options with a value. The `--host` of `kwbase` names the gateway, never a
+/// node to remove.
+const IRRELEVANT_OPTIONS: [&str; 7] =
+    ["--host", "--port", "--certs-dir", "--user", "--url", "--wait", "--journal"];
 /// Words that users may type before a node or host name, as in `remove node 5`.
 const BEFORE_NAMES: [&str; 6] = ["--node", "--nodes", "node", "nodes", "host", "hosts"];
 
@@ -31,9 +32,11 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
         _ => String::new(),
     };
     let tips = match error.kind() {
-        ErrorKind::InvalidSubcommand => of_command(&text(ContextKind::InvalidSubcommand), words),
-        ErrorKind::UnknownArgument => of_option(&text(ContextKind::InvalidArg), words),
-        ErrorKind::MissingRequiredArgument => of_missing(&text(ContextKind::InvalidArg), words),
+        ErrorKind::InvalidSubcommand => tips_for_subcommand(&text(ContextKind::InvalidSubcommand), words),
+        ErrorKind::UnknownArgument => tips_for_unknown_argument(&text(ContextKind::InvalidArg), words),
+        ErrorKind::MissingRequiredArgument => {
+            tips_for_missing_argument(&text(ContextKind::InvalidArg), words)
+        }
         _ => Vec::new(),
     };
 
@@ -49,13 +52,13 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
 }
 
 /// Returns `true` if the arguments include `plan` or `check`.
-fn takes_change(words: &[String]) -> bool {
+fn has_plan_or_check(words: &[String]) -> bool {
     words.iter().any(|word| word == "plan" || word == "check")
 }
 
 /// Removes the options `names` and their values from `words`. Returns the remaining words, and the last
 /// value.
-fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
+fn extract_options(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
     let mut others = Vec::new();
     let mut found = None;
     let mut words = words.iter().map(String::as_str);
@@ -73,13 +76,13 @@ fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
 
 /// Returns the last value of any of the options `names`.
 fn option_value(names: &[&str], words: &[String]) -> Option<String> {
-    without(names, words).1
+    extract_options(names, words).1
 }
 
 /// Returns a command as a shell line and in parsed form, or `None` if `kwscale` would reject it. Copies the
 /// options `kept` from the `typed` arguments. Always copies `--cluster`, or the command would act on another
 /// cluster.
-fn accepted(command: &[impl AsRef<str>], kept: &[&str], typed: &[String]) -> Option<(String, Cli)> {
+fn validated_command(command: &[impl AsRef<str>], kept: &[&str], typed: &[String]) -> Option<(String, Cli)> {
     let mut words = vec!["kwscale".to_owned()];
     words.extend(command.iter().map(|word| word.as_ref().to_owned()));
     for name in kept.iter().chain(&["--cluster"]) {
@@ -90,15 +93,15 @@ fn accepted(command: &[impl AsRef<str>], kept: &[&str], typed: &[String]) -> Opt
 
     let cli = Cli::try_parse_from(&words).ok()?;
     if let Command::Plan { options, change } | Command::Check { options, change } = &cli.command {
-        options.must_fit(change).ok()?;
+        options.reject_ineffective(change).ok()?;
     }
 
     let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
     (!line.contains(char::is_control)).then_some((line, cli))
 }
 
-fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
-    let (words, _) = without(&["--cluster"], typed);
+fn tips_for_subcommand(wrong: &str, typed: &[String]) -> Vec<String> {
+    let (words, _) = extract_options(&["--cluster"], typed);
     let mut parts = words.splitn(2, |word| word == wrong);
     let (Some(before), Some(rest)) = (parts.next(), parts.next()) else { return Vec::new() };
     // `lab` and `bench` have other commands.
@@ -106,7 +109,7 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
         return Vec::new();
     }
 
-    let tip = |what: &str, command: &[&str]| match accepted(command, &["--journal"], typed) {
+    let tip = |what: &str, command: &[&str]| match validated_command(command, &["--journal"], typed) {
         Some((line, _)) => vec![format!("{what} with: {line}")],
         None => Vec::new(),
     };
@@ -122,7 +125,7 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
         "replace" | "swap" => "replace",
         "reach" => "reach",
         "recommission" => {
-            let nodes = needed(rest);
+            let nodes = strip_irrelevant_words(rest);
             let command = ["recommission"].into_iter().chain(nodes.iter().map(String::as_str));
             return tip("recommission a node", &Vec::from_iter(command));
         }
@@ -134,14 +137,14 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
         _ => return Vec::new(),
     };
 
-    of_change(change, before, rest, typed)
+    tips_for_change(change, before, rest, typed)
         .unwrap_or_else(|| vec![format!("see how to write this change with: kwscale plan {change} --help")])
 }
 
 /// Removes the options and filler words that do not apply to a change.
-fn needed(words: &[String]) -> Vec<String> {
-    let (mut words, _) = without(&IDLE_OPTIONS, words);
-    words.retain(|word| !IDLE_FLAGS.contains(&word.as_str()) && !BEFORE_NAMES.contains(&word.as_str()));
+fn strip_irrelevant_words(words: &[String]) -> Vec<String> {
+    let (mut words, _) = extract_options(&IRRELEVANT_OPTIONS, words);
+    words.retain(|word| !IRRELEVANT_FLAGS.contains(&word.as_str()) && !BEFORE_NAMES.contains(&word.as_str()));
 
     // `--node=5` becomes `5`.
     for word in &mut words {
@@ -156,10 +159,15 @@ fn needed(words: &[String]) -> Vec<String> {
 
 /// Builds tips with the correct command for a change, from the words `before` and after its name. Returns
 /// `None` if the intent is ambiguous.
-fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String]) -> Option<Vec<String>> {
+fn tips_for_change(
+    change: &str,
+    before: &[String],
+    rest: &[String],
+    typed: &[String],
+) -> Option<Vec<String>> {
     let options = before.iter().filter(|word| !["plan", "check", "apply"].contains(&word.as_str()));
     let arguments: Vec<String> = rest.iter().chain(options).cloned().collect();
-    let (mut words, output) = without(&["-o", "--output"], &needed(&arguments));
+    let (mut words, output) = extract_options(&["-o", "--output"], &strip_irrelevant_words(&arguments));
     if wipe_option_lacks_equals(&words) {
         return None;
     }
@@ -168,19 +176,19 @@ fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String])
     }
 
     let verb = if output.is_none() && before.iter().any(|word| word == "check") { "check" } else { "plan" };
-    let output = output.or_else(|| (!takes_change(before)).then(|| "plan.json".to_owned()));
+    let output = output.or_else(|| (!has_plan_or_check(before)).then(|| "plan.json".to_owned()));
     let mut command = vec![verb, change];
     command.extend(words.iter().map(String::as_str));
     command.extend(output.iter().flat_map(|file| ["-o", file]));
-    let (line, _) = accepted(&command, &[], typed)?;
-    if takes_change(before) {
+    let (line, _) = validated_command(&command, &[], typed)?;
+    if has_plan_or_check(before) {
         return Some(vec![format!("write: {line}")]);
     }
 
     let mut tips = vec![format!("plan the change first, which changes nothing yet: {line}")];
     // A plan that clears data needs a consent token, and prints its own `apply` command.
     if !words.iter().any(|word| word.starts_with("--wipe-old-data")) {
-        let (apply, _) = accepted(&["apply", &output?], &["--journal"], typed)?;
+        let (apply, _) = validated_command(&["apply", &output?], &["--journal"], typed)?;
         tips.push(format!("then carry it out: {apply}"));
     }
     Some(tips)
@@ -204,39 +212,39 @@ fn insert_with_option(mut words: Vec<String>) -> Option<Vec<String>> {
     Some(words)
 }
 
-fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
+fn tips_for_unknown_argument(wrong: &str, words: &[String]) -> Vec<String> {
     // `apply` was given a change, such as `scale-in n4`, instead of a plan file.
     if !wrong.starts_with('-')
         && let Some(change) = words.iter().skip_while(|word| *word != "apply").nth(1)
     {
-        return of_command(change, words);
+        return tips_for_subcommand(change, words);
     }
 
     let name = wrong.split('=').next().unwrap_or(wrong);
     let is_init = words.iter().any(|word| word == "init");
     let tip = match name {
-        "--dry-run" | "--dryrun" if takes_change(words) => "plan and check change nothing: leave it out",
+        "--dry-run" | "--dryrun" if has_plan_or_check(words) => "plan and check change nothing: leave it out",
         "--dry-run" | "--dryrun" => {
             "there is no --dry-run: 'kwscale show FILE' prints what 'kwscale apply FILE' would do"
         }
-        "--yes" | "-y" if takes_change(words) => {
+        "--yes" | "-y" if has_plan_or_check(words) => {
             "plan and check do not prompt: leave it out, and pass it to apply"
         }
         "-y" => "write: --yes",
         "--force" | "-f" => "nothing can be forced: each refusal explains how to fix its cause",
         "--json" => "write: --format json",
-        "--host" if takes_change(words) => {
+        "--host" if has_plan_or_check(words) => {
             "the configuration names the gateways; name what joins or leaves without an option, such \
              as: scale-in n4 n5"
         }
-        "--node" | "--nodes" | "--hosts" if takes_change(words) => {
+        "--node" | "--nodes" | "--hosts" if has_plan_or_check(words) => {
             "name nodes and hosts without an option, such as: scale-in n4 n5"
         }
         "--certs-dir" if is_init => "write --certs",
         "--host" | "--url" if is_init => "name a member with --seed, such as --seed 10.0.0.1:26257",
         "--insecure" if is_init => "leave it out: without --certs the cluster is insecure",
         "--host" | "--seed" | "--insecure" | "--certs-dir" | "--certs" | "--user" | "--url" => {
-            return vec![of_connection(words)];
+            return vec![tip_for_connection_options(words)];
         }
         "--config" | "--file" | "-c" => "the configuration file is set with --cluster FILE",
         _ => return Vec::new(),
@@ -245,7 +253,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
 }
 
 /// Returns a tip that converts `kwbase`'s connection options into an `init` command.
-fn of_connection(words: &[String]) -> String {
+fn tip_for_connection_options(words: &[String]) -> String {
     let mut seed = option_value(&["--host", "--seed"], words).unwrap_or_default();
     if Address::new(&seed).port().is_none() {
         let port = option_value(&["--port"], words).unwrap_or_else(|| PORT.to_string());
@@ -257,7 +265,7 @@ fn of_connection(words: &[String]) -> String {
     init.extend(certs.iter().flat_map(|dir| ["--certs", dir]));
 
     let file = "the configuration defines how the cluster is reached";
-    match accepted(&init, &["--user"], words) {
+    match validated_command(&init, &["--user"], words) {
         // `init` would refuse to overwrite the file.
         Some((_, cli)) if cli.global.cluster.exists() => {
             format!("{file}: leave this option out, or name another file with --cluster")
@@ -267,12 +275,12 @@ fn of_connection(words: &[String]) -> String {
     }
 }
 
-fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
+fn tips_for_missing_argument(missing: &str, words: &[String]) -> Vec<String> {
     if missing.contains("--seed") {
         return vec!["name any member of the cluster, such as --seed 10.0.0.1:26257".to_owned()];
     }
     if missing.contains("--with") && words.iter().any(|word| word == "replace") {
-        return of_command("replace", words);
+        return tips_for_subcommand("replace", words);
     }
     Vec::new()
 }

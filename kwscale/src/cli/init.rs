@@ -17,7 +17,7 @@ A secure cluster:
   kwscale init --seed db1:26257 --certs certs --user ops --password-env OPS_PASSWORD")]
 pub(crate) struct InitArgs {
     /// The SQL address of any member, such as 10.0.0.1:26257.
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub(crate) seed: Address,
     /// For a secure cluster, the directory with ca.crt, client.USER.crt and client.USER.key.
     #[arg(long, value_name = "DIR")]
@@ -33,7 +33,7 @@ pub(crate) struct InitArgs {
     pub(crate) password_env: Option<String>,
 }
 
-fn address(text: &str) -> Result<Address, String> {
+fn parse_address(text: &str) -> Result<Address, String> {
     let address = Address::new(text);
     let is_word = !text.contains(|c: char| c.is_whitespace() || c.is_control() || "/,@".contains(c));
     match address.port() {

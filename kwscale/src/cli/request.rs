@@ -16,7 +16,7 @@ use kwdb_scale_core::topology::HostName;
 use crate::failure::Failure;
 
 /// The longest accepted duration. Anything longer is assumed to be a mistake.
-const LONGEST: SignedDuration = SignedDuration::from_hours(366 * 24);
+const LONGEST_WAIT: SignedDuration = SignedDuration::from_hours(366 * 24);
 
 /// The choices that the KWDB page leaves to the operator.
 #[derive(Args, Debug)]
@@ -55,7 +55,7 @@ pub(crate) struct RequestOptions {
     #[arg(long, global = true, value_name = "BYTES", allow_hyphen_values = true)]
     pub(crate) rate: Option<Rate>,
     /// The number of nodes that leave at a time. The default is all of them, or 1 with --one-by-one.
-    #[arg(long, global = true, value_name = "NODES", value_parser = batch)]
+    #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch)]
     pub(crate) batch: Option<NonZeroU32>,
     /// What to do while a stream is enabled.
     #[arg(long, global = true, value_enum, default_value = "refuse")]
@@ -65,14 +65,14 @@ pub(crate) struct RequestOptions {
 /// Parses a positive duration of at most one year.
 pub(super) fn wait(text: &str) -> Result<SignedDuration, String> {
     match text.parse::<SignedDuration>() {
-        Ok(wait) if wait.is_positive() && wait <= LONGEST => Ok(wait),
+        Ok(wait) if wait.is_positive() && wait <= LONGEST_WAIT => Ok(wait),
         _ => Err("expected a positive duration of at most one year, in hours, minutes or seconds, such \
                   as 30s, 10m or 1h"
             .to_owned()),
     }
 }
 
-fn batch(text: &str) -> Result<NonZeroU32, String> {
+fn parse_batch(text: &str) -> Result<NonZeroU32, String> {
     text.parse().map_err(|_| format!("expected a number of nodes from 1 to {}", u32::MAX))
 }
 
@@ -219,7 +219,7 @@ impl ChangeCommand {
 impl RequestOptions {
     /// Rejects options that have no effect on `change`, because the user expects something that would not
     /// happen.
-    pub(crate) fn must_fit(&self, change: &ChangeCommand) -> Result<(), Failure> {
+    pub(crate) fn reject_ineffective(&self, change: &ChangeCommand) -> Result<(), Failure> {
         let (kind, why) = match change {
             ChangeCommand::ScaleOut { .. } => ("scale-out", "no node leaves"),
             ChangeCommand::ScaleIn { gone: true, .. } => {
@@ -250,10 +250,10 @@ impl RequestOptions {
     /// Returns the names of the given options that have no effect on `change`.
     fn options_without_effect(&self, change: &ChangeCommand) -> Vec<String> {
         let goal = self.goal(change);
-        let effective = written(fitting(self.options(), &goal));
+        let effective = non_default_options(effective_options(self.options(), &goal));
 
         let mut names = Vec::new();
-        for option in written(self.options()) {
+        for option in non_default_options(self.options()) {
             if !effective.contains(&option)
                 && let Some(name) = option.split([' ', '=']).next()
             {
@@ -312,7 +312,7 @@ impl RequestOptions {
 }
 
 /// Resets the options that have no effect on `goal` to their defaults.
-pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
+pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
     let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
     if goal.is_gone() || matches!(goal.base(), Goal::ScaleOut { .. }) {
         options = Options { finish, drain, batch, ..options };
@@ -346,7 +346,7 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
         None => {}
     }
 
-    words.extend(written(options));
+    words.extend(non_default_options(options));
     if let Some(rate) = extra.rate {
         words.push(format!("--rate {}", rate.to_string().replace(' ', "")));
     }
@@ -375,7 +375,7 @@ fn change_subcommand(goal: &Goal) -> String {
 }
 
 /// Formats the options that differ from their defaults, each with its value.
-fn written(options: Options) -> Vec<String> {
+fn non_default_options(options: Options) -> Vec<String> {
     let Options { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch } =
         options;
     let fixed = [

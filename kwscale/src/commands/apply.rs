@@ -13,7 +13,10 @@ use kwdb_scale_local::{FileJournal, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
-use super::plan::{after_drift, change_of, confirmed, gives_way, read_plan, shown_again};
+use super::plan::{
+    change_of, commands_after_refusal, confirm_plan, describe_displaced_operations, read_plan,
+    show_plan_summary,
+};
 use super::unfinished::{self, Survey};
 use super::until;
 use super::watch;
@@ -21,7 +24,9 @@ use crate::actions::Actions;
 use crate::advice::{command, command_in};
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs, RunArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{JournalPlace, directory_of, journal_dir, open_with, operation_of, own_journals};
+use crate::open::{
+    JournalPlace, configured_journal_dir, directory_of, open_with, operation_of, prepare_journal_dir,
+};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::{StopSignal, StopSignals};
 use crate::ui::Ui;
@@ -40,7 +45,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         )));
     }
 
-    let (cluster, journals) = cluster_with(global, args.journal.as_deref()).await?;
+    let (cluster, journals) = open_with_journals(global, args.journal.as_deref()).await?;
     if plan.is_empty() {
         cluster.start(plan.clone()).await?;
         return nothing_to_do(ui, &plan);
@@ -52,36 +57,37 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         None => plan.clone().into(),
     };
     if let Err(e) = cluster.may_start(&order).await {
-        is_free(global, &cluster).await?;
+        must_be_idle(global, &cluster).await?;
         return Err(match &e {
             Error::Unfinished { id, settings } => {
                 let survey = Survey::read(global, &cluster, journals).await?;
-                Failure { message: survey.left_settings(id, settings), ..e.into() }
+                Failure { message: survey.describe_unrestored_settings(id, settings), ..e.into() }
             }
-            _ => refused(ui, global, &plan, args, e),
+            _ => explain_start_error(ui, global, &plan, args, e),
         });
     }
 
     let survey = Survey::read(global, &cluster, journals).await?;
     warn_of_unfinished(ui, &cluster, &survey, &plan).await;
-    if !args.yes && !confirmed(ui, &cluster, &plan, &args.plan).await? {
+    if !args.yes && !confirm_plan(ui, &cluster, &plan, &args.plan).await? {
         return Err(Failure::other("not confirmed: nothing was done"));
     }
 
-    journal_dir(&cluster, global, args.journal.as_deref())?;
+    prepare_journal_dir(&cluster, global, args.journal.as_deref())?;
     if args.run.detach {
         return apply_detached(ui, global, &cluster, &plan, args).await;
     }
 
-    let gone = gone_machines(&cluster, &plan);
+    let gone = describe_gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
-    let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
+    let exit =
+        run_and_report(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
 
     if exit == Exit::Refused {
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
-    say_gone(ui, exit, &gone);
-    left_by_others(ui, global, &cluster, &survey.journals, exit).await;
+    warn_never_start_again(ui, exit, &gone);
+    tidy_after_success(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)
 }
 
@@ -92,7 +98,7 @@ async fn warn_of_unfinished(ui: &Ui, cluster: &Cluster, survey: &Survey<'_>, pla
         && let Ok(review) = cluster.review(change_of(plan)).await
         && !review.gives_way.is_empty()
     {
-        for line in gives_way(&review) {
+        for line in describe_displaced_operations(&review) {
             ui.say(line);
         }
     } else {
@@ -129,7 +135,7 @@ async fn advise_after_refusal(
     args: &ApplyArgs,
 ) {
     // The removal of dead nodes does not wait for an unfinished operation.
-    if let Ok(Some(before)) = survey.newest()
+    if let Ok(Some(before)) = survey.newest_unfinished()
         && plan.gone().is_empty()
     {
         ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
@@ -137,7 +143,7 @@ async fn advise_after_refusal(
     }
 
     if args.plan.is_file() && !ui.json() && args.run.events.is_none() {
-        let commands = after_drift(survey.global, cluster, plan, &args.plan).await;
+        let commands = commands_after_refusal(survey.global, cluster, plan, &args.plan).await;
         if !commands.is_empty() {
             ui.say(format_args!("what may help:\n  {}", commands.join("\n  ")));
         }
@@ -146,7 +152,7 @@ async fn advise_after_refusal(
 
 /// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
 /// follow it.
-async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
+async fn must_be_idle(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     // If the progress cannot be read, the lock decides, and its error says what can still be done.
     let Ok(Some(running)) = cluster.progress().await else { return Ok(()) };
     let lease =
@@ -155,14 +161,17 @@ async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
         Exit::Refused,
         format!(
             "another operation is running: {}; follow it with {}{lease}",
-            history::running(&running),
+            history::describe_running(&running),
             command(global, "watch")
         ),
     ))
 }
 
 /// Opens the cluster, with the journals that `--journal` names.
-async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, JournalPlace), Failure> {
+async fn open_with_journals(
+    global: &Global,
+    given: Option<&Path>,
+) -> Result<(Cluster, JournalPlace), Failure> {
     let cluster = open_with(global, given).await?;
     // This decides where the journals are. It must not refuse a repair, and the library refuses anything
     // else.
@@ -172,10 +181,10 @@ async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster,
 }
 
 /// Converts an error that prevents a plan from starting, and adds advice about `kwscale`'s options.
-fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error) -> Failure {
+fn explain_start_error(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error) -> Failure {
     let message = match &error {
         Error::Consent { wanted, .. } => {
-            shown_again(ui, plan, &args.plan);
+            show_plan_summary(ui, plan, &args.plan);
             let other = args.consent.as_ref().map(|given| format!("--consent {given} is not this plan's: "));
             format!(
                 "{}plan {} clears old data, as shown above; nothing was done; if that is wanted, pass \
@@ -197,7 +206,7 @@ fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error
 
 /// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with
 /// `--gone`.
-fn gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
+fn describe_gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
     let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
     hosts.filter_map(|name| describe_services_and_stores(cluster, &name)).collect()
 }
@@ -221,7 +230,7 @@ fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<St
 }
 
 /// After a successful removal with `--gone`, names the services and stores that must never be started again.
-fn say_gone(ui: &Ui, exit: Exit, machines: &[String]) {
+fn warn_never_start_again(ui: &Ui, exit: Exit, machines: &[String]) {
     if exit == Exit::Done {
         for line in machines {
             ui.say(format_args!("never start again: {line}"));
@@ -231,7 +240,7 @@ fn say_gone(ui: &Ui, exit: Exit, machines: &[String]) {
 
 /// Returns a sentence about the method that decommissions and stops the plan's nodes, or checks that new
 /// nodes are ready.
-fn with_what(plan: &CorePlan, means: &Means) -> String {
+fn describe_means(plan: &CorePlan, means: &Means) -> String {
     match means {
         Means::AdminRpc { .. } if plan.leaving.is_empty() => {
             format!("new nodes report their readiness through {means}")
@@ -246,7 +255,13 @@ fn with_what(plan: &CorePlan, means: &Means) -> String {
 
 /// After a successful operation, cleans up and reports the certificate files that older operations left on
 /// hosts. The operation's own result covers only its own files.
-async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &JournalPlace, exit: Exit) {
+async fn tidy_after_success(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    journals: &JournalPlace,
+    exit: Exit,
+) {
     if exit != Exit::Done {
         return;
     }
@@ -291,9 +306,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         )));
     }
 
-    let (cluster, journals) = cluster_with(global, dir).await?;
-    let survey = survey(global, &cluster, journals).await?;
-    let past = match to_resume(&survey, named).await {
+    let (cluster, journals) = open_with_journals(global, dir).await?;
+    let survey = survey_for_resume(global, &cluster, journals).await?;
+    let past = match find_operation_to_resume(&survey, named).await {
         Ok(past) => past,
         Err(missing) => {
             // The operation may be in a store that is left alone.
@@ -302,15 +317,15 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         }
     };
 
-    is_free(global, &cluster).await?;
-    FileLock::in_dir(own_journals(&cluster))
+    must_be_idle(global, &cluster).await?;
+    FileLock::in_dir(configured_journal_dir(&cluster))
         .must_be_free()
         .await
         .map_err(|e| Failure::from(Error::Busy(e)))?;
 
     say_steps_done(ui, &survey, &past);
     check_until_and_undo(ui, &survey, &past, args)?;
-    journal_dir(&cluster, global, dir)?;
+    prepare_journal_dir(&cluster, global, dir)?;
     warn_of_obstacles(ui, &survey, &past, args);
     if !args.yes && !confirm_resume(ui, &survey, &past, args)? {
         return Err(Failure::other("not confirmed: nothing was done"));
@@ -327,12 +342,13 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     } else {
         cluster.resume(&past).await?
     };
-    let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
+    let exit =
+        run_and_report(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
 
     if !args.undo && !is_being_undone(&past) {
-        say_gone(ui, exit, &gone_machines(&cluster, &past.ledger().plan));
+        warn_never_start_again(ui, exit, &describe_gone_machines(&cluster, &past.ledger().plan));
     }
-    left_by_others(ui, global, &cluster, &survey.journals, exit).await;
+    tidy_after_success(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)
 }
 
@@ -361,7 +377,7 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
     until::announce(ui, plan, args.run)?;
 
     if (args.undo || is_being_undone(past))
-        && let Some(why) = survey.bars_undo(past)
+        && let Some(why) = survey.why_cannot_undo(past)
     {
         return Err(Failure::new(Exit::Refused, format!("plan {} is not undone: {why}", plan.id)));
     }
@@ -370,7 +386,7 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
 
 /// Warns if the operation cannot be resumed or, with `--undo`, if it cannot be undone completely.
 fn warn_of_obstacles(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) {
-    if let Some(why) = survey.bars_resume(past)
+    if let Some(why) = survey.why_cannot_resume(past)
         && !args.undo
     {
         ui.say(format_args!("warning: {why}"));
@@ -425,7 +441,7 @@ async fn resume_detached(
     detach(ui, global, cluster, words, args.journal.as_deref(), None).await
 }
 
-async fn survey<'a>(
+async fn survey_for_resume<'a>(
     global: &'a Global,
     cluster: &Cluster,
     journals: JournalPlace,
@@ -439,22 +455,22 @@ async fn survey<'a>(
     let mut survey = Survey::new(global, journals, cluster.history().await?);
     // Only the list of older operations needs the nodes' current state. Skip the read otherwise, so that it
     // does not delay an undo.
-    if matches!(survey.newest(), Ok(None)) {
-        survey.ask(cluster).await;
+    if matches!(survey.newest_unfinished(), Ok(None)) {
+        survey.observe_if_unfinished(cluster).await;
     }
     Ok(survey)
 }
 
 /// Returns the operation that `named` names, or else the newest operation if it is unfinished.
-async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Failure> {
+async fn find_operation_to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Failure> {
     if let Some(file) = named {
         return find_named_operation(survey, file).await;
     }
-    if let Some(past) = survey.newest()? {
+    if let Some(past) = survey.newest_unfinished()? {
         return Ok(past.clone());
     }
 
-    let older = survey.texts();
+    let older = survey.describe_unfinished();
     let more = if older.is_empty() {
         "begin one with plan -o and apply".to_owned()
     } else {
@@ -472,7 +488,7 @@ async fn find_named_operation(survey: &Survey<'_>, file: &Path) -> Result<Past, 
     }
 
     if let Some(journal) = survey.history.damaged().find(|journal| journal.id == id) {
-        return Err(unfinished::damage(journal));
+        return Err(unfinished::damaged_journal_failure(journal));
     }
     if !file.is_file() {
         let history = command(survey.global, "history");
@@ -536,7 +552,7 @@ pub(crate) async fn run(
     if let Some(means) = operation.means()
         && ui.verbose
     {
-        ui.say(with_what(&operation.ledger().plan, means));
+        ui.say(describe_means(&operation.ledger().plan, means));
     }
 
     watch_signals(*ui, operation.clone(), until.is_some())?;
@@ -553,7 +569,7 @@ pub(crate) async fn run(
 
 /// Runs the operation and reports its result. `given` is the journal or directory that the command line
 /// names.
-async fn drive(
+async fn run_and_report(
     ui: &Ui,
     global: &Global,
     journals: &JournalPlace,
@@ -565,7 +581,7 @@ async fn drive(
     let exit = exit_of(&end);
 
     if args.events.is_some() {
-        watch::last_event(ui, exit, Some(&operation.snapshot()));
+        watch::print_exit_event(ui, exit, Some(&operation.snapshot()));
     } else {
         let actions = Actions::new(global, given, &operation.ledger().plan, &outlook);
         outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &actions)?;

@@ -17,17 +17,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{directory_of, own_journals};
+use crate::open::{configured_journal_dir, directory_of};
 use crate::ui::Ui;
 
 /// The log of the background process. Each detached operation overwrites it.
-const LOG: &str = "operation.log";
+const LOG_FILE: &str = "operation.log";
 /// The standard output of the background process with `--format json`.
-const RESULT: &str = "operation.json";
+const RESULT_FILE: &str = "operation.json";
 const POLL: Duration = Duration::from_millis(100);
 /// Deadline for the background process to compare the cluster with the plan. It suffices in any state of the
 /// cluster.
-const PATIENCE: Duration = Duration::from_secs(900);
+const START_DEADLINE: Duration = Duration::from_secs(900);
 
 /// Starts a new session, so that neither Ctrl-C nor closing the terminal affects this process.
 pub(crate) fn leave_terminal() {
@@ -45,33 +45,35 @@ pub(crate) async fn detach(
     journal: Option<&Path>,
     input: Option<&str>,
 ) -> Result<Exit, Failure> {
-    let dir = own_journals(cluster);
-    let log = dir.join(LOG);
-    let result = dir.join(RESULT);
-    let stderr = create(&log)?;
-    let stdout = if ui.json() { create(&result)? } else { clone(&stderr)? };
+    let dir = configured_journal_dir(cluster);
+    let log = dir.join(LOG_FILE);
+    let result = dir.join(RESULT_FILE);
+    let stderr = create_private_file(&log)?;
+    let stdout = if ui.json() { create_private_file(&result)? } else { duplicate_log(&stderr)? };
 
     let mut command = background_command(ui, global, words, journal)?;
-    command.stdin(stdin(input)?).stdout(stdout).stderr(stderr);
+    command.stdin(stdin_from(input)?).stdout(stdout).stderr(stderr);
 
     let mut interrupt =
-        signal(SignalKind::interrupt()).map_err(|e| failed("signals cannot be watched", &e))?;
+        signal(SignalKind::interrupt()).map_err(|e| launch_failure("signals cannot be watched", &e))?;
     let mut terminate =
-        signal(SignalKind::terminate()).map_err(|e| failed("signals cannot be watched", &e))?;
-    let mut child = command.spawn().map_err(|e| failed("kwscale cannot be started", &e))?;
+        signal(SignalKind::terminate()).map_err(|e| launch_failure("signals cannot be watched", &e))?;
+    let mut child = command.spawn().map_err(|e| launch_failure("kwscale cannot be started", &e))?;
 
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + START_DEADLINE;
     loop {
         // Read the progress before the exit status, so that an exit in between is not missed.
         let running = cluster.running()?;
-        if let Some(status) = child.try_wait().map_err(|e| failed("kwscale cannot be waited for", &e))? {
-            return ended(ui, status, &log, &result);
+        if let Some(status) =
+            child.try_wait().map_err(|e| launch_failure("kwscale cannot be waited for", &e))?
+        {
+            return relay_result(ui, status, &log, &result);
         }
         if let Some(running) = running
             && running.pid == child.id()
             && has_begun(&running, input.is_some())
         {
-            return begun(ui, global, journal, &running, &log);
+            return report_started(ui, global, journal, &running, &log);
         }
         if Instant::now() > deadline {
             return Err(Failure::other(format!(
@@ -82,8 +84,8 @@ pub(crate) async fn detach(
         }
 
         tokio::select! {
-            _ = interrupt.recv() => stop(&child),
-            _ = terminate.recv() => stop(&child),
+            _ = interrupt.recv() => send_sigterm(&child),
+            _ = terminate.recv() => send_sigterm(&child),
             () = tokio::time::sleep(POLL) => {}
         }
     }
@@ -96,8 +98,8 @@ fn background_command(
     words: Vec<OsString>,
     journal: Option<&Path>,
 ) -> Result<Command, Failure> {
-    let program = std::env::current_exe().map_err(|e| failed("this program cannot be found", &e))?;
-    let mut command = outliving_login(program)?;
+    let program = std::env::current_exe().map_err(|e| launch_failure("this program cannot be found", &e))?;
+    let mut command = command_surviving_logout(program)?;
 
     command.arg("--cluster").arg(&global.cluster);
     command.args(["--format", if ui.json() { "json" } else { "text" }]);
@@ -112,12 +114,12 @@ fn background_command(
 }
 
 /// Returns a command for `program` that keeps running after a logout.
-fn outliving_login(program: PathBuf) -> Result<Command, Failure> {
+fn command_surviving_logout(program: PathBuf) -> Result<Command, Failure> {
     let asked = Command::new("sh")
         .args(["-c", &format!("{}at_logout", logout::SCRIPT)])
         .stdin(Stdio::null())
         .output();
-    let output = asked.map_err(|e| failed("sh cannot be started", &e))?;
+    let output = asked.map_err(|e| launch_failure("sh cannot be started", &e))?;
 
     let fate = Logout::parse(&String::from_utf8_lossy(&output.stdout));
     if fate == Logout::Killed {
@@ -141,13 +143,13 @@ fn has_begun(running: &Snapshot, is_new: bool) -> bool {
     if running.undoing { !is_new } else { running.doing.is_some() }
 }
 
-fn stop(child: &Child) {
+fn send_sigterm(child: &Child) {
     if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, Signal::TERM);
     }
 }
 
-fn begun(
+fn report_started(
     ui: &Ui,
     global: &Global,
     journal: Option<&Path>,
@@ -163,12 +165,12 @@ fn begun(
             "next": [watch],
         }))?;
     } else {
-        ui.show(begun_text(running, &watch, log));
+        ui.show(started_text(running, &watch, log));
     }
     Ok(Exit::Done)
 }
 
-fn begun_text(running: &Snapshot, watch: &str, log: &Path) -> String {
+fn started_text(running: &Snapshot, watch: &str, log: &Path) -> String {
     let goal = &running.goal;
     let pid = running.pid;
     let log = log.display();
@@ -179,7 +181,7 @@ fn begun_text(running: &Snapshot, watch: &str, log: &Path) -> String {
 }
 
 /// Relays the output and the exit code of a background process that has already exited.
-fn ended(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit, Failure> {
+fn relay_result(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit, Failure> {
     let read = |path: &Path| fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned());
     ui.say(read(log).unwrap_or_default().trim_end());
     if ui.json() {
@@ -193,9 +195,9 @@ fn ended(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit,
     }
 }
 
-fn stdin(input: Option<&str>) -> Result<Stdio, Failure> {
+fn stdin_from(input: Option<&str>) -> Result<Stdio, Failure> {
     let Some(text) = input else { return Ok(Stdio::null()) };
-    temp_file_with(text).map(Stdio::from).map_err(|e| failed("the plan cannot be passed on", &e))
+    temp_file_with(text).map(Stdio::from).map_err(|e| launch_failure("the plan cannot be passed on", &e))
 }
 
 fn temp_file_with(text: &str) -> std::io::Result<File> {
@@ -205,16 +207,16 @@ fn temp_file_with(text: &str) -> std::io::Result<File> {
     Ok(file)
 }
 
-fn create(path: &Path) -> Result<File, Failure> {
+fn create_private_file(path: &Path) -> Result<File, Failure> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
     file.map_err(|e| Failure::unwritable(path, &e))
 }
 
-fn clone(file: &File) -> Result<File, Failure> {
-    file.try_clone().map_err(|e| failed("the log cannot be used", &e))
+fn duplicate_log(file: &File) -> Result<File, Failure> {
+    file.try_clone().map_err(|e| launch_failure("the log cannot be used", &e))
 }
 
-fn failed(what: &str, error: &std::io::Error) -> Failure {
+fn launch_failure(what: &str, error: &std::io::Error) -> Failure {
     Failure::other(format!("{what}: {error}; nothing was done"))
 }
 
@@ -227,6 +229,6 @@ mod tests {
     fn detach_message_matches_snapshots() {
         let watch = command_in(&global(), None, "watch");
         let log = Path::new("kwscale-journal/operation.log");
-        keep("detached", |_| begun_text(&a_snapshot(), &watch, log));
+        keep("detached", |_| started_text(&a_snapshot(), &watch, log));
     }
 }

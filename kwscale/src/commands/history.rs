@@ -16,7 +16,7 @@ use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
-use crate::outcome::{causes, exit_of};
+use crate::outcome::{exit_of, stop_causes};
 use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, column_width, table};
 use crate::when::{clock, date_and_time};
@@ -68,7 +68,7 @@ impl<'a> Record<'a> {
         given: Option<&Path>,
         cluster: &Cluster,
     ) -> Result<Self, Failure> {
-        Self::of(global, given, cluster, cluster.recent_history().await?).await
+        Self::from_history(global, given, cluster, cluster.recent_history().await?).await
     }
 
     /// Like [`read`](Self::read), with all old operations.
@@ -77,10 +77,10 @@ impl<'a> Record<'a> {
         given: Option<&Path>,
         cluster: &Cluster,
     ) -> Result<Self, Failure> {
-        Self::of(global, given, cluster, cluster.journalled().await?).await
+        Self::from_history(global, given, cluster, cluster.journalled().await?).await
     }
 
-    async fn of(
+    async fn from_history(
         global: &'a Global,
         given: Option<&Path>,
         cluster: &Cluster,
@@ -117,7 +117,7 @@ impl<'a> Record<'a> {
 
     /// Returns the names of the nodes that the recorded operations removed, except those whose hosts have
     /// joined again.
-    pub(crate) fn removed(&self) -> Vec<String> {
+    pub(crate) fn removed_node_names(&self) -> Vec<String> {
         let mut removed: Vec<(Option<HostName>, String)> = Vec::new();
         let operations: Vec<&Past> = self.survey.history.operations().collect();
         for past in operations.into_iter().rev() {
@@ -135,13 +135,13 @@ impl<'a> Record<'a> {
         removed.into_iter().map(|(_, name)| name).collect()
     }
 
-    fn runs(&self, past: &Past) -> bool {
+    fn is_running(&self, past: &Past) -> bool {
         past.why() == Some(Why::Running)
     }
 
     /// Returns how long an operation took, or has been running.
-    fn took(&self, past: &Past) -> SignedDuration {
-        if !self.runs(past) {
+    fn running_time(&self, past: &Past) -> SignedDuration {
+        if !self.is_running(past) {
             return past.duration();
         }
         let since_last_record = Timestamp::now().duration_since(past.last_seen());
@@ -149,7 +149,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the path that commands need in `--journal`, or `None` if they find the operation without it.
-    fn journal(&self, past: &Past) -> Option<PathBuf> {
+    fn journal_argument(&self, past: &Past) -> Option<PathBuf> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
         let is_newest = newest.is_some_and(|newest| newest.id() == past.id());
         if is_newest && self.survey.journals.given().is_none() {
@@ -159,13 +159,13 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn actions(&self, past: &Past) -> Actions {
-        self.survey.actions(past, self.journal(past).as_deref())
+        self.survey.actions(past, self.journal_argument(past).as_deref())
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {
         let ledger = past.ledger();
-        let runs = self.runs(past);
-        let ended = if runs { None } else { ledger.ended.as_ref() };
+        let is_running = self.is_running(past);
+        let ended = if is_running { None } else { ledger.ended.as_ref() };
         let is_unfinished = past.why().is_some();
         let has_settings_to_restore = is_unfinished && !ledger.restorable().is_empty();
 
@@ -177,9 +177,9 @@ impl<'a> Record<'a> {
             by: past.by().map(str::to_owned),
             began: past.began(),
             resumed: past.resumed().to_vec(),
-            ended: if runs { None } else { past.ended() },
-            seconds: self.took(past).as_secs(),
-            result: if runs { "running" } else { result(past) },
+            ended: if is_running { None } else { past.ended() },
+            seconds: self.running_time(past).as_secs(),
+            result: if is_running { "running" } else { json_result(past) },
             exit: ended.map(|end| exit_of(end) as u8),
             message: match ended {
                 Some(End::Stopped(stopped)) => Some(stopped.message.clone()),
@@ -198,8 +198,8 @@ impl<'a> Record<'a> {
     pub(crate) fn text(&self, past: &Past) -> String {
         let entry = self.entry(past);
         let at = clock(past.ended().unwrap_or(past.last_seen()));
-        let by = people(past).map(|people| format!("; {people}")).unwrap_or_default();
-        let mut text = format!("{}: {} {at}", entry.goal, words(past));
+        let by = describe_users(past).map(|people| format!("; {people}")).unwrap_or_default();
+        let mut text = format!("{}: {} {at}", entry.goal, state_label(past));
         let is_unfinished = past.why().is_some();
         if is_unfinished {
             text.push_str(&format!(" with {} of {} steps done{by}", entry.steps_done, entry.steps));
@@ -209,7 +209,7 @@ impl<'a> Record<'a> {
 
         if let Some(End::Stopped(stopped)) = &past.ledger().ended {
             text.push_str(&format!("\n  {}", stopped.message));
-            for line in causes(stopped, past.ledger()) {
+            for line in stop_causes(stopped, past.ledger()) {
                 text.push_str(&format!("\n    {}", line.replace('\n', "\n    ")));
             }
         }
@@ -224,21 +224,21 @@ impl<'a> Record<'a> {
         }
 
         if is_unfinished {
-            text.push_str(&self.survey.lines(past, self.journal(past).as_deref()));
+            text.push_str(&self.survey.action_lines(past, self.journal_argument(past).as_deref()));
         }
         text
     }
 }
 
 /// Describes the progress of a running operation, its user and its start time.
-pub(crate) fn running(snapshot: &Snapshot) -> String {
+pub(crate) fn describe_running(snapshot: &Snapshot) -> String {
     let by = snapshot.by.as_deref().unwrap_or("somebody");
     format!("{snapshot}; {by} since {}", clock(snapshot.since))
 }
 
 /// Names the user who began an operation, and the user who last resumed it if they differ.
-fn people(past: &Past) -> Option<String> {
-    match (past.by(), last_by(past).filter(|last| Some(*last) != past.by())) {
+fn describe_users(past: &Past) -> Option<String> {
+    match (past.by(), last_user(past).filter(|last| Some(*last) != past.by())) {
         (Some(began), Some(last)) => Some(format!("{began}, resumed by {last}")),
         (None, Some(last)) => Some(format!("resumed by {last}")),
         (began, None) => began.map(str::to_owned),
@@ -246,12 +246,12 @@ fn people(past: &Past) -> Option<String> {
 }
 
 /// Returns the user who last resumed an operation, or else the one who began it.
-fn last_by(past: &Past) -> Option<&str> {
+fn last_user(past: &Past) -> Option<&str> {
     past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
 }
 
 /// Returns the JSON `result` of an operation that is not running.
-fn result(past: &Past) -> &'static str {
+fn json_result(past: &Past) -> &'static str {
     match &past.ledger().ended {
         Some(End::Done(_)) => "done",
         Some(End::Undone(_)) => "undone",
@@ -265,12 +265,12 @@ fn result(past: &Past) -> &'static str {
 }
 
 /// Returns the state of an operation for text output. Unlike JSON, it distinguishes `paused` from `stopped`.
-fn words(past: &Past) -> &'static str {
+fn state_label(past: &Past) -> &'static str {
     match (past.why(), &past.ledger().ended) {
         (Some(Why::Running), _) => "running",
         (_, None) => "cut off",
         (_, Some(End::Stopped(stopped))) if stopped.reason == StopReason::Suspended => "paused",
-        _ => result(past),
+        _ => json_result(past),
     }
 }
 
@@ -279,21 +279,21 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     cluster.check_store().await?;
 
     let mut record = Record::read_all(global, args.journal.as_deref(), &cluster).await?;
-    record.survey.history = of_one(ui, &cluster, record.survey.history).await;
+    record.survey.history = without_other_clusters(ui, &cluster, record.survey.history).await;
     record.survey.warn_of_damage(ui);
     // Only commands need the cluster's current state, and the table shows none.
     if args.id.is_some() || ui.json() {
-        record.survey.ask(&cluster).await;
+        record.survey.observe_if_unfinished(&cluster).await;
     }
 
     match &args.id {
-        None => list(ui, &record),
-        Some(id) => details(ui, &record, find(&record, id)?),
+        None => print_list(ui, &record),
+        Some(id) => print_details(ui, &record, find_operation(&record, id)?),
     }
 }
 
 /// Filters out the operations of other clusters that share the journal directory.
-async fn of_one(ui: &Ui, cluster: &Cluster, history: History) -> History {
+async fn without_other_clusters(ui: &Ui, cluster: &Cluster, history: History) -> History {
     let ids: BTreeSet<&ClusterId> = history.operations().map(|past| &past.ledger().plan.cluster_id).collect();
     if ids.len() < 2 {
         return history;
@@ -310,7 +310,7 @@ async fn of_one(ui: &Ui, cluster: &Cluster, history: History) -> History {
     }
 }
 
-fn list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
+fn print_list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
     let mut operations = record.survey.history.operations();
     if ui.json() {
         let operations: Vec<Entry> = operations.map(|past| record.entry(past)).collect();
@@ -318,7 +318,7 @@ fn list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
     } else if operations.next().is_none() {
         ui.say(record.last_text());
     } else {
-        ui.print(list_text(record, ui.page()));
+        ui.print(list_text(record, ui.stdout_size()));
     }
     Ok(Exit::Done)
 }
@@ -335,11 +335,11 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
         rows.push(vec![
             (count - index).to_string(),
             clock(past.began()),
-            in_words(record.took(past)),
+            in_words(record.running_time(past)),
             // The last user knows most about the operation's state.
-            last_by(past).unwrap_or("?").to_owned(),
+            last_user(past).unwrap_or("?").to_owned(),
             past.goal(),
-            words(past).to_owned(),
+            state_label(past).to_owned(),
         ]);
     }
 
@@ -356,7 +356,7 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
 
 /// Finds an operation by its number, or by a prefix of its id or of its plan's id. Numbers count from the
 /// oldest operation, so they do not change.
-fn find<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
+fn find_operation<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
     let history = &record.survey.history;
     if let Ok(number) = id.parse()
         && let Some(index) = history.operations().count().checked_sub(number)
@@ -392,7 +392,7 @@ struct Details<'a> {
     stream_gaps: &'a [StreamGap],
 }
 
-fn details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
+fn print_details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
     if ui.json() {
         let details = Details {
             schema: "kwscale.operation/v1",
@@ -409,17 +409,17 @@ fn details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
 
 fn details_text(record: &Record<'_>, past: &Past) -> String {
     let mut text = match &record.running {
-        Some(snapshot) if record.runs(past) => running(snapshot),
+        Some(snapshot) if record.is_running(past) => describe_running(snapshot),
         _ => record.text(past),
     };
 
     text.push_str(&format!("\nbegan {}", date_and_time(past.began())));
     if let Some(ended) = past.ended()
-        && !record.runs(past)
+        && !record.is_running(past)
     {
         text.push_str(&format!(", ended {}", date_and_time(ended)));
     }
-    text.push_str(&format!(", ran {}\n", in_words(record.took(past))));
+    text.push_str(&format!(", ran {}\n", in_words(record.running_time(past))));
     for Resumption { at, by, .. } in past.resumed() {
         let by = by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
         text.push_str(&format!("resumed {}{by}\n", date_and_time(*at)));
@@ -485,9 +485,9 @@ mod tests {
         let record = Record::read(&global, None, &cluster).await.unwrap();
         keep("history", |size| timeless(&list_text(&record, Some(size))));
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
-        let details = details_text(&record, find(&record, "2").unwrap()).replace(directory, "j");
+        let details = details_text(&record, find_operation(&record, "2").unwrap()).replace(directory, "j");
         keep("history_of_one", |_| timeless(&details));
         keep("status_after_a_crash", |_| timeless(&record.last_text()));
-        keep("status_while_one_runs", |_| timeless(&running(&a_snapshot())));
+        keep("status_while_one_runs", |_| timeless(&describe_running(&a_snapshot())));
     }
 }

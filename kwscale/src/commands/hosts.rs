@@ -38,7 +38,8 @@ pub(crate) async fn hosts(ui: &Ui, global: &Global, names: &[String]) -> Result<
     if ui.json() {
         ui.print_json(&Report { schema: "kwscale.hosts/v1", hosts: &found })?;
     } else {
-        let sections: Vec<String> = wanted.iter().filter_map(|n| Some(section(n, found.get(n)?))).collect();
+        let sections: Vec<String> =
+            wanted.iter().filter_map(|n| Some(host_section(n, found.get(n)?))).collect();
         ui.show(sections.join("\n"));
     }
 
@@ -75,24 +76,24 @@ fn select_hosts(global: &Global, cluster: &Cluster, names: &[String]) -> Result<
 struct Section(String);
 
 impl Section {
-    fn line(&mut self, name: &str, text: impl AsRef<str>) {
+    fn add_line(&mut self, name: &str, text: impl AsRef<str>) {
         for (i, line) in text.as_ref().lines().enumerate() {
             self.0.push_str(&format!("  {:<10} {line}\n", if i == 0 { name } else { "" }));
         }
     }
 }
 
-fn section(name: &HostName, facts: &Fact<HostFacts>) -> String {
+fn host_section(name: &HostName, facts: &Fact<HostFacts>) -> String {
     let mut out = Section(format!("{name}\n"));
     match facts {
-        Fact::Unknown(why) => out.line("unknown", why),
+        Fact::Unknown(why) => out.add_line("unknown", why),
         Fact::Known(facts) => {
             let program = facts.machine.as_ref().map_or("", |m| m.program.as_str());
             let build = facts.build.known().map(|build| format!("{build} ({program})"));
-            out.line("kwbase", build.unwrap_or_else(|| facts.build.to_string()));
+            out.add_line("kwbase", build.unwrap_or_else(|| facts.build.to_string()));
             match &facts.machine {
-                Some(machine) => of_machine(&mut out, facts, machine),
-                None => out.line("machine", "not inspected"),
+                Some(machine) => add_machine_facts(&mut out, facts, machine),
+                None => out.add_line("machine", "not inspected"),
             }
         }
     }
@@ -100,69 +101,69 @@ fn section(name: &HostName, facts: &Fact<HostFacts>) -> String {
 }
 
 /// Adds a line for a fact if it is known. Unknown facts are listed at the end of the section.
-fn shown<T>(out: &mut Section, name: &str, fact: &Fact<T>, show: impl FnOnce(&T) -> String) {
+fn add_if_known<T>(out: &mut Section, name: &str, fact: &Fact<T>, show: impl FnOnce(&T) -> String) {
     if let Fact::Known(value) = fact {
-        out.line(name, show(value));
+        out.add_line(name, show(value));
     }
 }
 
-fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
-    shown(out, "system", &machine.system, ToString::to_string);
+fn add_machine_facts(out: &mut Section, facts: &HostFacts, machine: &Machine) {
+    add_if_known(out, "system", &machine.system, ToString::to_string);
     if let Fact::Known(user) = &machine.user
         && let Fact::Known(sudo) = machine.sudo
     {
         let privilege = if sudo { "may become root" } else { "may not become root" };
-        out.line("user", format!("{user}, {privilege}"));
+        out.add_line("user", format!("{user}, {privilege}"));
     }
 
-    shown(out, "installed", &machine.installed, |i| {
-        i.as_ref().map_or_else(|| "not by KWDB's installer".to_owned(), installation)
+    add_if_known(out, "installed", &machine.installed, |i| {
+        i.as_ref().map_or_else(|| "not by KWDB's installer".to_owned(), describe_installation)
     });
-    shown(out, "deploy.sh", &machine.deploy_scripts, |list| list.join("\n"));
-    shown(out, "service", &machine.unit, |u| {
-        u.as_ref().map_or_else(|| "no kaiwudb.service".to_owned(), unit)
+    add_if_known(out, "deploy.sh", &machine.deploy_scripts, |list| list.join("\n"));
+    add_if_known(out, "service", &machine.unit, |u| {
+        u.as_ref().map_or_else(|| "no kaiwudb.service".to_owned(), describe_unit)
     });
-    shown(out, "container", &machine.container, |c| {
-        c.as_ref().map_or_else(|| "no kaiwudb-container".to_owned(), container)
+    add_if_known(out, "container", &machine.container, |c| {
+        c.as_ref().map_or_else(|| "no kaiwudb-container".to_owned(), describe_container)
     });
-    shown(out, "nodes", &machine.processes, |processes| describe_nodes(facts, processes));
+    add_if_known(out, "nodes", &machine.processes, |processes| describe_nodes(facts, processes));
 
     add_storage(out, facts, machine);
 
-    shown(out, "listening", &facts.listening, |list| {
+    add_if_known(out, "listening", &facts.listening, |list| {
         let own: Vec<&str> = list.iter().map(Address::as_str).collect();
         if own.is_empty() { "nothing at its addresses".to_owned() } else { own.join(", ") }
     });
-    shown(out, "addresses", &machine.addresses, |own| {
+    add_if_known(out, "addresses", &machine.addresses, |own| {
         let others = own.iter().filter(|n| !n.ip.is_loopback()).map(ToString::to_string);
         others.collect::<Vec<_>>().join(", ")
     });
 
-    out.line("limits", limits(machine));
-    shown(out, "clock", &machine.clock, |clock| {
+    out.add_line("limits", describe_limits(machine));
+    add_if_known(out, "clock", &machine.clock, |clock| {
         let ms = |d: jiff::SignedDuration| d.as_secs_f64() * 1e3;
         format!("{:+.1} ms from here, ± {:.1} ms", ms(clock.offset), ms(clock.uncertainty))
     });
 
     if facts.secure {
-        shown(out, "certs", &machine.certificates, |dir| {
-            dir.as_ref().map_or_else(|| "the directory does not exist".to_owned(), certificates)
+        add_if_known(out, "certs", &machine.certificates, |dir| {
+            dir.as_ref().map_or_else(|| "the directory does not exist".to_owned(), describe_certificates)
         });
     }
-    shown(out, "left over", &machine.leftovers, |list| {
-        lines(list.iter().map(|l| format!("{} (mode {:03o}, owner {})", l.path, l.mode, l.owner)))
+    add_if_known(out, "left over", &machine.leftovers, |list| {
+        join_lines(list.iter().map(|l| format!("{} (mode {:03o}, owner {})", l.path, l.mode, l.owner)))
     });
 
-    out.line("unknown", machine.unknowns().join("\n"));
+    out.add_line("unknown", machine.unknowns().join("\n"));
 }
 
 /// Adds the stores, the free space and the directories that cannot be written.
 fn add_storage(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     for store in &facts.stores {
-        out.line("store", describe_store(store));
+        out.add_line("store", describe_store(store));
     }
     for file_system in &machine.file_systems {
-        shown(out, "room", &file_system.space, |space| describe_space(&file_system.directory, space));
+        add_if_known(out, "room", &file_system.space, |space| describe_space(&file_system.directory, space));
     }
 
     let read_only: Vec<&str> = machine
@@ -172,13 +173,14 @@ fn add_storage(out: &mut Section, facts: &HostFacts, machine: &Machine) {
         .map(|probe| probe.directory.as_str())
         .collect();
     if !read_only.is_empty() {
-        out.line("read-only", read_only.join(", "));
+        out.add_line("read-only", read_only.join(", "));
     }
 }
 
 fn describe_nodes(facts: &HostFacts, processes: &[NodeProcess]) -> String {
     // Several hosts may share a machine. The nodes of the other hosts are only counted.
-    let own: Vec<String> = processes.iter().filter(|node| facts.runs_as(node)).map(process).collect();
+    let own: Vec<String> =
+        processes.iter().filter(|node| facts.runs_as(node)).map(describe_process).collect();
     let others = processes.len().saturating_sub(own.len());
 
     match (own.len(), others) {
@@ -219,42 +221,42 @@ fn describe_space(directory: &str, space: &Space) -> String {
     format!("{directory}: {free:.1} of {size:.1} {unit} free on {} ({})", space.mount, space.source)
 }
 
-fn lines(items: impl Iterator<Item = String>) -> String {
+fn join_lines(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join("\n")
 }
 
-fn installation(i: &Installed) -> String {
+fn describe_installation(i: &Installed) -> String {
     format!(
         "{}, {}, {}, {}, data in {}, ports {} and {}, user {}, address {}",
         i.method, i.place, i.start_mode, i.security, i.data_root, i.port, i.http_port, i.user, i.address
     )
 }
 
-fn unit(unit: &Unit) -> String {
+fn describe_unit(unit: &Unit) -> String {
     let pid = unit.main_pid.map(|pid| format!(", process {pid}")).unwrap_or_default();
     format!("{}, {}{pid}", unit.active, unit.enabled)
 }
 
-fn container(container: &Container) -> String {
+fn describe_container(container: &Container) -> String {
     format!("{}, {} ({})", container.state, container.image, container.engine)
 }
 
-fn process(process: &NodeProcess) -> String {
+fn describe_process(process: &NodeProcess) -> String {
     let at = process.listen_addr.as_ref().map(|a| format!(" at {a}")).unwrap_or_default();
     let stores = process.stores.join(", ");
     format!("process {} of {}: {}{at}, {stores}", process.pid, process.user, process.start_mode)
 }
 
-fn limits(machine: &Machine) -> String {
+fn describe_limits(machine: &Machine) -> String {
     let maps = machine.limits.max_map_count.known().map_or_else(|| "?".to_owned(), u64::to_string);
     format!(
         "open files {}, locked memory {}, vm.max_map_count {maps}",
-        limit(&machine.limits.open_files),
-        limit(&machine.limits.locked_memory)
+        describe_limit(&machine.limits.open_files),
+        describe_limit(&machine.limits.locked_memory)
     )
 }
 
-fn limit(fact: &Fact<Limit>) -> String {
+fn describe_limit(fact: &Fact<Limit>) -> String {
     let amount = |n: Option<u64>| n.map_or_else(|| "unlimited".to_owned(), |n| n.to_string());
     match fact {
         Fact::Known(limit) if limit.soft == limit.hard => amount(limit.soft),
@@ -263,7 +265,7 @@ fn limit(fact: &Fact<Limit>) -> String {
     }
 }
 
-fn certificates(dir: &CertificateDirectory) -> String {
+fn describe_certificates(dir: &CertificateDirectory) -> String {
     let mut text = dir.path.clone();
     for file in &dir.files {
         text.push_str(&format!("\n{} (mode {:03o}, owner {})", file.name, file.mode, file.owner));
@@ -296,6 +298,6 @@ mod tests {
     #[test]
     fn host_report_matches_snapshots() {
         let facts = serde_json::from_str(include_str!("../../tests/data/host-of-a-lab.json")).unwrap();
-        keep("hosts", |_| section(&"n2".into(), &facts));
+        keep("hosts", |_| host_section(&"n2".into(), &facts));
     }
 }

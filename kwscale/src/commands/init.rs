@@ -22,16 +22,16 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     let file = global.cluster.as_path();
     // Fail early, before contacting the cluster.
     if file.symlink_metadata().is_ok() {
-        return Err(exists(file));
+        return Err(already_exists_failure(file));
     }
 
     let dir = must_have_directory(file)?;
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let builder = Cluster::builder(seed(args, &dir)).directory(&dir);
+    let builder = Cluster::builder(initial_spec(args, &dir)).directory(&dir);
     let draft = builder.draft().await.map_err(|error| with_certs_hint(error, args))?;
 
     write_new(file, &draft.to_string())?;
-    tell(ui, global, &draft)?;
+    report_draft(ui, global, &draft)?;
     Ok(Exit::Done)
 }
 
@@ -48,7 +48,7 @@ fn with_certs_hint(error: Error, args: &InitArgs) -> Failure {
 
 /// Builds the initial configuration from the arguments. Paths are converted, because the file's are relative
 /// to `dir` and the command line's to the working directory.
-fn seed(args: &InitArgs, dir: &Path) -> ClusterSpec {
+fn initial_spec(args: &InitArgs, dir: &Path) -> ClusterSpec {
     let mut spec = match &args.certs {
         Some(certs) => ClusterSpec::secure("cluster", relative_to(dir, certs), []),
         None => ClusterSpec::insecure("cluster", []),
@@ -66,7 +66,7 @@ fn relative_to(dir: &Path, path: &Path) -> PathBuf {
     absolute.strip_prefix(dir).unwrap_or(&absolute).to_owned()
 }
 
-fn exists(file: &Path) -> Failure {
+fn already_exists_failure(file: &Path) -> Failure {
     let shown = file.display();
     Failure::usage(format!("{shown} already exists and is not overwritten; name another file with --cluster"))
 }
@@ -80,12 +80,12 @@ fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
 
     match part.persist_noclobber(file) {
         Ok(_) => Ok(()),
-        Err(e) if e.error.kind() == ErrorKind::AlreadyExists => Err(exists(file)),
+        Err(e) if e.error.kind() == ErrorKind::AlreadyExists => Err(already_exists_failure(file)),
         Err(e) => Err(fail(&e.error)),
     }
 }
 
-fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
+fn report_draft(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
     let hosts: Vec<&HostName> = draft.spec().host.iter().filter_map(|host| host.name.as_ref()).collect();
     if ui.json() {
         let open = draft.open_questions().map(|(host, what)| json!({"host": host, "what": what}));
@@ -100,14 +100,14 @@ fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
 
     let names: Vec<&str> = hosts.iter().map(|host| host.as_str()).collect();
     let open = draft.open_questions().map(|(host, _)| host.map_or("all hosts", HostName::as_str));
-    let [result, advice] = texts(global, &names, open.collect());
+    let [result, advice] = result_and_advice(global, &names, open.collect());
     ui.show(result);
     ui.say(advice);
     Ok(())
 }
 
 /// Returns the result and the advice. `open` lists the hosts for which a value could not be determined.
-fn texts(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [String; 2] {
+fn result_and_advice(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [String; 2] {
     let result = format!("{} lists {} hosts: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
     let open = match Vec::from_iter(open).as_slice() {
         [] => String::new(),
@@ -132,6 +132,6 @@ mod tests {
 
     #[test]
     fn init_output_matches_snapshots() {
-        keep("init", |_| texts(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n"));
+        keep("init", |_| result_and_advice(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n"));
     }
 }

@@ -37,7 +37,7 @@ impl From<LabError> for Failure {
 }
 
 /// Maximum of `--speed`. The simulator cannot keep up with more.
-const FASTEST: f64 = 10_000.0;
+const MAX_SPEED: f64 = 10_000.0;
 
 /// Runs a blocking lab function on a separate thread.
 pub(super) async fn blocking<T: Send + 'static>(
@@ -81,9 +81,9 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
 
 /// Rejects arguments of `lab up` that are invalid or contradict each other.
 fn check_up_args(args: &UpArgs) -> Result<(), Failure> {
-    if !(args.speed > 0.0 && args.speed <= FASTEST) {
+    if !(args.speed > 0.0 && args.speed <= MAX_SPEED) {
         return Err(Failure::usage(format!(
-            "--speed {} is out of range: expected more than 0 and at most {FASTEST}",
+            "--speed {} is out of range: expected more than 0 and at most {MAX_SPEED}",
             args.speed
         )));
     }
@@ -221,20 +221,20 @@ pub(crate) async fn kill(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failur
     let lab = Lab::open(dir)?;
     let target = name.to_owned();
     blocking(move || lab.kill(&target)).await?;
-    done(ui, name, "killed")
+    report_done(ui, name, "killed")
 }
 
 pub(crate) async fn restart(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     let target = name.to_owned();
     blocking(move || lab.restart(&target)).await?;
-    done(ui, name, "started")
+    report_done(ui, name, "started")
 }
 
 pub(crate) async fn down(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     blocking(move || lab::down(lab)).await?;
-    done(ui, &dir.display().to_string(), "ended")
+    report_done(ui, &dir.display().to_string(), "ended")
 }
 
 /// Lists the hosts and whether each runs a node. Uses only the lab's files and this machine's processes, and
@@ -320,10 +320,10 @@ async fn act_on_host(
     let lab = Lab::open(&args.dir)?;
     let name = args.name.clone();
     blocking(move || what(&lab, &name)).await?;
-    done(ui, &args.name, how)
+    report_done(ui, &args.name, how)
 }
 
-fn done(ui: &Ui, what: &str, how: &str) -> Result<Exit, Failure> {
+fn report_done(ui: &Ui, what: &str, how: &str) -> Result<Exit, Failure> {
     if ui.json() {
         ui.print_json(&json!({"schema": "kwscale.lab/v1", how: what}))?;
     } else {

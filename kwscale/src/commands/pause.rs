@@ -12,7 +12,7 @@ use super::unfinished::Survey;
 use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{directory_of, journal_dir, open_with, operation_of};
+use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
 use crate::ui::Ui;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -22,7 +22,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     let cluster = open_with(global, journal).await?;
     cluster.check_store().await?;
     let mut record = Record::read(global, journal, &cluster).await?;
-    record.survey.ask(&cluster).await;
+    record.survey.observe_if_unfinished(&cluster).await;
 
     let past = find_operation_to_pause(&record.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
@@ -41,13 +41,13 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         ui.say(format_args!("pausing the {}", past.goal()));
         wait_until_idle(ui, &cluster).await?;
     } else {
-        journal_dir(&cluster, global, journal)?;
+        prepare_journal_dir(&cluster, global, journal)?;
         apply::run(ui, &cluster.suspend(&past).await?, None, None).await?;
     }
 
     // Read the journal again, to report how the pause has ended.
     let mut record = Record::read(global, journal, &cluster).await?;
-    record.survey.ask(&cluster).await;
+    record.survey.observe_if_unfinished(&cluster).await;
     let past = record.survey.history.get(past.id()).unwrap_or(&past);
     if ui.json() {
         ui.print_json(&record.entry(past))?;
@@ -71,7 +71,7 @@ fn find_operation_to_pause<'a>(survey: &'a Survey<'_>, given: Option<&Path>) -> 
     } else if let Some(running) = history.operations().find(|past| past.why() == Some(Why::Running)) {
         Some(running)
     } else {
-        survey.newest()?
+        survey.newest_unfinished()?
     };
 
     found.ok_or_else(|| {

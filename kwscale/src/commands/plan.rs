@@ -11,15 +11,15 @@ use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
-use super::history::{Record, running};
-use super::status::{must_have_directory, write};
+use super::history::{Record, describe_running};
+use super::status::{must_have_directory, write_atomically};
 use crate::advice::{self, command, commands};
 use crate::choices::with_options;
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
 use crate::screen::quoted;
-use crate::screen::{self, Checked, Names, called, with_room};
+use crate::screen::{self, Checked, Names, cluster_name, render_to_fit};
 use crate::ui::Ui;
 
 /// The output of `check --format json`, and of `plan --format json` after a refusal.
@@ -46,9 +46,9 @@ pub(crate) async fn check(
         return Err(Failure::usage("check writes no plan: leave -o out, or use plan"));
     }
 
-    let (cluster, review) = review(ui, global, options, change).await?;
-    let suggestions = what_helps(global, &cluster, &review, None).await;
-    report(ui, &review, &suggestions)?;
+    let (cluster, review) = open_and_review(ui, global, options, change).await?;
+    let suggestions = suggest_commands(global, &cluster, &review, None).await;
+    print_findings(ui, &review, &suggestions)?;
 
     if review.forecast.is_some() && !ui.json() {
         let plan =
@@ -64,7 +64,7 @@ pub(crate) async fn plan(
     options: &RequestOptions,
     change: &ChangeCommand,
 ) -> Result<Exit, Failure> {
-    let planned = make(ui, global, options, change).await;
+    let planned = make_plan(ui, global, options, change).await;
 
     if let Some(file) = &options.output
         && !matches!(planned, Ok(Exit::Done))
@@ -79,7 +79,7 @@ pub(crate) async fn plan(
     planned
 }
 
-async fn make(
+async fn make_plan(
     ui: &Ui,
     global: &Global,
     options: &RequestOptions,
@@ -89,16 +89,16 @@ async fn make(
         must_have_directory(file)?;
     }
 
-    let (cluster, review) = review(ui, global, options, change).await?;
+    let (cluster, review) = open_and_review(ui, global, options, change).await?;
     let Some(plan) = &review.plan else {
-        let suggestions = what_helps(global, &cluster, &review, options.output.as_deref()).await;
-        report(ui, &review, &suggestions)?;
+        let suggestions = suggest_commands(global, &cluster, &review, options.output.as_deref()).await;
+        print_findings(ui, &review, &suggestions)?;
         return Ok(Exit::Refused);
     };
 
     let json = plan.to_json().map_err(|e| Failure::other(e.to_string()))?;
     if let Some(file) = &options.output {
-        write(file, &json)?;
+        write_atomically(file, &json)?;
     }
 
     if ui.json() {
@@ -106,15 +106,15 @@ async fn make(
     } else {
         let mut forecast = Vec::new();
         if let Some(cost) = &review.forecast {
-            forecast.extend(lines(cost));
+            forecast.extend(forecast_lines(cost));
             forecast.extend(screen::disks(&cost.disks));
         }
-        forecast.extend(gives_way(&review));
+        forecast.extend(describe_displaced_operations(&review));
         // With `-o`, reserve lines for the `apply` command that is printed below the plan.
         let taken = if options.output.is_some() { 4 } else { 1 };
         let shown =
             CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
-        print(ui, &shown, &called(Some(cluster.label())), &forecast, taken);
+        print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, taken);
     }
 
     if let Some(file) = &options.output {
@@ -136,7 +136,7 @@ async fn say_how_to_apply(
         ui.say(format_args!("plan {}, which has no steps, written to {}", plan.id, file.display()));
         return;
     }
-    if let Some(why) = barred(global, cluster, observation, plan).await {
+    if let Some(why) = why_cannot_start(global, cluster, observation, plan).await {
         ui.say(format_args!("plan {} written to {}, but cannot begin: {why}", plan.id, file.display()));
         return;
     }
@@ -148,7 +148,7 @@ async fn say_how_to_apply(
 }
 
 /// Describes each unfinished operation that is ended before dead nodes are removed.
-pub(crate) fn gives_way(review: &Review) -> impl Iterator<Item = String> {
+pub(crate) fn describe_displaced_operations(review: &Review) -> impl Iterator<Item = String> {
     review.gives_way.iter().map(|past| {
         format!(
             "the unfinished {} is ended first: its settings are restored, and its live nodes recommissioned",
@@ -163,32 +163,37 @@ pub(crate) fn change_of(plan: &Plan) -> Change {
 }
 
 /// Returns why `apply` would refuse to start the plan, if a stopped operation must first restore settings.
-async fn barred(
+async fn why_cannot_start(
     global: &Global,
     cluster: &Cluster,
     observation: &Observation,
     plan: &Plan,
 ) -> Option<String> {
     let mut record = Record::read(global, None, cluster).await.ok()?;
-    record.survey.see(observation);
+    record.survey.use_observation(observation);
 
     // `may_start` briefly takes the operation lock, so call it only if there are settings to restore.
-    let unfinished = record.survey.newest().ok().flatten()?;
+    let unfinished = record.survey.newest_unfinished().ok().flatten()?;
     if unfinished.ledger().restorable().is_empty() {
         return None;
     }
 
     let order = plan.clone().approve(plan.consent().unwrap_or_default());
     let Err(Error::Unfinished { id, settings }) = cluster.may_start(&order).await else { return None };
-    Some(record.survey.left_settings(&id, &settings))
+    Some(record.survey.describe_unrestored_settings(&id, &settings))
 }
 
 /// Returns the commands to suggest after `apply` has refused the plan in `file`.
-pub(crate) async fn after_drift(global: &Global, cluster: &Cluster, plan: &Plan, file: &Path) -> Vec<String> {
+pub(crate) async fn commands_after_refusal(
+    global: &Global,
+    cluster: &Cluster,
+    plan: &Plan,
+    file: &Path,
+) -> Vec<String> {
     let change = change_of(plan);
     let Ok(review) = cluster.review(change.clone()).await else { return Vec::new() };
     if review.plan.is_none() {
-        let cures = what_helps(global, cluster, &review, Some(file)).await;
+        let cures = suggest_commands(global, cluster, &review, Some(file)).await;
         if !cures.is_empty() {
             return cures;
         }
@@ -201,38 +206,46 @@ pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
     if ui.json() {
         ui.print(plan.to_json().map_err(|e| Failure::other(e.to_string()))?);
     } else {
-        print(ui, &plan, &called(None), &[], 1);
+        print_plan(ui, &plan, &cluster_name(None), &[], 1);
     }
     Ok(Exit::Done)
 }
 
 /// Prints a plan, and leaves room on the terminal for `taken` more lines.
-fn print(ui: &Ui, plan: &CorePlan, cluster: &str, forecast: &[String], taken: usize) {
+fn print_plan(ui: &Ui, plan: &CorePlan, cluster: &str, forecast: &[String], taken: usize) {
     let page = ui.size_to_fit();
-    ui.show(with_room(page, taken, |evidence| screen::plan(plan, cluster, forecast, ui.verbose, evidence)));
+    ui.show(render_to_fit(page, taken, |evidence| {
+        screen::plan(plan, cluster, forecast, ui.verbose, evidence)
+    }));
 }
 
-fn lines(forecast: &Forecast) -> Vec<String> {
+fn forecast_lines(forecast: &Forecast) -> Vec<String> {
     forecast.to_string().lines().map(str::to_owned).collect()
 }
 
 /// Shows the plan with a current forecast, and asks for confirmation.
-pub(crate) async fn confirmed(ui: &Ui, cluster: &Cluster, plan: &Plan, file: &Path) -> Result<bool, Failure> {
+pub(crate) async fn confirm_plan(
+    ui: &Ui,
+    cluster: &Cluster,
+    plan: &Plan,
+    file: &Path,
+) -> Result<bool, Failure> {
     let mut forecast = Vec::new();
     // Ignore a failed review: the checks at the start of the operation will fail too, and report why.
     if let Ok(review) = cluster.review(change_of(plan)).await {
-        forecast.extend(review.forecast.iter().flat_map(lines));
+        forecast.extend(review.forecast.iter().flat_map(forecast_lines));
     }
 
-    let called = called(Some(cluster.label()));
-    let (text, question) = screen::question(plan, file, &called, &forecast, ui.verbose, ui.talk_page());
+    let cluster_name = cluster_name(Some(cluster.label()));
+    let (text, question) =
+        screen::question(plan, file, &cluster_name, &forecast, ui.verbose, ui.stderr_size());
     ui.say(text.trim_end());
     ui.confirm(&question)
 }
 
-/// Prints the summary of a plan that `confirmed` shows, without the forecast and the question.
-pub(crate) fn shown_again(ui: &Ui, plan: &Plan, file: &Path) {
-    let (text, _) = screen::question(plan, file, &called(None), &[], ui.verbose, ui.talk_page());
+/// Prints the summary of a plan that `confirm_plan` shows, without the forecast and the question.
+pub(crate) fn show_plan_summary(ui: &Ui, plan: &Plan, file: &Path) {
+    let (text, _) = screen::question(plan, file, &cluster_name(None), &[], ui.verbose, ui.stderr_size());
     ui.say(text.trim_end());
 }
 
@@ -254,13 +267,13 @@ pub(crate) fn read_plan(file: &Path) -> Result<Plan, Failure> {
 }
 
 /// Reviews the change of a command line, and waits for temporary refusals as `--wait-healthy` allows.
-async fn review(
+async fn open_and_review(
     ui: &Ui,
     global: &Global,
     options: &RequestOptions,
     change: &ChangeCommand,
 ) -> Result<(Cluster, Review), Failure> {
-    options.must_fit(change)?;
+    options.reject_ineffective(change)?;
     let cluster = open(global).await?;
     let change = Change::from(options.goal(change)).options(options.options());
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
@@ -269,7 +282,10 @@ async fn review(
         && let Ok(Some(snapshot)) = cluster.progress().await
     {
         let watch = command(global, "watch");
-        ui.say(format_args!("another operation is running: {}; follow it with {watch}", running(&snapshot)));
+        ui.say(format_args!(
+            "another operation is running: {}; follow it with {watch}",
+            describe_running(&snapshot)
+        ));
     }
 
     let waiting = report_waiting(ui);
@@ -310,7 +326,7 @@ pub(super) fn report_waiting(ui: &Ui) -> impl FnMut(&[Finding]) + Send {
 
 /// Returns the commands that resolve the findings. If an operation is running or unfinished, returns the
 /// commands for that operation instead.
-async fn what_helps(
+async fn suggest_commands(
     global: &Global,
     cluster: &Cluster,
     review: &Review,
@@ -322,7 +338,7 @@ async fn what_helps(
     {
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
-        record.survey.see(observation);
+        record.survey.use_observation(observation);
         return record.survey.history.get(id).map(|past| record.actions(past).commands()).unwrap_or_default();
     }
 
@@ -330,7 +346,7 @@ async fn what_helps(
 }
 
 /// Prints the findings of the checks.
-fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
+fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
     let Review { request, observation, assessment, .. } = review;
     let change = &assessment.change;
     let findings = review.findings();
@@ -349,8 +365,8 @@ fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> 
     };
 
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
-    let names = if ui.page().is_some() { names } else { Names::default() };
-    let forecast = &forecast.map(lines).unwrap_or_default();
+    let names = if ui.stdout_size().is_some() { names } else { Names::default() };
+    let forecast = &forecast.map(forecast_lines).unwrap_or_default();
     let findings = &with_options(findings, assessment);
     let room = ui.size_to_fit();
     let checked =
@@ -358,6 +374,6 @@ fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> 
 
     // After a forecast, reserve lines for the `plan` command that `check` prints.
     let reserved = if forecast.is_empty() { 1 } else { 4 };
-    ui.show(with_room(room, reserved, |evidence| checked.text(evidence)));
+    ui.show(render_to_fit(room, reserved, |evidence| checked.text(evidence)));
     Ok(())
 }

@@ -13,14 +13,14 @@ use super::{apply, unfinished};
 use crate::advice::{command_in, plan};
 use crate::cli::{Global, RecommissionArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{journal_dir, open_with};
+use crate::open::{open_with, prepare_journal_dir};
 use crate::ui::Ui;
 
 pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
     // A full or missing disk must not prevent a recommission. It is safe without the lock, because a running
     // operation stops when it sees the recommission.
-    if let Err(e) = journal_dir(&cluster, global, args.journal.as_deref()) {
+    if let Err(e) = prepare_journal_dir(&cluster, global, args.journal.as_deref()) {
         ui.say(format_args!("warning: {e}; recommissioning without the lock"));
     }
 
@@ -28,8 +28,8 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     let inventory = cluster.inventory();
     let mut named: BTreeSet<NodeId> = BTreeSet::new();
     for name in &args.nodes {
-        let node = find(&observation, &inventory, name)?;
-        can_come_back(global, &cluster, &observation, node).await?;
+        let node = find_node(&observation, &inventory, name)?;
+        must_be_recommissionable(global, &cluster, &observation, node).await?;
         named.insert(node.id);
     }
 
@@ -42,7 +42,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     // Undo the operation that marked the nodes, so that its journal ends and it cannot be resumed.
     let mut undone = Vec::new();
     let mut left_to_clear = marked.clone();
-    let operation = marked_by(&cluster, &named).await.unwrap_or_else(|e| {
+    let operation = find_operation_to_undo(&cluster, &named).await.unwrap_or_else(|e| {
         ui.say(format_args!("warning: the journals cannot be read, so no operation is undone: {e}"));
         None
     });
@@ -142,7 +142,7 @@ fn print_result(
         }));
     }
 
-    let [message, result] = texts(undone, &Vec::from_iter(recommissioned.iter().copied()));
+    let [message, result] = undo_and_result_texts(undone, &Vec::from_iter(recommissioned.iter().copied()));
     if let Some(message) = message {
         ui.say(message);
     }
@@ -153,7 +153,7 @@ fn print_result(
 }
 
 /// Returns the message about the undo and the list of recommissioned nodes, each if there is one.
-fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
+fn undo_and_result_texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
     [
         (!undone.is_empty()).then(|| format!("the stopped operation was undone: {}", undone.join("; "))),
         (!recommissioned.is_empty())
@@ -163,7 +163,7 @@ fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
 
 /// Fails if the node is removed or its state is unknown. A removed node would count as a dead member once
 /// recommissioned.
-async fn can_come_back(
+async fn must_be_recommissionable(
     global: &Global,
     cluster: &Cluster,
     observation: &Observation,
@@ -194,9 +194,12 @@ async fn can_come_back(
 
 /// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if
 /// that is unfinished.
-async fn marked_by(cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Result<Option<Past>, Failure> {
+async fn find_operation_to_undo(
+    cluster: &Cluster,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<Option<Past>, Failure> {
     let history = cluster.history().await?;
-    let newest = history.newest_unfinished().map_err(unfinished::damage)?;
+    let newest = history.newest_unfinished().map_err(unfinished::damaged_journal_failure)?;
 
     let undoable = history.unfinished().into_iter().find(|past| {
         let marked = &past.ledger().marked;
@@ -207,7 +210,11 @@ async fn marked_by(cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Result<Option
     Ok(undoable.or(newest).cloned())
 }
 
-fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> Result<&'a Node, Failure> {
+fn find_node<'a>(
+    observation: &'a Observation,
+    inventory: &Inventory,
+    name: &str,
+) -> Result<&'a Node, Failure> {
     let id = match NodeRef::parse(name) {
         NodeRef::Id(id) => id,
         NodeRef::Host(host) => {
@@ -248,6 +255,8 @@ mod tests {
         let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
             panic!("{:?}", ledger.ended)
         };
-        keep("recommission", |_| texts(undone, &ledger.plan.change.remove).map(Option::unwrap).join("\n"));
+        keep("recommission", |_| {
+            undo_and_result_texts(undone, &ledger.plan.change.remove).map(Option::unwrap).join("\n")
+        });
     }
 }

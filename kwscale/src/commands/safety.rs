@@ -34,19 +34,19 @@ pub(crate) async fn ok_to_stop(
     }
 
     let cluster = open(global).await?;
-    show(ui, &cluster, &cluster.ok_to_stop(request).await?)
+    print_answer(ui, &cluster, &cluster.ok_to_stop(request).await?)
 }
 
 pub(crate) async fn safe_to_wipe(ui: &Ui, global: &Global, nodes: &[String]) -> Result<Exit, Failure> {
     let cluster = open(global).await?;
-    show(ui, &cluster, &cluster.safe_to_wipe(nodes).await?)
+    print_answer(ui, &cluster, &cluster.safe_to_wipe(nodes).await?)
 }
 
-fn show(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Failure> {
+fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Failure> {
     if ui.json() {
         ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", yes: answer.is_yes(), answer })?;
     } else {
-        let names = ui.page().map(|_| Names::of(answer.observation(), &cluster.inventory()));
+        let names = ui.stdout_size().map(|_| Names::of(answer.observation(), &cluster.inventory()));
         ui.show(screen::answer(answer, &names.unwrap_or_default()));
     }
     Ok(if answer.is_yes() { Exit::Done } else { Exit::Refused })

@@ -14,11 +14,11 @@ use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::history::{Record, running};
+use super::history::{Record, describe_running};
 use super::unwatched;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{open, open_with, own_journals};
+use crate::open::{configured_journal_dir, open, open_with};
 use crate::report::{Report, ids};
 use crate::ui::Ui;
 
@@ -42,7 +42,7 @@ pub(crate) async fn status(
     if let Some(snapshot) = &record.running
         && !ui.json()
     {
-        ui.show(format_args!("{}\n\n", running(snapshot)));
+        ui.show(format_args!("{}\n\n", describe_running(snapshot)));
     }
 
     let observation = match cluster.observe().await {
@@ -51,7 +51,8 @@ pub(crate) async fn status(
             if !ui.json() && record.running.is_none() {
                 print_last(ui, &record);
             }
-            let removed = Record::read_all(global, journal, &cluster).await.unwrap_or(record).removed();
+            let removed =
+                Record::read_all(global, journal, &cluster).await.unwrap_or(record).removed_node_names();
             if !ui.json() && !removed.is_empty() {
                 ui.show(format_args!("removed, and never start again: {}\n\n", removed.join(", ")));
             }
@@ -59,9 +60,9 @@ pub(crate) async fn status(
         }
     };
 
-    record.survey.see(&observation);
+    record.survey.use_observation(&observation);
     let status = cluster.status_of(&observation).await;
-    let deploy_statuses = if deploy { Some(scripts(&cluster).await) } else { None };
+    let deploy_statuses = if deploy { Some(read_deploy_statuses(&cluster).await) } else { None };
     if ui.json() {
         ui.print_json(&status_json(&status, &record, deploy_statuses))?;
         return Ok(Exit::Done);
@@ -85,7 +86,7 @@ pub(crate) async fn status(
 
     warn_of_unguarded_decommission(ui, journal, &record, &observation, &status, is_locked);
     let already_printed = if record.running.is_none() && !is_locked { record.last() } else { None };
-    record.survey.warn_but(ui, already_printed);
+    record.survey.warn_except(ui, already_printed);
 
     if let Some(statuses) = &deploy_statuses {
         print_deploy_statuses(ui, statuses);
@@ -124,7 +125,7 @@ fn warn_of_unguarded_decommission(
     is_locked: bool,
 ) {
     let advice = |nodes: &[NodeId]| {
-        let way = unwatched::way(&record.survey, status, nodes);
+        let way = unwatched::way_to_finish(&record.survey, status, nodes);
         unwatched::advice(record.survey.global, journal, nodes, way)
     };
 
@@ -169,7 +170,7 @@ fn print_deploy_statuses(ui: &Ui, statuses: &BTreeMap<HostName, DeployStatus>) {
 
 /// Lists the unfinished operations in the journal directory, for when the shared store is down.
 async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
-    let own = Some(own_journals(cluster));
+    let own = Some(configured_journal_dir(cluster));
     if cluster.store().is_some()
         && let Ok(local) = open_with(global, own).await
         && let Ok(record) = Record::read(global, own, &local).await
@@ -198,12 +199,12 @@ enum DeployStatus {
     },
 }
 
-async fn scripts(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
+async fn read_deploy_statuses(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
     let Some((script, hosts)) = cluster.deploy_script() else { return BTreeMap::new() };
     let hosts = hosts.iter().map(|host| host.name.clone());
 
     let ask = |host: HostName| async move {
-        let said = match script.show(&host).await {
+        let status = match script.show(&host).await {
             Err(e) => DeployStatus::Unknown(e.chain()),
             Ok(shown) => {
                 let nodes = |rows: &[StatusRow]| rows.iter().map(|row| row.node_id).collect();
@@ -215,7 +216,7 @@ async fn scripts(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
                 }
             }
         };
-        (host, said)
+        (host, status)
     };
     futures_util::future::join_all(hosts.map(ask)).await.into_iter().collect()
 }
@@ -262,7 +263,7 @@ pub(crate) async fn observe(ui: &Ui, global: &Global, output: Option<&Path>) -> 
     let mut text = serde_json::to_string_pretty(&observation)
         .map_err(|e| Failure::other(format!("the observation cannot be written as JSON: {e}")))?;
     text.push('\n');
-    write(file, &text)?;
+    write_atomically(file, &text)?;
 
     if ui.json() {
         ui.print_json(&serde_json::json!({
@@ -297,7 +298,7 @@ pub(crate) fn must_have_directory(file: &Path) -> Result<&Path, Failure> {
 }
 
 /// Replaces a file atomically, following symbolic links. Devices and pipes are written directly.
-pub(crate) fn write(file: &Path, text: &str) -> Result<(), Failure> {
+pub(crate) fn write_atomically(file: &Path, text: &str) -> Result<(), Failure> {
     let fail = |error| write_failure(file, &error);
 
     let target = match std::fs::canonicalize(file) {
@@ -339,17 +340,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("plan.json");
         let link = dir.path().join("link");
-        write(&file, "one").unwrap();
+        write_atomically(&file, "one").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
-        write(&link, "two").unwrap();
+        write_atomically(&link, "two").unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "two");
         assert!(link.is_symlink());
-        write(Path::new("/dev/null"), "three").unwrap();
+        write_atomically(Path::new("/dev/null"), "three").unwrap();
         assert!(!std::fs::metadata("/dev/null").unwrap().is_file());
-        assert!(write(dir.path(), "four").is_err());
+        assert!(write_atomically(dir.path(), "four").is_err());
         let astray = dir.path().join("astray");
         std::os::unix::fs::symlink(dir.path().join("nowhere"), &astray).unwrap();
-        assert!(write(&astray, "five").is_err() && astray.is_symlink());
+        assert!(write_atomically(&astray, "five").is_err() && astray.is_symlink());
         std::fs::remove_file(&astray).unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left of what failed");
     }

@@ -14,7 +14,7 @@ use crate::open::JournalPlace;
 use crate::ui::Ui;
 
 /// Returns the error for an unreadable journal.
-pub(crate) fn damage(journal: &Damaged) -> Failure {
+pub(crate) fn damaged_journal_failure(journal: &Damaged) -> Failure {
     Failure::usage(format!(
         "{}; if you move it elsewhere it blocks nothing, but its operation can no longer be resumed or undone",
         journal.why
@@ -65,22 +65,22 @@ impl<'a> Survey<'a> {
         journals: JournalPlace,
     ) -> Result<Self, Error> {
         let mut survey = Self::new(global, journals, cluster.history().await?);
-        survey.ask(cluster).await;
+        survey.observe_if_unfinished(cluster).await;
         Ok(survey)
     }
 
     /// Observes the cluster if an operation is unfinished, to learn which nodes are still decommissioning.
     /// Errors are ignored.
-    pub(crate) async fn ask(&mut self, cluster: &Cluster) {
+    pub(crate) async fn observe_if_unfinished(&mut self, cluster: &Cluster) {
         if !self.history.unfinished().is_empty() {
             self.observation =
                 tokio::time::timeout(PATIENCE, cluster.observe()).await.ok().and_then(Result::ok);
         }
     }
 
-    /// Like [`ask`](Self::ask), with an existing observation. Also filters out the operations of other
-    /// clusters.
-    pub(crate) fn see(&mut self, observation: &Observation) {
+    /// Like [`observe_if_unfinished`](Self::observe_if_unfinished), with an existing observation. Also
+    /// filters out the operations of other clusters.
+    pub(crate) fn use_observation(&mut self, observation: &Observation) {
         if let Some(id) = observation.cluster_id.known() {
             self.history = std::mem::take(&mut self.history).only(id);
         }
@@ -95,20 +95,20 @@ impl<'a> Survey<'a> {
     ///
     /// # Errors
     /// Fails with exit code 2 if a journal that may be the newest is damaged.
-    pub(crate) fn newest(&self) -> Result<Option<&Past>, Failure> {
-        self.history.newest_unfinished().map_err(damage)
+    pub(crate) fn newest_unfinished(&self) -> Result<Option<&Past>, Failure> {
+        self.history.newest_unfinished().map_err(damaged_journal_failure)
     }
 
-    pub(crate) fn outlook(&self, of: &Past) -> Outlook {
-        self.history.outlook(of, self.observation.as_ref())
+    pub(crate) fn outlook(&self, operation: &Past) -> Outlook {
+        self.history.outlook(operation, self.observation.as_ref())
     }
 
     /// Returns why an operation must not be undone, with the commands that undo the newer ones first, if
     /// there are such commands.
-    pub(crate) fn bars_undo(&self, of: &Past) -> Option<String> {
+    pub(crate) fn why_cannot_undo(&self, operation: &Past) -> Option<String> {
         let mut reasons = Vec::new();
         let mut cures = Vec::new();
-        for obstacle in self.outlook(of).obstacles {
+        for obstacle in self.outlook(operation).obstacles {
             let overlap = match obstacle {
                 Obstacle::Overlap(overlap) => overlap,
                 Obstacle::Damaged(journal) => {
@@ -145,16 +145,16 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the possible actions. The commands name `journal` if it is given.
-    pub(crate) fn actions(&self, of: &Past, journal: Option<&Path>) -> Actions {
-        Actions::new(self.global, journal, &of.ledger().plan, &self.outlook(of))
+    pub(crate) fn actions(&self, operation: &Past, journal: Option<&Path>) -> Actions {
+        Actions::new(self.global, journal, &operation.ledger().plan, &self.outlook(operation))
     }
 
     /// Returns why an operation cannot be resumed, if it cannot.
-    pub(crate) fn bars_resume(&self, of: &Past) -> Option<String> {
-        let why = self.outlook(of).obstacles.into_iter().find_map(|obstacle| match obstacle {
+    pub(crate) fn why_cannot_resume(&self, operation: &Past) -> Option<String> {
+        let why = self.outlook(operation).obstacles.into_iter().find_map(|obstacle| match obstacle {
             Obstacle::Superseded => Some("a newer operation has superseded it".to_owned()),
             Obstacle::Recommissioned(node) => {
-                Some(format!("{} has been recommissioned", of.ledger().plan.name_of(node)))
+                Some(format!("{} has been recommissioned", operation.ledger().plan.name_of(node)))
             }
             _ => None,
         });
@@ -163,28 +163,29 @@ impl<'a> Survey<'a> {
 
     /// Returns the possible actions on new, indented lines. A first line says if resuming is impossible or
     /// would continue an undo.
-    pub(crate) fn lines(&self, of: &Past, journal: Option<&Path>) -> String {
-        let note = if of.ledger().cancel == Some(Cancel::Undo) {
+    pub(crate) fn action_lines(&self, operation: &Past, journal: Option<&Path>) -> String {
+        let note = if operation.ledger().cancel == Some(Cancel::Undo) {
             Some("it is being undone; resuming continues the undo".to_owned())
         } else {
-            self.bars_resume(of)
+            self.why_cannot_resume(operation)
         };
 
-        let actions = self.actions(of, journal).lines();
+        let actions = self.actions(operation, journal).lines();
         match note {
             Some(note) => format!("\n  {note}{actions}"),
             None => actions,
         }
     }
 
-    /// Like [`lines`](Self::lines), but names the journal, and adds why the operation cannot be undone.
-    pub(crate) fn explain(&self, of: &Past) -> String {
-        let barred = self.bars_undo(of).map(|why| format!("\n  it cannot be undone now: {why}"));
-        self.lines(of, Some(&self.path(of))) + &barred.unwrap_or_default()
+    /// Like [`action_lines`](Self::action_lines), but names the journal, and adds why the operation cannot
+    /// be undone.
+    pub(crate) fn explain(&self, operation: &Past) -> String {
+        let barred = self.why_cannot_undo(operation).map(|why| format!("\n  it cannot be undone now: {why}"));
+        self.action_lines(operation, Some(&self.path(operation))) + &barred.unwrap_or_default()
     }
 
     /// Returns the message that operation `id` must restore `settings` before another operation can start.
-    pub(crate) fn left_settings(&self, id: &str, settings: &[String]) -> String {
+    pub(crate) fn describe_unrestored_settings(&self, id: &str, settings: &[String]) -> String {
         format!(
             "an operation was stopped before its end ({}): {}{}",
             self.journals.path(id).display(),
@@ -194,14 +195,14 @@ impl<'a> Survey<'a> {
     }
 
     /// Describes each unfinished operation that is not running, its journal and how to continue it.
-    pub(crate) fn texts(&self) -> Vec<String> {
-        self.texts_but(None)
+    pub(crate) fn describe_unfinished(&self) -> Vec<String> {
+        self.describe_unfinished_except(None)
     }
 
-    fn texts_but(&self, told: Option<&Past>) -> Vec<String> {
+    fn describe_unfinished_except(&self, reported: Option<&Past>) -> Vec<String> {
         let mut texts = Vec::new();
         for past in self.history.unfinished() {
-            let is_reported = told.is_some_and(|told| told.id() == past.id());
+            let is_reported = reported.is_some_and(|reported| reported.id() == past.id());
             if past.why() == Some(Why::Running) || is_reported {
                 continue;
             }
@@ -219,21 +220,21 @@ impl<'a> Survey<'a> {
     /// Warns about unfinished operations before another one begins.
     pub(crate) fn warn(&self, ui: &Ui) {
         // A damaged journal that may be the newest is reported as an error instead.
-        if self.newest().is_ok() {
-            self.warn_but(ui, None);
+        if self.newest_unfinished().is_ok() {
+            self.warn_except(ui, None);
         }
     }
 
     /// Warns about each journal that cannot be read.
     pub(crate) fn warn_of_damage(&self, ui: &Ui) {
         for journal in self.history.damaged() {
-            ui.say(format_args!("warning: {}", damage(journal)));
+            ui.say(format_args!("warning: {}", damaged_journal_failure(journal)));
         }
     }
 
-    /// Warns about damaged journals and unfinished operations, except `told`, which the caller has already
-    /// reported.
-    pub(crate) fn warn_but(&self, ui: &Ui, told: Option<&Past>) {
+    /// Warns about damaged journals and unfinished operations, except `reported`, which the caller has
+    /// already reported.
+    pub(crate) fn warn_except(&self, ui: &Ui, reported: Option<&Past>) {
         self.warn_of_damage(ui);
 
         let silence = if self.journals.is_store() {
@@ -241,7 +242,7 @@ impl<'a> Survey<'a> {
         } else {
             "\n  to silence this warning, move its journal elsewhere"
         };
-        for text in self.texts_but(told) {
+        for text in self.describe_unfinished_except(reported) {
             ui.say(format_args!("warning: {text}{silence}"));
         }
     }

@@ -13,7 +13,7 @@ use crate::report::ids;
 
 /// The way to finish a decommission.
 #[derive(Clone, Copy)]
-pub(crate) enum Way {
+pub(crate) enum WayToFinish {
     Resume,
     TakeOver,
     /// A marked node is down.
@@ -22,18 +22,18 @@ pub(crate) enum Way {
     None,
 }
 
-pub(crate) fn way(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> Way {
+pub(crate) fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayToFinish {
     let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
-    let newest = survey.newest().ok().flatten().filter(resumes);
+    let newest = survey.newest_unfinished().ok().flatten().filter(resumes);
 
     if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
-        Way::Resume
+        WayToFinish::Resume
     } else if status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some()) {
-        Way::Gone
+        WayToFinish::Gone
     } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
-        Way::TakeOver
+        WayToFinish::TakeOver
     } else {
-        Way::None
+        WayToFinish::None
     }
 }
 
@@ -46,17 +46,19 @@ pub(crate) fn warning(nodes: &[NodeId], ranges: usize) -> String {
 }
 
 /// Returns the possible commands on new, indented lines.
-pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: Way) -> String {
+pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: WayToFinish) -> String {
     let check = command(global, format_args!("check scale-in {} --take-over", ids(nodes).replace(',', "")));
     let finish = match way {
-        Way::Resume => format!("continue with {}", command_in(global, journal, "resume")),
-        Way::TakeOver => format!("if no other machine is working on it, see how to finish it with {check}"),
-        Way::Gone => {
+        WayToFinish::Resume => format!("continue with {}", command_in(global, journal, "resume")),
+        WayToFinish::TakeOver => {
+            format!("if no other machine is working on it, see how to finish it with {check}")
+        }
+        WayToFinish::Gone => {
             return "\n  it is down: restart it with its existing store, or remove it with --gone if its \
                     machine is lost"
                 .to_owned();
         }
-        Way::None => "continue where it was started".to_owned(),
+        WayToFinish::None => "continue where it was started".to_owned(),
     };
     format!("\n  {finish}\n  or recommission with {}", command_in(global, journal, recommission(nodes)))
 }
@@ -69,6 +71,6 @@ mod tests {
     #[test]
     fn advice_to_resume_or_take_over_matches_snapshots() {
         let text = |way| warning(&[NodeId(5)], 38) + &advice(&global(), None, &[NodeId(5)], way);
-        keep("unwatched", |_| [Way::Resume, Way::TakeOver].map(text).join("\n\n"));
+        keep("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
     }
 }

@@ -4,7 +4,7 @@ use kwdb_scale::{Cluster, Event, Events, Snapshot};
 use kwdb_scale_core::execute::Progress;
 use serde_json::json;
 
-use super::history::{Record, running};
+use super::history::{Record, describe_running};
 use crate::cli::{EventsArg, Global, WatchArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
@@ -25,7 +25,7 @@ pub(crate) async fn show(ui: &Ui, mut events: Events, form: Option<EventsArg>) {
 }
 
 /// Prints the last line of `--events json`.
-pub(crate) fn last_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>) {
+pub(crate) fn print_exit_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>) {
     ui.print(json!({
         "event": "exit",
         "exit": exit as u8,
@@ -44,7 +44,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
 
     let mut record = Record::read(global, args.journal.as_deref(), &cluster).await?;
     if args.events.is_none() {
-        record.survey.ask(&cluster).await;
+        record.survey.observe_if_unfinished(&cluster).await;
     }
     record.survey.warn_of_damage(ui);
 
@@ -68,10 +68,10 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     let exit = seen_end.or(recorded_end).map_or(Exit::Stopped, exit_of);
 
     match (past, &followed) {
-        _ if args.events.is_some() => last_event(ui, exit, followed.as_ref()),
+        _ if args.events.is_some() => print_exit_event(ui, exit, followed.as_ref()),
         (Some(past), _) if ui.json() => ui.print_json(&record.entry(past))?,
         (Some(past), Some(last @ Snapshot { end: Some(end), .. })) => {
-            outcome::tell(ui, past.ledger(), end, &record.actions(past), last);
+            outcome::print_text(ui, past.ledger(), end, &record.actions(past), last);
         }
         (Some(past), _) => {
             ui.show(record.text(past));
@@ -101,7 +101,7 @@ async fn follow_to_end(
     if form.is_none()
         && let Some(snapshot) = cluster.progress().await?
     {
-        ui.say(running(&snapshot));
+        ui.say(describe_running(&snapshot));
         if ui.terminal {
             ui.say("Ctrl-C ends watch, not the operation");
         }

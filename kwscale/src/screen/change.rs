@@ -5,9 +5,9 @@ use std::path::Path;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::plan::Plan;
 
-use super::findings::{add_what_fits, not_shown, one};
+use super::findings::{add_what_fits, omitted_notes_line, render_finding};
 use super::text::quoted;
-use super::{Names, Size, fits, with_room};
+use super::{Names, Size, fits, render_to_fit};
 
 /// The default label of a cluster. It is never shown.
 pub(crate) const NO_LABEL: &str = "cluster";
@@ -15,7 +15,7 @@ pub(crate) const NO_LABEL: &str = "cluster";
 const FEW_STEPS: usize = 6;
 
 /// Returns the cluster's name for messages: `'orders'`, or `the cluster` if it has no label.
-pub(crate) fn called(label: Option<&str>) -> String {
+pub(crate) fn cluster_name(label: Option<&str>) -> String {
     label
         .filter(|label| *label != NO_LABEL)
         .map_or_else(|| "the cluster".to_owned(), |label| format!("'{label}'"))
@@ -36,7 +36,7 @@ pub(crate) fn plan(
     };
 
     let mut text = format!("plan {} ({})\n{what}\n", plan.id, plan.kind());
-    body(&mut text, plan, forecast, verbose, evidence, None);
+    append_plan_body(&mut text, plan, forecast, verbose, evidence, None);
     if let Some(token) = plan.consent() {
         text.push_str(&format!("old data is cleared only with the consent {token}\n"));
     }
@@ -63,43 +63,43 @@ pub(crate) fn question(
     let reserved = question_lines + 1;
     let size = if verbose { None } else { size };
 
-    let text = with_room(size, reserved, |evidence| {
+    let text = render_to_fit(size, reserved, |evidence| {
         // Omit steps and findings only after all evidence has been omitted.
         let short = match size {
             Some(size) if evidence == 0 => {
                 let room = Size { lines: size.lines.saturating_sub(reserved), ..size };
-                Some(Short { file, room })
+                Some(Shortening { file, room })
             }
             _ => None,
         };
         let mut text = format!("plan {}\n", plan.id);
-        body(&mut text, plan, forecast, verbose, evidence, short.as_ref());
+        append_plan_body(&mut text, plan, forecast, verbose, evidence, short.as_ref());
         text
     });
     (text, question)
 }
 
 /// The limits for shortening a plan that does not fit the terminal.
-struct Short<'a> {
+struct Shortening<'a> {
     /// The plan's file, for the `kwscale show` command that prints the rest.
     file: &'a Path,
     room: Size,
 }
 
-impl Short<'_> {
-    fn rest(&self, count: usize, what: &str) -> String {
+impl Shortening<'_> {
+    fn omitted_line(&self, count: usize, what: &str) -> String {
         format!("  and {count} more {what}: kwscale show {}\n", quoted(self.file))
     }
 }
 
 /// Appends the steps, the forecast and the findings. With `short`, appends only as many as fit.
-fn body(
+fn append_plan_body(
     text: &mut String,
     plan: &Plan,
     forecast: &[String],
     verbose: bool,
     evidence: usize,
-    short: Option<&Short<'_>>,
+    short: Option<&Shortening<'_>>,
 ) {
     append_steps(text, plan, short);
     for line in forecast {
@@ -108,7 +108,7 @@ fn body(
     append_findings(text, plan, verbose, evidence, short);
 }
 
-fn append_steps(text: &mut String, plan: &Plan, short: Option<&Short<'_>>) {
+fn append_steps(text: &mut String, plan: &Plan, short: Option<&Shortening<'_>>) {
     // Never omit just one step: the line that says so would take the same room.
     let shown = match short {
         Some(_) if plan.steps.len() > FEW_STEPS + 1 => FEW_STEPS,
@@ -128,7 +128,7 @@ fn append_steps(text: &mut String, plan: &Plan, short: Option<&Short<'_>>) {
     if let Some(short) = short
         && omitted > 0
     {
-        text.push_str(&short.rest(omitted, "steps"));
+        text.push_str(&short.omitted_line(omitted, "steps"));
     }
 }
 
@@ -137,7 +137,7 @@ fn append_findings(
     plan: &Plan,
     verbose: bool,
     evidence: usize,
-    short: Option<&Short<'_>>,
+    short: Option<&Shortening<'_>>,
 ) {
     let names = Names::of_plan(plan);
     let (standing, mut findings): (Vec<&Finding>, Vec<&Finding>) =
@@ -145,14 +145,14 @@ fn append_findings(
     // Put informational findings last, so that they are omitted first.
     findings.sort_by_key(|finding| finding.severity == Severity::Info);
 
-    let texts = findings.iter().map(|finding| one(finding, &names, evidence, verbose));
+    let texts = findings.iter().map(|finding| render_finding(finding, &names, evidence, verbose));
     // Reserve two lines for the counts of omitted findings and notes.
     let omitted = add_what_fits(text, texts, |_, text| short.is_none_or(|short| fits(text, short.room, 2)));
 
     if let Some(short) = short
         && omitted > 0
     {
-        text.push_str(&short.rest(omitted, "findings"));
+        text.push_str(&short.omitted_line(omitted, "findings"));
     }
-    text.push_str(&not_shown(standing.len(), verbose));
+    text.push_str(&omitted_notes_line(standing.len(), verbose));
 }

@@ -41,7 +41,7 @@ impl Checked<'_> {
             [] => String::new(),
             commands => format!("what may help:\n  {}\n", commands.join("\n  ")),
         };
-        self.add(&mut text, Severity::Refuse, evidence, &help);
+        self.append_findings(&mut text, Severity::Refuse, evidence, &help);
         text.push_str(&help);
 
         if !refused {
@@ -49,13 +49,13 @@ impl Checked<'_> {
                 text.push_str(&format!("{line}\n"));
             }
         }
-        self.add(&mut text, Severity::Warn, evidence, "");
+        self.append_findings(&mut text, Severity::Warn, evidence, "");
         if !refused || self.verbose {
-            self.add(&mut text, Severity::Info, evidence, "");
+            self.append_findings(&mut text, Severity::Info, evidence, "");
         }
 
         let hidden = |f: &&Finding| f.severity == Severity::Info && (refused || f.is_standing());
-        text.push_str(&not_shown(self.findings.iter().filter(hidden).count(), self.verbose));
+        text.push_str(&omitted_notes_line(self.findings.iter().filter(hidden).count(), self.verbose));
         text
     }
 
@@ -65,14 +65,15 @@ impl Checked<'_> {
 
     /// Appends the findings of one severity, as many as fit together with the text in `follows`. On a
     /// terminal, warnings are only counted if there is a refusal.
-    fn add(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
+    fn append_findings(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
         let findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
 
         // Omit findings for lack of room only after all evidence has been omitted.
         let room = if evidence == 0 { self.room } else { None };
         let is_only_counted = severity != Severity::Refuse && self.is_refused() && self.room.is_some();
-        let texts = findings.iter().map(|finding| one(finding, self.names, evidence, self.verbose));
+        let texts =
+            findings.iter().map(|finding| render_finding(finding, self.names, evidence, self.verbose));
         let omitted = add_what_fits(text, texts, |index, text| {
             // Always show the first refusal.
             if index == 0 && severity == Severity::Refuse {
@@ -120,12 +121,12 @@ pub(super) fn add_what_fits(
 
 /// Renders the answer of `ok-to-stop` or `safe-to-wipe`, with its evidence.
 pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
-    names.put_in(&answer.to_string())
+    names.add_host_names(&answer.to_string())
 }
 
 /// Renders a finding with at most `evidence` lines of evidence. An informational finding shows the name of
 /// its check only if `verbose` is set. If `evidence` is 0, only refusals keep their remedy.
-pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bool) -> String {
+pub(super) fn render_finding(finding: &Finding, names: &Names, evidence: usize, verbose: bool) -> String {
     let is_plain = finding.severity == Severity::Info && !verbose;
     let evidence = if is_plain { evidence.min(INFO_EVIDENCE) } else { evidence };
 
@@ -143,11 +144,11 @@ pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bo
     let cure = finding.cure.map(|cure| format!("cure: {cure}"));
     let lines: Vec<String> =
         [head + &finding.message].into_iter().chain(finding.evidence).chain(cure).collect();
-    format!("{}\n", names.put_in(&lines.join("\n    ")))
+    format!("{}\n", names.add_host_names(&lines.join("\n    ")))
 }
 
 /// Returns the line that counts the omitted notes, or an empty string if none were omitted.
-pub(super) fn not_shown(notes: usize, verbose: bool) -> String {
+pub(super) fn omitted_notes_line(notes: usize, verbose: bool) -> String {
     match notes {
         _ if verbose => String::new(),
         0 => String::new(),

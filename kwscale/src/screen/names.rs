@@ -31,7 +31,7 @@ impl Names {
     }
 
     /// Rewrites each `node 6` in `text` as `n5 (node 6)`, unless it already has that form.
-    pub(crate) fn put_in(&self, text: &str) -> String {
+    pub(crate) fn add_host_names(&self, text: &str) -> String {
         let mut out = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("node ") {
@@ -61,7 +61,7 @@ mod tests {
         let text =
             "node 6 at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission";
         assert_eq!(
-            names.put_in(text),
+            names.add_host_names(text),
             "n5 (node 6) at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission"
         );
         assert_eq!(

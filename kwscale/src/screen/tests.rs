@@ -74,11 +74,13 @@ fn plans_match_snapshots() {
     ] {
         let made = a_plan(file);
         keep(name, |size| {
-            with_room(Some(size), 4, |evidence| plan(&made, &called(Some("orders")), &[], false, evidence))
+            render_to_fit(Some(size), 4, |evidence| {
+                plan(&made, &cluster_name(Some("orders")), &[], false, evidence)
+            })
         });
     }
     let made = a_plan("lab/plan-scale-in.json");
-    let verbose = plan(&made, &called(None), &[], true, usize::MAX);
+    let verbose = plan(&made, &cluster_name(None), &[], true, usize::MAX);
     assert!(verbose.contains("info [note-rejoin]") && !verbose.contains("--verbose"), "{verbose}");
 }
 
@@ -104,7 +106,7 @@ fn confirmation_prompts_match_snapshots() {
             let (text, question) = question(
                 &made,
                 Path::new("plan.json"),
-                &called(Some("orders")),
+                &cluster_name(Some("orders")),
                 &forecast,
                 false,
                 Some(size),
@@ -177,7 +179,7 @@ fn refusals_match_snapshots() {
             verbose: false,
             room: Some(size),
         };
-        with_room(Some(size), 1, |evidence| checked.text(evidence))
+        render_to_fit(Some(size), 1, |evidence| checked.text(evidence))
     };
     keep("refusal", |size| screen(&findings, size));
     let many: Vec<Finding> = std::iter::repeat_n(findings, 4).flatten().collect();

@@ -12,7 +12,7 @@ pub(crate) struct Size {
 }
 
 /// Subcommands of `kwbase`. They distinguish a command from a sentence that mentions `kwbase`.
-const KWBASE: [&str; 7] = ["cert", "init", "node", "quit", "sql", "start", "version"];
+const KWBASE_SUBCOMMANDS: [&str; 7] = ["cert", "init", "node", "quit", "sql", "start", "version"];
 
 /// Replaces control characters with escapes such as `\u001b`, because names, localities and errors come from
 /// untrusted clusters and files. Newlines and tabs are kept. JSON stays valid and keeps its meaning.
@@ -53,13 +53,13 @@ pub(crate) fn wrap(text: &str, columns: usize) -> String {
 }
 
 fn wrap_line(line: &str, columns: usize, out: &mut String) {
-    let (prefix, rest) = head_of(line);
+    let (prefix, rest) = split_prefix(line);
     let indent = if prefix.trim().is_empty() { width(prefix) + 2 } else { width(prefix) };
     let indent = indent.min(columns / 2);
 
     out.push_str(prefix);
     let mut column = width(prefix);
-    for (index, piece) in pieces(rest).iter().enumerate() {
+    for (index, piece) in unbreakable_pieces(rest).iter().enumerate() {
         let piece_width = width(piece);
         if index > 0 {
             if column + 1 + piece_width > columns {
@@ -79,15 +79,15 @@ fn wrap_line(line: &str, columns: usize, out: &mut String) {
 
 /// Splits a line into a prefix and the text to wrap. The prefix is the indent, plus a list number or all
 /// table columns but the last.
-fn head_of(line: &str) -> (&str, &str) {
-    const FURTHEST: usize = 40;
+fn split_prefix(line: &str) -> (&str, &str) {
+    const MAX_GAP_OFFSET: usize = 40;
 
     let text = line.trim_start_matches(' ');
     let indent = line.len() - text.len();
     let number =
         text.split_once(". ").filter(|(n, _)| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
     let gaps = text.match_indices("  ").map(|(at, _)| at);
-    let last_gap = gaps.take_while(|at| indent + at <= FURTHEST).last();
+    let last_gap = gaps.take_while(|at| indent + at <= MAX_GAP_OFFSET).last();
 
     let end = match (number, last_gap) {
         (Some((number, _)), _) => indent + number.len() + 2,
@@ -98,7 +98,7 @@ fn head_of(line: &str) -> (&str, &str) {
 }
 
 /// Splits text into the pieces that must not be broken: words and whole commands.
-fn pieces(text: &str) -> Vec<String> {
+fn unbreakable_pieces(text: &str) -> Vec<String> {
     let mut pieces: Vec<String> = Vec::new();
     let mut open_command: Option<CommandStyle> = None;
 
@@ -138,7 +138,7 @@ impl CommandStyle {
 
         match (word.trim_start_matches('('), next) {
             ("kwscale", Some(_)) => Some(Self::Bare),
-            ("kwbase", Some(next)) if KWBASE.contains(&next) => Some(Self::Bare),
+            ("kwbase", Some(next)) if KWBASE_SUBCOMMANDS.contains(&next) => Some(Self::Bare),
             _ => None,
         }
     }
@@ -184,7 +184,7 @@ pub(crate) fn fits(text: &str, size: Size, below: usize) -> bool {
 
 /// Renders a text with as much evidence as fits the terminal, leaving `taken` lines free. `write` gets the
 /// maximum lines of evidence for each finding.
-pub(crate) fn with_room(size: Option<Size>, taken: usize, write: impl Fn(usize) -> String) -> String {
+pub(crate) fn render_to_fit(size: Option<Size>, taken: usize, write: impl Fn(usize) -> String) -> String {
     let Some(size) = size else { return write(usize::MAX) };
 
     for evidence in [usize::MAX, 6, 3, 1] {
