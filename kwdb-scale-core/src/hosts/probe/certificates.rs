@@ -9,8 +9,8 @@ use crate::fact::Fact;
 use crate::host_facts::{AuthorityKey, CertificateDirectory, CertificateFile, KeyMatch, TEXT, text};
 use crate::hosts::reply;
 
-/// Parses the certificate directory. In `items`, the details of a file follow its `cert` item.
-pub(super) fn directory(
+/// Parses the certificate directory.
+pub(super) fn certificate_directory(
     question: &Question,
     items: &[&str],
     facts: &Facts<'_>,
@@ -27,10 +27,16 @@ pub(super) fn directory(
         Some(_) => return Fact::unknown("it is not readable"),
         None => return Fact::unknown(missing),
     }
-    let mut found: Vec<CertificateFile> = Vec::new();
+
+    Fact::Known(Some(CertificateDirectory { path, fault: None, files: parse_files(items) }))
+}
+
+/// Parses the files of the directory. The details of a file follow its `cert` item.
+fn parse_files(items: &[&str]) -> Vec<CertificateFile> {
+    let mut files: Vec<CertificateFile> = Vec::new();
     for (key, value) in items.iter().filter_map(|item| reply::keyed(item)) {
-        match (key, found.last_mut()) {
-            ("cert", _) => found.extend(file(value)),
+        match (key, files.last_mut()) {
+            ("cert", _) => files.extend(parse_file_entry(value)),
             ("pem", Some(last)) => match Certificate::from_pem(value) {
                 Ok(certificate) => last.certificate = Some(Fact::Known(certificate)),
                 Err(e) => {
@@ -42,23 +48,27 @@ pub(super) fn directory(
             ("pair", Some(last)) => {
                 last.key = Some(pair(value));
             }
-            ("sum", Some(last)) => last.sha256 = Some(digest(value)),
+            ("sum", Some(last)) => last.sha256 = Some(parse_sha256(value)),
             _ => {}
         }
     }
-    Fact::Known(Some(CertificateDirectory { path, fault: None, files: found }))
+    files
 }
 
-fn file(value: &str) -> Option<CertificateFile> {
+/// Parses `MODE OWNER SIZE NAME`.
+fn parse_file_entry(value: &str) -> Option<CertificateFile> {
     let mut parts = value.splitn(4, ' ');
-    let mut next = || parts.next().unwrap_or_default();
-    let (mode, owner, size, name) = (u32::from_str_radix(next(), 8).ok()?, next(), next().parse(), next());
-    let name: String = name.escape_debug().take(TEXT).collect();
+    let mode = u32::from_str_radix(parts.next()?, 8).ok()?;
+    let owner = parts.next()?;
+    let size = parts.next()?.parse().ok()?;
+    let name: String = parts.next().unwrap_or_default().escape_debug().take(TEXT).collect();
+
+    // If the file is readable, a later item replaces this.
     let unread = "it is not readable";
     Some(CertificateFile {
         mode,
         owner: text(owner),
-        size: size.ok()?,
+        size,
         certificate: name.ends_with(".crt").then(|| Fact::unknown(unread)),
         fault: None,
         key: None,
@@ -77,7 +87,7 @@ pub(crate) fn pair(value: &str) -> Fact<KeyMatch> {
     }
 }
 
-fn digest(value: &str) -> Fact<String> {
+fn parse_sha256(value: &str) -> Fact<String> {
     let hex = |c: char| c.is_ascii_digit() || ('a'..='f').contains(&c);
     if value.len() == 64 && value.chars().all(hex) {
         return Fact::Known(value.to_owned());
@@ -88,8 +98,8 @@ fn digest(value: &str) -> Fact<String> {
 /// Returns the facts about the CA's key, if the configuration places it on this host.
 pub(super) fn authority_key(question: &Question, facts: &Facts<'_>, missing: &str) -> Option<AuthorityKey> {
     let path = question.authority_key.clone()?;
-    let sha256 = match facts.one("cakey").map(|told| told.split_once(' ').unwrap_or((told, ""))) {
-        Some(("there", sum)) => digest(sum).map(Some),
+    let sha256 = match facts.one("cakey").map(|value| value.split_once(' ').unwrap_or((value, ""))) {
+        Some(("there", sum)) => parse_sha256(sum).map(Some),
         Some(("absent", _)) => Fact::Known(None),
         Some(_) => Fact::unknown("it is not readable"),
         None => Fact::unknown(missing),

@@ -99,54 +99,57 @@ pub(crate) struct InfoError {
 /// Parses the MODE file.
 pub(crate) fn mode(text: &str) -> Result<Mode, InfoError> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
-    let at = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
-    let fail = |line: usize, expected: &'static str| InfoError {
+    let line_text = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
+    let invalid = |line: usize, expected: &'static str| InfoError {
         file: MODE_FILE,
         line,
-        found: at(line).chars().take(80).collect(),
+        found: line_text(line).chars().take(80).collect(),
         expected,
     };
-    let word = |line: usize, expected: &'static str| match at(line) {
-        "" => Err(fail(line, expected)),
+    let non_empty = |line: usize, expected: &'static str| match line_text(line) {
+        "" => Err(invalid(line, expected)),
         text => Ok(text.to_owned()),
     };
     let port = |line: usize| {
-        at(line).parse::<u16>().ok().filter(|p| *p > 0).ok_or_else(|| fail(line, "a port number"))
+        line_text(line).parse::<u16>().ok().filter(|p| *p > 0).ok_or_else(|| invalid(line, "a port number"))
     };
+
+    // The host is on the last line, whose number depends on the release.
     let last = lines.iter().rposition(|l| !l.is_empty()).map_or(1, |i| i + 1);
     if last < 9 {
-        return Err(fail(last + 1, "there: the file has at least nine lines"));
+        return Err(invalid(last + 1, "there: the file has at least nine lines"));
     }
+
     Ok(Mode {
-        method: match at(1) {
+        method: match line_text(1) {
             "bare" => InstallMethod::Bare,
             "container" => InstallMethod::Container,
-            _ => return Err(fail(1, "bare or container")),
+            _ => return Err(invalid(1, "bare or container")),
         },
-        start_mode: match at(2) {
+        start_mode: match line_text(2) {
             "multi-replication" => StartMode::MultiReplica,
             "single-replication" => StartMode::SingleReplica,
             "single" => StartMode::SingleNode,
-            _ => return Err(fail(2, "single, single-replication or multi-replication")),
+            _ => return Err(invalid(2, "single, single-replication or multi-replication")),
         },
-        program: word(3, "a directory or an image")?,
-        data_root: word(4, "a directory")?,
+        program: non_empty(3, "a directory or an image")?,
+        data_root: non_empty(4, "a directory")?,
         port: port(5)?,
         http_port: port(6)?,
-        user: word(7, "a user")?,
-        security: match at(8) {
+        user: non_empty(7, "a user")?,
+        security: match line_text(8) {
             "insecure" => InstallSecurity::Insecure,
             "tls" => InstallSecurity::Tls,
             "tlcp" => InstallSecurity::Tlcp,
-            _ => return Err(fail(8, "tls, tlcp or insecure")),
+            _ => return Err(invalid(8, "tls, tlcp or insecure")),
         },
-        encrypted_store: match at(9) {
+        encrypted_store: match line_text(9) {
             _ if last == 9 => None,
             "true" => Some(true),
             "false" => Some(false),
-            _ => return Err(fail(9, "true or false")),
+            _ => return Err(invalid(9, "true or false")),
         },
-        host: word(last, "an address")?,
+        host: non_empty(last, "an address")?,
     })
 }
 

@@ -13,7 +13,7 @@ pub(super) const SILENT: &str = "the host did not report it";
 pub(super) struct Facts<'a>(BTreeMap<&'a str, Vec<&'a str>>);
 
 impl<'a> Facts<'a> {
-    pub(super) fn of(items: &[&'a str]) -> Self {
+    pub(super) fn from_items(items: &[&'a str]) -> Self {
         let mut map: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (key, value) in items.iter().filter_map(|item| reply::keyed(item)) {
             map.entry(key).or_default().push(value);
@@ -39,13 +39,15 @@ impl<'a> Facts<'a> {
         self.all("unit").iter().find_map(|line| line.strip_prefix(property)?.strip_prefix('='))
     }
 
-    pub(super) fn word(&self, key: &str, why: &str) -> Fact<String> {
+    pub(super) fn non_blank(&self, key: &str, why: &str) -> Fact<String> {
         Fact::from_option(self.one(key).filter(|v| !v.trim().is_empty()).map(text), why)
     }
 }
 
-pub(super) fn limit(value: Option<&str>, missing: &str) -> Fact<Limit> {
+/// Parses `SOFT HARD`, each a number or `unlimited`.
+pub(super) fn parse_limit(value: Option<&str>, missing: &str) -> Fact<Limit> {
     let Some(value) = value else { return Fact::unknown(missing) };
+
     let number = |word: &str| match word {
         "unlimited" => Some(None),
         digits => digits.parse().ok().map(Some),

@@ -52,17 +52,18 @@ impl Launch {
 
     /// Returns the shared flags of the node. `program` is the configured path of kwbase.
     pub(crate) fn shared_flags(&self, program: &str) -> Fact<SharedFlags> {
+        if let Some(why) = &self.doubt {
+            return Fact::Unknown(why.clone());
+        }
+        if self.words.is_empty() {
+            return Fact::unknown("the host did not report the command of its unit or container");
+        }
+
         let arguments = Arguments::parse(&self.words);
-        match (&self.doubt, SharedFlags::of(&arguments)) {
-            (Some(why), _) => Fact::Unknown(why.clone()),
-            _ if self.words.is_empty() => {
-                Fact::unknown("the host did not report the command of its unit or container")
-            }
-            (None, Err(why)) => Fact::unknown(why),
-            _ if !arguments.runs(program) => {
-                Fact::unknown("the command runs a program other than kwbase, which may add flags")
-            }
-            (None, Ok(flags)) => Fact::Known(flags),
+        match SharedFlags::of(&arguments) {
+            Err(why) => Fact::unknown(why),
+            Ok(flags) if arguments.runs(program) => Fact::Known(flags),
+            Ok(_) => Fact::unknown("the command runs a program other than kwbase, which may add flags"),
         }
     }
 
@@ -87,6 +88,8 @@ impl Launch {
         if !is_in_shell(&words) {
             return Self::new(words);
         }
+
+        // The shell splits its script into words, and expands the container's variables.
         let words = words.iter().flat_map(|word| split(word)).collect();
         let Some(assignments) = values.next() else { return Self::new(words) };
         let mut environment = Environment::default();
@@ -96,12 +99,14 @@ impl Launch {
 
     /// Returns the command of the container that a unit runs. Unless `is_inside`, its paths and ports are the machine's.
     fn of_compose(file: &Compose, facts: &Facts<'_>, is_inside: bool) -> Self {
-        let unit = environment(facts);
+        let unit = unit_environment(facts);
         let other =
             facts.one("compose-other").map(|path| format!("docker-compose also reads {}", text(path)));
         let doubt = file.check_start_is_known().err().or(other).or_else(|| unit.as_ref().err().cloned());
+
         let words = file.command(&unit.unwrap_or_default(), facts.one("compose-environment"));
-        Self { words: if is_inside { words } else { file.mapping().command(&words) }, doubt, directory: None }
+        let words = if is_inside { words } else { file.mapping().command(&words) };
+        Self { words, doubt, directory: None }
     }
 
     /// Reads the command of the unit from the probe's answer. `is_inside` is `true` if a prefix leads into the node's container.
@@ -109,7 +114,8 @@ impl Launch {
         let mut launch = match compose_file(facts) {
             Some(file) => Self::of_compose(&file, facts, is_inside),
             None => {
-                let launch = Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts));
+                let launch =
+                    Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), unit_environment(facts));
                 Self { directory: working_directory(facts, &launch.words), ..launch }
             }
         };
@@ -137,12 +143,16 @@ fn working_directory(facts: &Facts<'_>, command: &[String]) -> Option<String> {
 fn compose_file(facts: &Facts<'_>) -> Option<Compose> {
     let (_, start) = facts.unit("ExecStart")?.split_once("argv[]=")?;
     let starts_node = ComposeCommand::starts_node(start.split(" ; ").next()?, facts.unit("WorkingDirectory"));
-    facts.one("compose").filter(|text| starts_node && !text.is_empty()).map(Compose::parse)
+    if !starts_node {
+        return None;
+    }
+    facts.one("compose").filter(|text| !text.is_empty()).map(Compose::parse)
 }
 
 /// Returns a digest of each setting that a copy of this host would inherit.
-fn settings(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTreeMap<String, String> {
-    const OWN: [&str; 8] = [
+fn setting_digests(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTreeMap<String, String> {
+    // Each host has its own values for these.
+    const PER_HOST_FLAGS: [&str; 8] = [
         "advertise-addr",
         "advertise-sql-addr",
         "store",
@@ -153,20 +163,27 @@ fn settings(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTre
         "join",
     ];
     let mut all = BTreeMap::new();
-    let mut add = |name: &str, value: &str| drop(all.insert(text(name), sha256_hex(value)));
+    let mut add = |name: &str, value: &str| {
+        all.insert(text(name), sha256_hex(value));
+    };
+
     for (name, value) in Arguments::parse(&command.words).flags {
-        if !OWN.contains(&name.as_str()) && !LISTENERS.contains(&name.as_str()) {
+        if !PER_HOST_FLAGS.contains(&name.as_str()) && !LISTENERS.contains(&name.as_str()) {
             add(&format!("--{name}"), &value);
         }
     }
+
     for (name, sum) in facts.all("drop-in").iter().filter_map(|line| line.split_once(' ')) {
         add(&format!("the drop-in {name}"), sum);
     }
     for property in ["CPUQuotaPerSecUSec", "MemoryMax", "LimitNOFILE", "LimitMEMLOCK"] {
         add(property.trim_end_matches("PerSecUSec"), facts.unit(property).unwrap_or_default());
     }
+
     if let Some(file) = file {
-        file.settings().iter().for_each(|(key, value)| add(key, value));
+        for (key, value) in &file.settings() {
+            add(key, value);
+        }
         if file.check_may_be_copied().is_err() || facts.one("compose-other").is_some() {
             add("compose settings that are not copied", "");
         }
@@ -184,6 +201,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     };
     let before_start = facts.all("unit").iter().filter_map(|line| line.strip_prefix("ExecStartPre="));
     let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
+
     Setup {
         name: facts.one("name").map(text).filter(|name| !name.is_empty()),
         memory: facts.one("memory").and_then(|kibibytes| kibibytes.parse::<u64>().ok()?.checked_mul(1024)),
@@ -195,25 +213,30 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
         mapping: file.as_ref().map(Compose::mapping),
-        settings: settings(facts, command, file.as_ref()),
+        settings: setting_digests(facts, command, file.as_ref()),
         is_unstarted: facts.one("unstarted").is_some(),
         ..Setup::default()
     }
 }
 
 /// Merges the sources of a unit's variables in the order of systemd.exec(5).
-fn environment(facts: &Facts<'_>) -> Result<Environment, String> {
+fn unit_environment(facts: &Facts<'_>) -> Result<Environment, String> {
     if let Some(path) = facts.one("environment-denied") {
         return Err(format!(
             "its environment file {} cannot be read; set sudo = true for the host",
             text(path)
         ));
     }
+
     // The manager quotes values as `NAME=$'a b'`.
     let manager = facts.one("manager-environment").unwrap_or_default().replace("=$'", "='");
     let mut environment = Environment::of_file(&manager);
     environment.assign(split(facts.unit("Environment").unwrap_or_default()));
-    facts.all("environment-file").iter().for_each(|file| environment.read_file(file));
-    split(facts.unit("UnsetEnvironment").unwrap_or_default()).iter().for_each(|name| environment.unset(name));
+    for file in facts.all("environment-file") {
+        environment.read_file(file);
+    }
+    for name in split(facts.unit("UnsetEnvironment").unwrap_or_default()) {
+        environment.unset(&name);
+    }
     Ok(environment)
 }

@@ -115,8 +115,9 @@ pub(crate) struct ExtraScript {
 
 impl ExtraScript {
     /// Returns its text for the probe, which ends by shifting its arguments away.
-    fn part(&self) -> String {
-        let (script, count) = (&self.script, self.arguments.len());
+    fn embedded_text(&self) -> String {
+        let script = &self.script;
+        let count = self.arguments.len();
         // A subshell keeps it from overwriting the probe's variables and functions.
         format!("(\nemit() {{ printf 'X%s\\0' \"$1\"; }}\n{script}\n) </dev/null\nshift {count}\n")
     }
@@ -172,18 +173,24 @@ impl Question {
     /// separate disk.
     fn default_series(&self) -> Option<String> {
         let first = |wanted| self.directories.iter().find(|(_, purpose)| *purpose == wanted);
-        let (store, _) = first(DirectoryUse::Store).filter(|_| first(DirectoryUse::TimeSeries).is_none())?;
+        if first(DirectoryUse::TimeSeries).is_some() {
+            return None;
+        }
+        let (store, _) = first(DirectoryUse::Store)?;
         Some(series_in(store))
     }
 
     /// Returns the command, which starts on the machine itself.
     pub(crate) fn argv(&self) -> Vec<String> {
-        // With a trailing slash, the search for an existing parent would not go up at its first step.
-        let bare = |dir: &String| match dir.trim_end_matches('/') {
-            "" => "/".to_owned(),
-            dir => dir.to_owned(),
-        };
-        let also = self.also.as_ref().map(ExtraScript::part).unwrap_or_default();
+        let mut argv = self.outer_argv();
+        argv.extend(self.prefix.iter().cloned());
+        argv.extend(self.inner_argv());
+        argv
+    }
+
+    /// Returns the command of the outer part, up to the inner command. See [`OUTSIDE`] for its arguments.
+    fn outer_argv(&self) -> Vec<String> {
+        let also = self.also.as_ref().map(ExtraScript::embedded_text).unwrap_or_default();
         let mut argv: Vec<String> = sh(&[
             CLOCK,
             MAY_ROOT,
@@ -197,18 +204,30 @@ impl Question {
         ])
         .into();
         argv.extend(self.also.iter().flat_map(|also| also.arguments.iter().cloned()));
-        let (mut engines, mut container, mut unit) = (ENGINES, CONTAINER, UNIT);
-        match &self.owner {
-            Owner::Container { engine, name } => (engines, container) = (engine, name),
-            Owner::Systemd { unit: name } => unit = name,
-            Owner::Quit | Owner::Pid => {}
-        }
+
+        let (engines, container, unit) = match &self.owner {
+            Owner::Container { engine, name } => (engine.as_str(), name.as_str(), UNIT),
+            Owner::Systemd { unit } => (ENGINES, CONTAINER, unit.as_str()),
+            Owner::Quit | Owner::Pid => (ENGINES, CONTAINER, UNIT),
+        };
         argv.extend([engines, container, unit].map(str::to_owned));
         argv.push(self.output_dir.clone().unwrap_or_default());
+
         let stores = self.directories.iter().take(self.stores()).map(|(dir, _)| dir.as_str());
         argv.push(users::places(&self.prefix, stores));
-        argv.extend(self.prefix.iter().cloned());
-        argv.extend(sh(&[LOOKS, MOUNTS, FSTAB, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END]));
+        argv
+    }
+
+    /// Returns the command of the inner part. See [`INSIDE`] for its arguments.
+    fn inner_argv(&self) -> Vec<String> {
+        // With a trailing slash, the search for an existing parent would not go up at its first step.
+        let bare = |dir: &String| match dir.trim_end_matches('/') {
+            "" => "/".to_owned(),
+            dir => dir.to_owned(),
+        };
+
+        let mut argv =
+            Vec::from(sh(&[LOOKS, MOUNTS, FSTAB, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END]));
         argv.push(self.program.clone());
         argv.push(self.certs_dir.as_ref().map(bare).unwrap_or_default());
         argv.push(self.authority_key.clone().unwrap_or_default());

@@ -11,6 +11,7 @@ use crate::host_facts::{Listener, LocalNetwork};
 pub(crate) fn listener(value: &str) -> Option<Listener> {
     let (address, port) = value.rsplit_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
+
     let word = |at: usize| {
         let digits = address.get(at * 8..at * 8 + 8)?;
         u32::from_str_radix(digits, 16).ok().map(u32::to_le_bytes)
@@ -32,23 +33,31 @@ pub(crate) fn listener(value: &str) -> Option<Listener> {
 /// Returns the machine's addresses. Every machine has an IPv4 loopback address, so a list without IPv4 means
 /// that they are unknown.
 pub(super) fn addresses(facts: &Facts<'_>, missing: &str) -> Fact<Vec<LocalNetwork>> {
-    let (four, six) = (facts.all("address"), facts.all("address6"));
-    let mut all: Vec<LocalNetwork> = four.iter().filter_map(|value| network(value)).collect();
+    let mut all: Vec<LocalNetwork> =
+        facts.all("address").iter().filter_map(|value| parse_cidr(value)).collect();
     if !all.iter().any(|network| network.ip.is_ipv4()) {
         return Fact::unknown(if facts.is_empty() { missing } else { "the host has no /proc/net/fib_trie" });
     }
-    let one = |digits: &&str| {
-        let bits = u128::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32)?;
-        Some(LocalNetwork { ip: Ipv6Addr::from_bits(bits).into(), prefix: 128 })
-    };
-    all.extend(six.iter().filter_map(one));
+
+    all.extend(facts.all("address6").iter().filter_map(|digits| parse_ipv6_hex(digits)));
     all.sort_unstable();
     all.dedup();
     Fact::Known(all)
 }
 
-fn network(value: &str) -> Option<LocalNetwork> {
+fn parse_cidr(value: &str) -> Option<LocalNetwork> {
     let (ip, prefix) = value.split_once('/')?;
-    let (ip, prefix) = (ip.parse::<IpAddr>().ok()?, prefix.parse().ok()?);
-    (prefix <= if ip.is_ipv4() { 32 } else { 128 }).then_some(LocalNetwork { ip, prefix })
+    let ip: IpAddr = ip.parse().ok()?;
+    let prefix = prefix.parse().ok()?;
+
+    let address_bits = if ip.is_ipv4() { 32 } else { 128 };
+    (prefix <= address_bits).then_some(LocalNetwork { ip, prefix })
+}
+
+fn parse_ipv6_hex(digits: &str) -> Option<LocalNetwork> {
+    if digits.len() != 32 {
+        return None;
+    }
+    let bits = u128::from_str_radix(digits, 16).ok()?;
+    Some(LocalNetwork { ip: Ipv6Addr::from_bits(bits).into(), prefix: 128 })
 }

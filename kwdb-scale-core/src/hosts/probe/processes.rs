@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use super::items::{SILENT, limit};
+use super::items::{SILENT, parse_limit};
 use crate::fact::Fact;
 use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, OtherService, Surroundings, text};
 use crate::start_command::{Arguments, MemoryFlags};
 use crate::topology::Address;
 
 /// The subcommands that start a node.
-const STARTS: [&str; 3] = ["start", "start-single-replica", "start-single-node"];
+const START_SUBCOMMANDS: [&str; 3] = ["start", "start-single-replica", "start-single-node"];
 
 /// Sets `nodes` to the `cmdline` files of the nodes, and prints them all in one item: a header with each
 /// file's name, then one argument per line. The check for a running node uses it too.
@@ -29,26 +29,27 @@ pub(super) const KEPT: &str = include_str!("kept.sh");
 /// break is split, but no flag of kwbase has one.
 pub(crate) fn command_lines<'a>(items: &[&'a str]) -> BTreeMap<u32, Vec<&'a str>> {
     let mut all: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
-    for told in items.iter().filter_map(|item| item.strip_prefix("Knodes ")) {
-        let mut at = None;
-        for line in told.lines() {
+    for listing in items.iter().filter_map(|item| item.strip_prefix("Knodes ")) {
+        let mut current_pid = None;
+        for line in listing.lines() {
             if let Some(file) = line.strip_prefix("==> ").and_then(|rest| rest.strip_suffix(" <==")) {
-                at = process(file);
-            } else if let Some(pid) = at {
+                current_pid = pid_in_path(file);
+            } else if let Some(pid) = current_pid {
                 all.entry(pid).or_default().push(line);
             }
         }
     }
+
     // `head` separates two files with a blank line.
     for words in all.values_mut() {
         words.pop_if(|word| word.is_empty());
     }
-    all.retain(|_, words| words.get(1).is_some_and(|command| STARTS.contains(command)));
+    all.retain(|_, words| words.get(1).is_some_and(|command| START_SUBCOMMANDS.contains(command)));
     all
 }
 
 /// Returns the pid in a path such as `/proc/7/cmdline`.
-fn process(file: &str) -> Option<u32> {
+fn pid_in_path(file: &str) -> Option<u32> {
     file.strip_prefix("/proc/")?.split('/').next()?.parse().ok()
 }
 
@@ -109,7 +110,7 @@ impl ProcessItems<'_> {
     fn lines(&self, key: &str, separator: char) -> impl Iterator<Item = &str> {
         let table = self.items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
         let rows = table.lines().filter_map(move |line| line.split_once(separator));
-        rows.filter(|(file, _)| process(file) == Some(self.pid)).map(|(_, rest)| rest)
+        rows.filter(|(file, _)| pid_in_path(file) == Some(self.pid)).map(|(_, rest)| rest)
     }
 
     fn other_service(&self) -> Option<OtherService> {
@@ -127,6 +128,6 @@ impl ProcessItems<'_> {
     fn limit(&self, name: &str) -> Fact<Limit> {
         let row = self.lines("Klimits ", ':').find_map(|row| row.strip_prefix(name));
         let numbers = row.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
-        limit(numbers.as_deref(), SILENT)
+        parse_limit(numbers.as_deref(), SILENT)
     }
 }

@@ -1,21 +1,21 @@
 //! Parses the probe's reply. Any input has a result: a fact that is missing or incomplete is unknown.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::certificates::{authority_key, directory, pair};
+use super::certificates::{authority_key, certificate_directory, pair};
 use super::installed::{self, InfoError};
-use super::items::{Facts, SILENT, limit};
-use super::launch::Launch;
+use super::items::{Facts, SILENT, parse_limit};
+use super::launch::{self, Launch};
 use super::network::{addresses, listener};
 use super::processes::processes;
 use super::{Question, users};
 use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
-    Listener, Machine, Owner, Rights, Setup, Space, StoreContent, StoreFacts, System, Unit, Writable,
-    exports_in, text,
+    Listener, Machine, NodeProcess, Owner, Rights, Setup, Space, StoreContent, StoreFacts, System, Unit,
+    Writable, exports_in, text,
 };
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
@@ -23,6 +23,9 @@ use crate::topology::Address;
 
 /// The reason if no node is visible, but some may be hidden.
 const HIDDEN: &str = "/proc hides the processes of other users; let commands run as root there (sudo)";
+
+/// The reason if the reply lacks its end.
+const CUT_OFF: &str = "the answer of the host was cut off";
 
 /// The operator's clock before the probe was sent, and after it was answered.
 #[derive(Clone, Copy, Debug)]
@@ -55,139 +58,126 @@ pub(crate) fn nothing(question: &Question, why: &str) -> Report {
 
 /// Parses the reply. If the inner part is missing, `stderr` provides the reason.
 pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Report {
-    let (also, items): (Vec<&str>, Vec<&str>) =
+    let (extra_items, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
-    let code = items.last().and_then(|last| last.strip_prefix('Z'));
-    let (Some(code), true) = (code, stdout.ends_with('\0')) else {
-        return nothing(question, "the answer of the host was cut off");
+    let Some(exit_code) = items.last().and_then(|last| last.strip_prefix('Z')) else {
+        return nothing(question, CUT_OFF);
     };
+    if !stdout.ends_with('\0') {
+        return nothing(question, CUT_OFF);
+    }
+
     // The outer part comes first, and begins with the clock. The inner part ends with `E`; if that is
     // missing, its items are dropped.
-    let end = items.iter().rposition(|item| *item == "E");
-    let begin = items.iter().position(|item| reply::keyed(item).is_none_or(|(key, _)| INNER.contains(&key)));
-    let found = match (begin, end) {
-        (Some(begin), Some(end)) => {
-            let (outer, rest) = items.split_at_checked(begin).unwrap_or((&[], &[]));
-            let (inner, tail) = rest.split_at_checked(end.saturating_sub(begin)).unwrap_or((rest, &[]));
-            let outer: Vec<&str> = outer.iter().chain(tail).copied().collect();
-            read_items(question, &outer, inner, trip, SILENT)
-        }
-        (begin, _) => {
-            let outer = items.get(..begin.unwrap_or(items.len())).unwrap_or_default();
-            let said = output::last_lines(stderr, 1);
-            let why = match (question.prefix.first(), said.is_empty()) {
-                (Some(prefix), true) => format!("'{prefix}' ended with exit code {}", text(code)),
-                (Some(prefix), false) => {
-                    format!("'{prefix}' ended with exit code {}: {}", text(code), text(&said))
-                }
-                (None, _) => "the answer of the host was cut off".to_owned(),
-            };
-            read_items(question, outer, &[], trip, &why)
-        }
+    let inner_end = items.iter().rposition(|item| *item == "E");
+    let inner_begin = items.iter().position(|item| begins_inner_part(item));
+    let report = if let (Some(begin), Some(end)) = (inner_begin, inner_end) {
+        let (head, rest) = items.split_at_checked(begin).unwrap_or((&[], &[]));
+        let (inner, tail) = rest.split_at_checked(end.saturating_sub(begin)).unwrap_or((rest, &[]));
+        let outer = [head, tail].concat();
+        read_items(question, &outer, inner, trip, SILENT)
+    } else {
+        let outer = items.get(..inner_begin.unwrap_or(items.len())).unwrap_or_default();
+        let why = why_inner_part_is_missing(question, exit_code, stderr);
+        read_items(question, outer, &[], trip, &why)
     };
-    let also = also.iter().filter_map(|item| item.strip_prefix('X')).map(str::to_owned).collect();
-    Report { also: Fact::Known(also), ..found }
+
+    let also = extra_items.iter().filter_map(|item| item.strip_prefix('X')).map(str::to_owned).collect();
+    Report { also: Fact::Known(also), ..report }
 }
 
-/// The keys with which the inner part begins if there are no stores.
-const INNER: [&str; 1] = ["version-state"];
+/// The inner part begins with a store, whose items have no key, or with the version if there are no stores.
+fn begins_inner_part(item: &str) -> bool {
+    reply::keyed(item).is_none_or(|(key, _)| key == "version-state")
+}
+
+fn why_inner_part_is_missing(question: &Question, exit_code: &str, stderr: &str) -> String {
+    let Some(prefix) = question.prefix.first() else { return CUT_OFF.to_owned() };
+
+    let ended = format!("'{prefix}' ended with exit code {}", text(exit_code));
+    let last_error = output::last_lines(stderr, 1);
+    if last_error.is_empty() { ended } else { format!("{ended}: {}", text(&last_error)) }
+}
 
 /// Builds the result from the items of both parts. `missing` is the reason for facts whose items are absent.
 fn read_items(
     question: &Question,
-    outer: &[&str],
-    inner: &[&str],
+    outer_items: &[&str],
+    inner_items: &[&str],
     trip: Option<RoundTrip>,
     missing: &str,
 ) -> Report {
-    let (out, within) = (Facts::of(outer), Facts::of(inner));
+    let outer = Facts::from_items(outer_items);
+    let inner = Facts::from_items(inner_items);
     // `missing` explains an absent fact about the machine only if the probe printed nothing about the machine
     // at all.
-    let silent = if outer.is_empty() { missing } else { SILENT };
+    let silent = if outer_items.is_empty() { missing } else { SILENT };
     let secure = question.certs_dir.is_some();
-    let (stores, can_authenticate, ports) = listed(question, inner, missing);
-    let of_unit = Launch::read_unit(&out, !question.prefix.is_empty());
-    let json = out.one("container").and_then(|line| line.splitn(4, ' ').nth(3));
-    let of_container = Launch::of_container(json.unwrap_or_default());
-    let (processes, surroundings) = processes(inner);
+
+    let unit_command = Launch::read_unit(&outer, !question.prefix.is_empty());
+    let json = outer.one("container").and_then(|line| line.splitn(4, ' ').nth(3));
+    let container_command = Launch::of_container(json.unwrap_or_default());
+    let (processes, surroundings) = processes(inner_items);
+
     let machine = Machine {
         program: question.program.clone(),
         inside: !question.prefix.is_empty(),
-        system: match (out.one("kernel"), out.one("arch")) {
-            (Some(kernel), Some(architecture)) => Fact::Known(System {
-                id: out.one("os-ID").map(text),
-                version: out.one("os-VERSION_ID").map(text),
-                kernel: text(kernel),
-                architecture: text(architecture),
-            }),
-            _ => Fact::unknown(silent),
-        },
-        user: out.word("user", silent),
-        sudo: Fact::from_option(out.one("sudo").map(|v| v == "yes"), silent),
-        installed: file(&out, "mode", silent, |text| installed::mode(text).map(Installed::from)),
-        peers: file(&out, "node", silent, installed::peers),
-        deploy_scripts: listed_if(&out, "deploy-looked", silent, || {
-            out.all("deploy").iter().map(|p| text(p)).collect()
-        }),
-        unit: unit(&out, &of_unit, silent),
-        container: container(question, &out, &of_container, silent),
+        system: Fact::from_option(operating_system(&outer), silent),
+        user: outer.non_blank("user", silent),
+        sudo: Fact::from_option(outer.one("sudo").map(|answer| answer == "yes"), silent),
+        installed: installer_file(&outer, "mode", silent, |text| installed::mode(text).map(Installed::from)),
+        peers: installer_file(&outer, "node", silent, installed::peers),
+        deploy_scripts: deploy_scripts(&outer, silent),
+        unit: unit_state(&outer, &unit_command, silent),
+        container: container_state(question, &outer, &container_command, silent),
         owner: question.owner.clone(),
         described: question.described.clone(),
-        ports,
-        addresses: addresses(&within, missing),
+        ports: listening_sockets(inner_items, missing),
+        addresses: addresses(&inner, missing),
         binds: question.binds.clone(),
         clashes: Vec::new(),
-        output_fault: match (&question.output_dir, out.one("output")) {
-            (Some(dir), Some("absent")) => Some(format!("the directory {dir} is not there")),
-            (Some(dir), Some("denied")) => Some(format!("cannot create a file in {dir}")),
-            _ => None,
-        },
-        file_systems: file_systems(question, &within, missing),
-        writable: writable(question, &within, missing),
+        output_fault: output_fault(question, &outer),
+        file_systems: file_systems(question, &inner, missing),
+        writable: write_access(question, &inner, missing),
         limits: Limits {
-            open_files: limit(within.one("session-files"), missing),
-            locked_memory: limit(within.one("session-memory"), missing),
-            max_map_count: Fact::from_option(out.one("maps").and_then(|v| v.trim().parse().ok()), silent),
+            open_files: parse_limit(inner.one("session-files"), missing),
+            locked_memory: parse_limit(inner.one("session-memory"), missing),
+            max_map_count: Fact::from_option(outer.one("maps").and_then(|v| v.trim().parse().ok()), silent),
         },
-        clock: clock(out.all("clock"), trip, silent),
-        certificates: if secure { directory(question, inner, &within, missing) } else { Fact::Known(None) },
-        authority_key: authority_key(question, &within, missing),
-        leftovers: leftovers(&out, &within, missing),
-        processes: match (within.one("proc-looked"), processes) {
-            (Some("yes"), found) => Fact::Known(found),
-            // A visible node is running, even if others may be hidden.
-            (Some(_), found) if !found.is_empty() => Fact::Known(found),
-            (Some(_), _) => Fact::unknown(HIDDEN),
-            _ if inner.is_empty() => Fact::unknown(missing),
-            _ => Fact::unknown("the host has no /proc"),
+        clock: clock_offset(outer.all("clock"), trip, silent),
+        certificates: if secure {
+            certificate_directory(question, inner_items, &inner, missing)
+        } else {
+            Fact::Known(None)
         },
+        authority_key: authority_key(question, &inner, missing),
+        leftovers: leftover_files(&outer, &inner, missing),
+        processes: visible_processes(processes, inner_items, &inner, missing),
     };
+
     Report {
-        build: build(&question.program, &within, missing),
-        stores,
+        build: kwbase_release(&question.program, &inner, missing),
+        stores: store_facts(question, inner_items, missing),
         can_authenticate: match &machine.certificates {
             _ if !secure => Fact::Known(true),
             Fact::Known(Some(dir)) if !dir.damage(&["ca", "client.root"]).is_empty() => Fact::Known(false),
-            _ => can_authenticate,
+            _ => are_credentials_readable(inner_items, missing),
         },
         machine,
         setup: Setup {
-            reserved: out
-                .all("space")
-                .iter()
-                .filter_map(|line| space(line))
-                .map(|(space, used)| {
-                    (space.mount, space.size.saturating_sub(space.free).saturating_sub(used))
-                })
-                .collect(),
-            unmounted: within.all("unmounted").iter().map(|point| shown(point)).collect(),
+            reserved: reserved_bytes_by_mount(&outer),
+            unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),
             processes: surroundings,
-            exports: Some(exports(question, &within, missing)),
-            ..super::launch::setup(&out, &of_unit)
+            exports: Some(export_directories(question, &inner, missing)),
+            ..launch::setup(&outer, &unit_command)
         },
-        command: if matches!(question.owner, Owner::Container { .. }) { of_container } else { of_unit },
-        users: match out.one("use-looked") {
-            Some(_) => users::read(out.all("use").iter().copied()),
+        command: if matches!(question.owner, Owner::Container { .. }) {
+            container_command
+        } else {
+            unit_command
+        },
+        users: match outer.one("use-looked") {
+            Some(_) => users::read(outer.all("use").iter().copied()),
             None => Fact::unknown(silent),
         },
         also: Fact::unknown(missing),
@@ -195,7 +185,7 @@ fn read_items(
 }
 
 /// Escapes the control characters and backslashes in a file name.
-fn shown(name: &str) -> String {
+fn escape_file_name(name: &str) -> String {
     let mut text = String::new();
     for c in name.chars() {
         if c.is_control() || c == '\\' { text.extend(c.escape_debug()) } else { text.push(c) }
@@ -203,139 +193,177 @@ fn shown(name: &str) -> String {
     text
 }
 
-fn listed_if<T>(facts: &Facts<'_>, looked: &str, why: &str, list: impl FnOnce() -> Vec<T>) -> Fact<Vec<T>> {
-    match facts.one(looked) {
-        Some(_) => Fact::Known(list()),
+fn operating_system(facts: &Facts<'_>) -> Option<System> {
+    Some(System {
+        id: facts.one("os-ID").map(text),
+        version: facts.one("os-VERSION_ID").map(text),
+        kernel: text(facts.one("kernel")?),
+        architecture: text(facts.one("arch")?),
+    })
+}
+
+fn deploy_scripts(facts: &Facts<'_>, silent: &str) -> Fact<Vec<String>> {
+    match facts.one("deploy-looked") {
+        Some(_) => Fact::Known(facts.all("deploy").iter().map(|path| text(path)).collect()),
         None if facts.is_empty() => Fact::unknown(SILENT),
-        None => Fact::unknown(why),
+        None => Fact::unknown(silent),
     }
 }
 
-/// Parses the items that are not keyed: the stores, the readable certificates and the listening sockets.
-fn listed(
-    question: &Question,
+/// Returns the reason why the output of a start cannot be written, if one is known.
+fn output_fault(question: &Question, facts: &Facts<'_>) -> Option<String> {
+    let dir = question.output_dir.as_ref()?;
+    match facts.one("output")? {
+        "absent" => Some(format!("the directory {dir} is not there")),
+        "denied" => Some(format!("cannot create a file in {dir}")),
+        _ => None,
+    }
+}
+
+/// Returns the nodes that were found. An empty list is known only if the probe could see every process.
+fn visible_processes(
+    found: Vec<NodeProcess>,
     items: &[&str],
+    facts: &Facts<'_>,
     missing: &str,
-) -> (Vec<StoreFacts>, Fact<bool>, Fact<Vec<Listener>>) {
-    let mut told: Vec<StoreFacts> = Vec::new();
-    let mut seen: BTreeSet<String> = BTreeSet::new();
-    let (mut readable, mut unreadable) = (0, 0);
-    let mut ports: Option<Vec<Listener>> = None;
-    for item in items {
-        let mut rest = item.chars();
-        let tag = rest.next();
-        let value = rest.as_str();
+) -> Fact<Vec<NodeProcess>> {
+    match facts.one("proc-looked") {
+        Some("yes") => Fact::Known(found),
+        // A visible node is running, even if others may be hidden.
+        Some(_) if !found.is_empty() => Fact::Known(found),
+        Some(_) => Fact::unknown(HIDDEN),
+        None if items.is_empty() => Fact::unknown(missing),
+        None => Fact::unknown("the host has no /proc"),
+    }
+}
+
+/// Returns the bytes of each file system that are neither used nor available.
+fn reserved_bytes_by_mount(facts: &Facts<'_>) -> BTreeMap<String, u64> {
+    let spaces = facts.all("space").iter().filter_map(|line| parse_df_line(line));
+    spaces
+        .map(|(space, used)| (space.mount, space.size.saturating_sub(space.free).saturating_sub(used)))
+        .collect()
+}
+
+/// Returns the facts of each store of the question. The probe reports them in the same order, without paths.
+fn store_facts(question: &Question, items: &[&str], missing: &str) -> Vec<StoreFacts> {
+    let mut reported = parse_stores(items).into_iter();
+    let unreported =
+        || StoreFacts { mounts: Fact::unknown(missing), ..StoreFacts::new("", Fact::unknown(missing)) };
+
+    let mut stores = Vec::new();
+    for (path, _) in question.directories.iter().take(question.stores()) {
+        let store = reported.next().unwrap_or_else(unreported);
+        stores.push(StoreFacts { path: path.clone(), ..store });
+    }
+    stores
+}
+
+/// Parses the stores. Each begins with an `S` item, and its details follow. The parent module lists the tags.
+fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
+    let mut stores = Vec::new();
+    let mut seen_names = BTreeSet::new();
+
+    for (tag, value) in items.iter().filter_map(|item| item.split_at_checked(1)) {
+        if tag == "S" {
+            seen_names.clear();
+            stores.push(store_from_state(value));
+            continue;
+        }
+
+        let Some(store) = stores.last_mut() else { continue };
         match tag {
-            Some('S') => {
-                seen.clear();
-                let mut store = StoreFacts::new(
-                    "",
-                    match value {
-                        "dir" => Fact::Known(StoreContent::Empty),
-                        "absent" => Fact::Known(StoreContent::Absent),
-                        "denied" => Fact::unknown("the user that runs kwbase cannot read it"),
-                        "other" => Fact::unknown("it is not a directory (a file, or a broken link)"),
-                        other => Fact::unknown(format!("the host reported '{}'", text(other).escape_debug())),
-                    },
-                );
-                // Mount points are probed only for a directory that can be entered.
-                if value == "dir" {
-                    store.mounts = Fact::unknown("the host has no /proc/self/mountinfo");
-                }
-                told.push(store);
-            }
-            Some('M') => {
-                if let Some(store) = told.last_mut() {
-                    store.content = Fact::unknown("it holds more entries than can be listed");
-                }
-            }
-            Some('R') => {
-                if let Some(store) = told.last_mut() {
-                    store.leads_to = Some(shown(value));
-                }
-            }
-            Some('W') => {
-                if let Some(store) = told.last_mut() {
-                    store.unmovable = true;
-                }
-            }
-            Some('B') => {
-                if let Some(store) = told.last_mut() {
-                    store.advertised = match text(value) {
-                        address if address.is_empty() => {
-                            Fact::unknown("kwbase.advertise-addr cannot be read")
-                        }
-                        address => Fact::Known(Some(Address::new(address))),
-                    };
-                }
-            }
-            Some('A') => {
-                if let Some(store) = told.last_mut() {
-                    store.asides.push(shown(value));
-                }
-            }
-            Some('P') => match told.last_mut().map(|store| &mut store.mounts) {
-                Some(Fact::Known(places)) => places.push(shown(value)),
-                Some(last) => *last = Fact::Known(Vec::new()),
-                None => {}
+            "M" => store.content = Fact::unknown("it holds more entries than can be listed"),
+            "R" => store.leads_to = Some(escape_file_name(value)),
+            "W" => store.unmovable = true,
+            "B" => store.advertised = parse_advertised_address(value),
+            "A" => store.asides.push(escape_file_name(value)),
+            "P" => match &mut store.mounts {
+                Fact::Known(mounts) => mounts.push(escape_file_name(value)),
+                // The first such item only says that the mount points can be read.
+                Fact::Unknown(_) => store.mounts = Fact::Known(Vec::new()),
             },
-            Some('N') => {
-                let name = shown(value);
-                if !seen.insert(name.clone()) {
-                    continue;
-                }
-                match told.last_mut().map(|store| &mut store.content) {
-                    Some(Fact::Known(StoreContent::InUse(names))) => {
-                        names.push(name);
-                    }
-                    Some(last @ Fact::Known(_)) => *last = Fact::Known(StoreContent::InUse(vec![name])),
-                    Some(Fact::Unknown(_)) | None => {}
-                }
-            }
-            Some('C') if value.starts_with('+') => readable += 1,
-            Some('C') => unreadable += 1,
-            Some('T') => {
-                ports.get_or_insert_default();
-            }
-            Some('L') => {
-                if let (Some(ports), Some(listener)) = (&mut ports, listener(value)) {
-                    ports.push(listener);
+            "N" => {
+                // The names that KWDB uses are listed twice.
+                let name = escape_file_name(value);
+                if seen_names.insert(name.clone()) {
+                    add_directory_entry(&mut store.content, name);
                 }
             }
             _ => {}
         }
     }
-    if let Some(ports) = &mut ports {
-        ports.sort_unstable();
-        ports.dedup();
-    }
-    let mut told = told.into_iter();
-    let untold =
-        || StoreFacts { mounts: Fact::unknown(missing), ..StoreFacts::new("", Fact::unknown(missing)) };
-    let stores = question
-        .directories
-        .iter()
-        .take(question.stores())
-        .map(|(path, _)| StoreFacts { path: path.clone(), ..told.next().unwrap_or_else(untold) });
-    let can = match (readable, unreadable) {
-        (3, 0) => Fact::Known(true),
-        (_, 1..) => Fact::Known(false),
-        _ => Fact::unknown(missing),
+    stores
+}
+
+fn store_from_state(state: &str) -> StoreFacts {
+    let content = match state {
+        "dir" => Fact::Known(StoreContent::Empty),
+        "absent" => Fact::Known(StoreContent::Absent),
+        "denied" => Fact::unknown("the user that runs kwbase cannot read it"),
+        "other" => Fact::unknown("it is not a directory (a file, or a broken link)"),
+        other => Fact::unknown(format!("the host reported '{}'", text(other).escape_debug())),
     };
-    let no_table = if items.is_empty() { missing } else { "the host has no /proc/net/tcp" };
-    (stores.collect(), can, Fact::from_option(ports, no_table))
+    let mut store = StoreFacts::new("", content);
+
+    // Mount points are probed only for a directory that can be entered.
+    if state == "dir" {
+        store.mounts = Fact::unknown("the host has no /proc/self/mountinfo");
+    }
+    store
+}
+
+fn parse_advertised_address(value: &str) -> Fact<Option<Address>> {
+    let address = text(value);
+    if address.is_empty() {
+        return Fact::unknown("kwbase.advertise-addr cannot be read");
+    }
+    Fact::Known(Some(Address::new(address)))
+}
+
+fn add_directory_entry(content: &mut Fact<StoreContent>, name: String) {
+    match content {
+        Fact::Known(StoreContent::InUse(names)) => names.push(name),
+        Fact::Known(_) => *content = Fact::Known(StoreContent::InUse(vec![name])),
+        Fact::Unknown(_) => {}
+    }
+}
+
+/// Returns `true` if the three files with which commands log in are readable.
+fn are_credentials_readable(items: &[&str], missing: &str) -> Fact<bool> {
+    let mut readable = 0;
+    for file in items.iter().filter_map(|item| item.strip_prefix('C')) {
+        if !file.starts_with('+') {
+            return Fact::Known(false);
+        }
+        readable += 1;
+    }
+    if readable == 3 { Fact::Known(true) } else { Fact::unknown(missing) }
+}
+
+/// Parses the `L` items. They follow a `T` item, which says that the kernel's table is readable.
+fn listening_sockets(items: &[&str], missing: &str) -> Fact<Vec<Listener>> {
+    let Some(table_start) = items.iter().position(|item| item.starts_with('T')) else {
+        return Fact::unknown(if items.is_empty() { missing } else { "the host has no /proc/net/tcp" });
+    };
+
+    let rows = items.iter().skip(table_start).filter_map(|item| item.strip_prefix('L'));
+    let mut sockets: Vec<Listener> = rows.filter_map(listener).collect();
+    sockets.sort_unstable();
+    sockets.dedup();
+    Fact::Known(sockets)
 }
 
 /// Parses the items of `probe::LOOKS`: the program's release, and the comparison of the key with the
 /// certificate if there is a key.
 pub(crate) fn looks(program: &str, items: &[&str]) -> (Fact<String>, Option<Fact<KeyMatch>>) {
-    let facts = Facts::of(items);
-    (build(program, &facts, SILENT), facts.one("pair").map(pair))
+    let facts = Facts::from_items(items);
+    (kwbase_release(program, &facts, SILENT), facts.one("pair").map(pair))
 }
 
 /// Returns the release that `kwbase version` printed.
-fn build(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
-    let said = facts.one("version").unwrap_or_default();
+fn kwbase_release(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
+    let printed = facts.one("version").unwrap_or_default();
     match facts.one("version-state") {
         None => Fact::unknown(missing),
         Some("absent") => {
@@ -343,19 +371,19 @@ fn build(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
         }
         Some("denied") => Fact::unknown(format!("{program}: it is not an executable file")),
         Some("124") => Fact::unknown(format!("{program} version did not end in time")),
-        Some("0") => match output::version(said) {
+        Some("0") => match output::version(printed) {
             Ok(version) => Fact::Known(text(&version.build)),
             Err(e) => Fact::unknown(format!("{program} version: {e}")),
         },
         Some(code) => Fact::unknown(format!(
             "{program} version ended with exit code {}: {}",
             text(code),
-            text(&output::last_lines(said, 1))
+            text(&output::last_lines(printed, 1))
         )),
     }
 }
 
-fn file<T>(
+fn installer_file<T>(
     facts: &Facts<'_>,
     name: &str,
     silent: &str,
@@ -372,30 +400,31 @@ fn file<T>(
     }
 }
 
-fn unit(facts: &Facts<'_>, command: &Launch, silent: &str) -> Fact<Option<Unit>> {
-    let value = |name: &str| facts.unit(name).map(text);
-    match (facts.one("unit-state"), value("LoadState").as_deref()) {
-        (None, _) => Fact::unknown(silent),
-        (Some("absent"), _) | (Some("there"), Some("not-found")) => Fact::Known(None),
-        (Some("there"), Some(_)) => {
-            match (value("ActiveState"), value("MainPID").map(|v| v.parse::<u32>())) {
-                (Some(active), Some(Ok(pid))) => Fact::Known(Some(Unit {
-                    active,
-                    enabled: value("UnitFileState")
-                        .filter(|v| !v.is_empty())
-                        .unwrap_or_else(|| "none".to_owned()),
-                    main_pid: Some(pid).filter(|pid| *pid != 0),
-                    user: value("User").map(|user| if user.is_empty() { "root".to_owned() } else { user }),
-                    starts: command.start_line(),
-                })),
-                _ => Fact::unknown("systemctl show left out a part of its state"),
-            }
-        }
-        _ => Fact::unknown("systemctl did not answer"),
+fn unit_state(facts: &Facts<'_>, command: &Launch, silent: &str) -> Fact<Option<Unit>> {
+    let property = |name: &str| facts.unit(name).map(text);
+    match (facts.one("unit-state"), property("LoadState").as_deref()) {
+        (None, _) => return Fact::unknown(silent),
+        (Some("absent"), _) | (Some("there"), Some("not-found")) => return Fact::Known(None),
+        (Some("there"), Some(_)) => {}
+        _ => return Fact::unknown("systemctl did not answer"),
     }
+
+    let main_pid = property("MainPID").and_then(|pid| pid.parse::<u32>().ok());
+    let Some((active, main_pid)) = property("ActiveState").zip(main_pid) else {
+        return Fact::unknown("systemctl show left out a part of its state");
+    };
+
+    let enabled = property("UnitFileState").filter(|state| !state.is_empty());
+    Fact::Known(Some(Unit {
+        active,
+        enabled: enabled.unwrap_or_else(|| "none".to_owned()),
+        main_pid: (main_pid != 0).then_some(main_pid),
+        user: property("User").map(|user| if user.is_empty() { "root".to_owned() } else { user }),
+        starts: command.start_line(),
+    }))
 }
 
-fn container(
+fn container_state(
     question: &Question,
     facts: &Facts<'_>,
     command: &Launch,
@@ -414,7 +443,9 @@ fn container(
             _ => Fact::unknown("the engine answered in an unexpected format"),
         };
     }
-    if let (Owner::Container { engine, .. }, Some("none")) = (&question.owner, facts.one("container-absent"))
+
+    if let Owner::Container { engine, .. } = &question.owner
+        && facts.one("container-absent") == Some("none")
     {
         return Fact::Unknown(format!("there is no program {engine} on the host"));
     }
@@ -429,13 +460,15 @@ fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Fi
     let mut spaces = facts
         .all("space")
         .iter()
-        .map(|line| Fact::from_option(space(line).map(|(space, _)| space), "df did not answer"));
-    let all = question.directories.iter().map(|(directory, purpose)| FileSystem {
-        directory: directory.clone(),
-        purpose: *purpose,
-        space: spaces.next().unwrap_or_else(|| Fact::unknown(missing)),
-    });
-    let mut all: Vec<FileSystem> = all.collect();
+        .map(|line| Fact::from_option(parse_df_line(line).map(|(space, _)| space), "df did not answer"));
+
+    let mut all = Vec::new();
+    for (directory, purpose) in &question.directories {
+        let space = spaces.next().unwrap_or_else(|| Fact::unknown(missing));
+        all.push(FileSystem { directory: directory.clone(), purpose: *purpose, space });
+    }
+
+    // The default time-series directory is probed last. It is listed only if its mount is not the store's.
     let mount = |space: &Fact<Space>| space.known().map(|space| space.mount.clone());
     if let Some((directory, space)) = question.default_series().zip(spaces.next())
         && all.first().is_some_and(|store| mount(&store.space) != mount(&space))
@@ -446,12 +479,13 @@ fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Fi
 }
 
 /// Returns each directory for exports, with `true` if it is not empty.
-fn exports(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<(String, Fact<bool>)> {
-    let directories = question.directories.iter().enumerate().filter_map(|(index, (directory, purpose))| {
+fn export_directories(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<(String, Fact<bool>)> {
+    let mut directories = Vec::new();
+    for (index, (directory, purpose)) in question.directories.iter().enumerate() {
         let path = match purpose {
             DirectoryUse::Store => exports_in(directory),
             DirectoryUse::External => directory.clone(),
-            DirectoryUse::TimeSeries => return None,
+            DirectoryUse::TimeSeries => continue,
         };
         let is_used = match facts.all("exports").get(index).copied() {
             Some("yes") => Fact::Known(true),
@@ -459,34 +493,35 @@ fn exports(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<(String
             Some(_) => Fact::unknown("the login cannot read it"),
             None => Fact::unknown(missing),
         };
-        Some((path, is_used))
-    });
-    directories.collect()
+        directories.push((path, is_used));
+    }
+    directories
 }
 
 /// Parses a line of `df -Pk`: source, 1024-byte blocks, used, available, percentage and mount point. The
 /// first and the last may contain spaces. Also returns the used bytes.
-fn space(line: &str) -> Option<(Space, u64)> {
+fn parse_df_line(line: &str) -> Option<(Space, u64)> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let at = words.windows(4).position(|w| match w {
+    let size_at = words.windows(4).position(|columns| match columns {
         [size, used, free, share] => {
             [size, used, free].iter().all(|n| n.parse::<u64>().is_ok()) && share.ends_with('%')
         }
         _ => false,
     })?;
-    let kilobytes = |at: usize| words.get(at)?.parse::<u64>().ok()?.checked_mul(1024);
+
+    let bytes_at = |at: usize| words.get(at)?.parse::<u64>().ok()?.checked_mul(1024);
     let space = Space {
-        source: text(&words.get(..at)?.join(" ")),
-        mount: text(&words.get(at + 4..)?.join(" ")),
-        size: kilobytes(at)?,
-        free: kilobytes(at + 2)?,
+        source: text(&words.get(..size_at)?.join(" ")),
+        mount: text(&words.get(size_at + 4..)?.join(" ")),
+        size: bytes_at(size_at)?,
+        free: bytes_at(size_at + 2)?,
     };
-    Some((space, kilobytes(at + 1)?))
+    Some((space, bytes_at(size_at + 1)?))
 }
 
-fn writable(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Writable> {
+fn write_access(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Writable> {
     let rights = facts.all("rights");
-    let told = facts.all("write").iter().filter_map(|v| {
+    let reported = facts.all("write").iter().filter_map(|v| {
         let (answer, directory) = v.split_once(' ')?;
         Some(Writable {
             directory: text(directory),
@@ -494,7 +529,9 @@ fn writable(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Writab
             rights: rights.iter().find_map(|v| read_rights(v, directory)),
         })
     });
-    let mut all: Vec<Writable> = told.collect();
+    let mut all: Vec<Writable> = reported.collect();
+
+    // Every store gets an entry, even if the host did not report it.
     for (directory, _) in question.directories.iter().take(question.stores()) {
         let bare = directory.trim_end_matches('/');
         if !all.iter().any(|w| w.directory == bare) {
@@ -504,24 +541,28 @@ fn writable(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Writab
     all
 }
 
-fn read_rights(value: &str, of: &str) -> Option<Rights> {
+/// Parses `MODE OWNER GROUP PATH`. Returns `None` if the path is not `directory`.
+fn read_rights(value: &str, directory: &str) -> Option<Rights> {
     let mut words = value.splitn(4, ' ');
-    let (mode, owner, group) = (words.next()?, words.next()?, words.next()?);
-    let mode = u32::from_str_radix(mode, 8).ok()?;
-    (words.next()? == of).then(|| Rights { mode, owner: text(owner), group: text(group) })
+    let mode = parse_octal(words.next()?)?;
+    let owner = words.next()?;
+    let group = words.next()?;
+    let path = words.next()?;
+    (path == directory).then(|| Rights { mode, owner: text(owner), group: text(group) })
 }
 
 /// Computes the clock offset from the machine's two readings. The first was taken after the probe was sent,
 /// and the second before it was answered, so together they bound the offset.
-fn clock(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<ClockOffset> {
+fn clock_offset(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<ClockOffset> {
     let Some(trip) = trip else { return Fact::unknown("no clock to compare with was given") };
-    let ([first, .., last], true) = (readings, readings.len() > 1) else { return Fact::unknown(silent) };
-    let (Some(first), Some(last)) = (reading(first), reading(last)) else {
+    let [first, .., last] = readings else { return Fact::unknown(silent) };
+    let Some(((first, truncation), (last, _))) = parse_clock_reading(first).zip(parse_clock_reading(last))
+    else {
         return Fact::unknown("the host reported its time in an unexpected format");
     };
-    // A reading without a fraction may be up to a second early.
-    let most = first.0.saturating_add(first.1).ok().map(|t| t.duration_since(trip.sent));
-    let least = last.0.duration_since(trip.answered);
+
+    let most = first.saturating_add(truncation).ok().map(|latest| latest.duration_since(trip.sent));
+    let least = last.duration_since(trip.answered);
     match most {
         Some(most) if most >= least => {
             let width = most.saturating_sub(least);
@@ -532,46 +573,50 @@ fn clock(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<Clock
     }
 }
 
-fn reading(value: &str) -> Option<(Timestamp, SignedDuration)> {
+/// Parses the output of `date +%s.%N`. Also returns by how much it may be early: a second, if it has no
+/// fraction.
+fn parse_clock_reading(value: &str) -> Option<(Timestamp, SignedDuration)> {
     let (seconds, fraction) = value.split_once('.').unwrap_or((value, ""));
-    let digits = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
-    if !digits(seconds) {
+    let is_number = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
+    if !is_number(seconds) {
         return None;
     }
     let seconds: i64 = seconds.parse().ok()?;
-    if digits(fraction) {
+
+    if is_number(fraction) {
         let nanos: i32 = format!("{fraction:0<9}").get(..9)?.parse().ok()?;
         return Some((Timestamp::new(seconds, nanos).ok()?, SignedDuration::ZERO));
     }
     Some((Timestamp::from_second(seconds).ok()?, SignedDuration::from_secs(1)))
 }
 
-fn octal(word: &str) -> Option<u32> {
+fn parse_octal(word: &str) -> Option<u32> {
     u32::from_str_radix(word, 8).ok()
 }
 
-/// Merges the temporary files that the probe found on the machine (`out`) and where kwbase runs (`within`).
+/// Merges the temporary files that the probe found on the machine (`outer`) and where kwbase runs (`inner`).
 /// The list counts as empty only if both searches ran.
-fn leftovers(out: &Facts<'_>, within: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
-    let list = |facts: &Facts<'_>, silent: &str| match facts.one("left-looked") {
-        Some(_) => {
-            // The login's home is searched twice: by itself, and as one of /home/*.
-            let mut seen = BTreeSet::new();
-            let once = facts.all("left").iter().filter(|line| seen.insert(**line));
-            Fact::Known(once.filter_map(|v| leftover(v)).collect::<Vec<_>>())
-        }
-        None if facts.is_empty() => Fact::unknown(silent),
-        None => Fact::unknown("there is no `stat` on the host"),
-    };
-    match (list(out, SILENT), list(within, missing)) {
+fn leftover_files(outer: &Facts<'_>, inner: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
+    match (reported_leftovers(outer, SILENT), reported_leftovers(inner, missing)) {
         (Fact::Known(found), Fact::Known(more)) => Fact::Known([found, more].concat()),
         (Fact::Known(found), _) | (_, Fact::Known(found)) if !found.is_empty() => Fact::Known(found),
         (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => Fact::Unknown(why),
     }
 }
 
-fn leftover(value: &str) -> Option<Leftover> {
+fn reported_leftovers(facts: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
+    if facts.one("left-looked").is_none() {
+        return Fact::unknown(if facts.is_empty() { missing } else { "there is no `stat` on the host" });
+    }
+
+    // The login's home is searched twice: by itself, and as one of /home/*.
+    let mut seen = BTreeSet::new();
+    let distinct = facts.all("left").iter().filter(|line| seen.insert(**line));
+    Fact::Known(distinct.filter_map(|line| parse_leftover(line)).collect())
+}
+
+fn parse_leftover(value: &str) -> Option<Leftover> {
     let (mode, rest) = value.split_once(' ')?;
     let (owner, path) = rest.split_once(' ')?;
-    Some(Leftover { path: text(path), mode: octal(mode)?, owner: text(owner) })
+    Some(Leftover { path: text(path), mode: parse_octal(mode)?, owner: text(owner) })
 }

@@ -60,7 +60,8 @@ impl Scratch {
 
     /// Lists all paths below the directory, to detect files that the probe leaves.
     fn all(&self) -> Vec<PathBuf> {
-        let (mut found, mut next) = (Vec::new(), vec![self.0.clone()]);
+        let mut found = Vec::new();
+        let mut next = vec![self.0.clone()];
         while let Some(dir) = next.pop() {
             for entry in fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()) {
                 if entry.is_dir() && !entry.is_symlink() {
@@ -516,7 +517,8 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     question.prefix = vec!["sh".into(), "-c".into(), "echo 'no such container' >&2; exit 7".into()];
     let argv = question.argv();
     let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let found = read(&question, &stdout, &stderr, None);
     let why = found.stores[0].content.why_unknown().unwrap();
     assert_eq!(why, "'sh' ended with exit code 7: no such container");
@@ -527,7 +529,8 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
 fn a_missing_or_unwritable_output_directory_is_a_fault() {
     let scratch = Scratch::new("output");
     let mut question = scratch.question(&["empty"]);
-    let (here, missing) = (scratch.dir("log"), scratch.path("no/such"));
+    let here = scratch.dir("log");
+    let missing = scratch.path("no/such");
     let file = scratch.file("file", "", 0o644);
     for shell in shells() {
         for (dir, words) in [(&here, None), (&missing, Some(&missing)), (&file, Some(&file))] {
@@ -554,7 +557,8 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
         ExtraScript { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
     let question = Question { also: Some(also.clone()), ..plain.clone() };
     for shell in shells() {
-        let (found, other) = (look(&shell, &question, &scratch.0), look(&shell, &plain, &scratch.0));
+        let found = look(&shell, &question, &scratch.0);
+        let other = look(&shell, &plain, &scratch.0);
         let items = found.also.known().unwrap();
         assert_eq!(items[0], "Aa  b");
         assert!(
@@ -564,7 +568,8 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
         assert_eq!((&items[2..], other.also), (&["E".to_owned()][..], Fact::Known(vec![])));
         // The probe's own results are unaffected.
         assert_eq!((found.stores, found.build), (other.stores, other.build), "{shell:?}");
-        let (own, other) = (found.machine, other.machine);
+        let own = found.machine;
+        let other = other.machine;
         assert_eq!((own.user, own.sudo, own.system), (other.user, other.sudo, other.system), "{shell:?}");
         assert_eq!(own.unit, other.unit, "{shell:?}");
     }

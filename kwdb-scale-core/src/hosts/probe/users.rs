@@ -29,25 +29,31 @@ pub(crate) fn places<'a>(prefix: &[String], directories: impl IntoIterator<Item 
 pub(crate) fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Fact<Vec<DirectoryUser>> {
     let mut found = Vec::new();
     for line in lines {
-        let mut words = line.splitn(4, ' ');
-        let hold = match words.next() {
-            Some("node") => DirectoryHold::Node,
-            Some("lock") => DirectoryHold::Lock,
-            Some("file") => DirectoryHold::File,
-            Some("data") => DirectoryHold::Data,
-            Some("unknown") => {
-                return Fact::Unknown(text(line.trim_start_matches("unknown")));
-            }
-            _ => return Fact::Unknown(format!("the host reported '{}'", text(line))),
-        };
-        let (Some(pid), Some(user), Some(name)) =
-            (words.next().and_then(|pid| pid.parse().ok()), words.next(), words.next())
-        else {
+        if line.split(' ').next() == Some("unknown") {
+            return Fact::Unknown(text(line.trim_start_matches("unknown")));
+        }
+        let Some(user) = parse_user(line) else {
             return Fact::Unknown(format!("the host reported '{}'", text(line)));
         };
-        found.push(DirectoryUser { hold, pid, user: text(user), name: text(name) });
+        found.push(user);
     }
     Fact::Known(found)
+}
+
+/// Parses `HOLD PID USER NAME`.
+fn parse_user(line: &str) -> Option<DirectoryUser> {
+    let mut words = line.splitn(4, ' ');
+    let hold = match words.next()? {
+        "node" => DirectoryHold::Node,
+        "lock" => DirectoryHold::Lock,
+        "file" => DirectoryHold::File,
+        "data" => DirectoryHold::Data,
+        _ => return None,
+    };
+    let pid = words.next()?.parse().ok()?;
+    let user = text(words.next()?);
+    let name = text(words.next()?);
+    Some(DirectoryUser { hold, pid, user, name })
 }
 
 #[cfg(test)]
@@ -107,7 +113,9 @@ mod tests {
     fn a_lock_on_a_store_is_found_through_any_path_to_it() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
-        let (store, series, link) = (dir.join("a $(touch canary) 'b"), dir.join("ts"), dir.join("link"));
+        let store = dir.join("a $(touch canary) 'b");
+        let series = dir.join("ts");
+        let link = dir.join("link");
         for made in [&store, &series] {
             fs::create_dir(made).unwrap();
             fs::write(made.join("LOCK"), "").unwrap();
@@ -149,8 +157,11 @@ mod tests {
             fs::write(dir.join(name).join("data"), "").unwrap();
             dir.join(name)
         };
-        let (store, series, other) = (data("a store"), data("ts"), data("other"));
-        let (within, below) = (data("a store/within"), data("ts/db"));
+        let store = data("a store");
+        let series = data("ts");
+        let other = data("other");
+        let within = data("a store/within");
+        let below = data("ts/db");
         // A fake node: a shell called kwbase that runs the file `start` and waits for input. It has no data
         // file open.
         fs::write(dir.join("start"), "read -r line\n").unwrap();
@@ -255,7 +266,9 @@ mod tests {
         lock.try_lock().unwrap();
         // On overlayfs the script assumes that no outside process exists, so skip this case there.
         let layer = Command::new("stat").args(["-f", "-c", "%t"]).arg(&store).output().unwrap().stdout;
-        if let Some(found) = users_of(&elsewhere, &[&store]).filter(|_| layer != b"794c7630\n") {
+        if let Some(found) = users_of(&elsewhere, &[&store])
+            && layer != b"794c7630\n"
+        {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }
         let nowhere = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);

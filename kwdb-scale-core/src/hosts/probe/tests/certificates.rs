@@ -24,7 +24,8 @@ fn certificates_are_read_and_keys_are_not() {
         assert_eq!(dir.files.len(), 6, "{shell:?}: {dir:?}");
         let key = dir.file("node.key").unwrap();
         assert_eq!((key.mode, key.size, &key.certificate), (0o640, 11, &None));
-        let (ca, node) = (dir.certificate("ca.crt"), dir.certificate("node.crt"));
+        let ca = dir.certificate("ca.crt");
+        let node = dir.certificate("node.crt");
         assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
         assert!(dir.certificate("broken.crt").known().is_none());
         assert!(dir.certificate("other.crt").why_unknown().unwrap().contains("there is no"));
@@ -32,17 +33,16 @@ fn certificates_are_read_and_keys_are_not() {
     }
     // Add a real key for root. Without openssl, only its header is checked.
     let cut_off = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
-    match key_pair(&scratch, "made", "root") {
-        true => {
-            for end in ["crt", "key"] {
-                fs::rename(
-                    scratch.path(&format!("made.{end}")),
-                    scratch.path(&format!("certs/client.root.{end}")),
-                )
-                .unwrap();
-            }
+    if key_pair(&scratch, "made", "root") {
+        for end in ["crt", "key"] {
+            fs::rename(
+                scratch.path(&format!("made.{end}")),
+                scratch.path(&format!("certs/client.root.{end}")),
+            )
+            .unwrap();
         }
-        false => drop(scratch.file("certs/client.root.key", cut_off, 0o600)),
+    } else {
+        scratch.file("certs/client.root.key", cut_off, 0o600);
     }
     let found = look(&["sh"], &question, &scratch.0);
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
@@ -63,9 +63,11 @@ fn certificates_are_read_and_keys_are_not() {
 /// Generates a key and its certificate with openssl, so that none is kept in the source. Returns `false` if
 /// that fails.
 fn key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
-    let (key, crt) = (scratch.path(&format!("{name}.key")), scratch.path(&format!("{name}.crt")));
+    let key = scratch.path(&format!("{name}.key"));
+    let crt = scratch.path(&format!("{name}.crt"));
     let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 9 -subj";
-    let (user, files) = (format!("/CN={user}"), ["-keyout", &key, "-out", &crt]);
+    let user = format!("/CN={user}");
+    let files = ["-keyout", &key, "-out", &crt];
     let made = Command::new("openssl").args(words.split(' ')).arg(user).args(files).output();
     made.is_ok_and(|o| o.status.success())
 }
