@@ -47,6 +47,7 @@ impl CertificateDirectory {
         for stem in stems {
             let Some(file) = self.file(&format!("{stem}.crt")) else { continue };
             lines.extend(file.fault.iter().map(|why| format!("{}/{stem}.crt: {why}", self.path)));
+
             if *stem == ROOT_PAIR
                 && let Some(Fact::Known(certificate)) = &file.certificate
                 && certificate.common_name.as_deref() != Some(ROOT)
@@ -55,6 +56,7 @@ impl CertificateDirectory {
                 let found = certificate.common_name.as_deref().unwrap_or("nobody").escape_debug();
                 lines.push(format!("{}/{stem}.crt is for '{found}', not for '{ROOT}'", self.path));
             }
+
             // A node does not read the CA's key.
             if *stem != "ca" {
                 lines.extend(self.key_damage(stem));

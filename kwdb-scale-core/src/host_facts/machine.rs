@@ -98,8 +98,12 @@ impl Machine {
     /// Returns the user as whom the unit runs the node. `None` for a numeric id, because the owners of files
     /// are reported by name.
     pub(crate) fn service_user(&self) -> Option<&str> {
-        let unit = self.unit.known()?.as_ref().filter(|_| !matches!(self.owner, Owner::Container { .. }))?;
-        unit.user.as_deref().filter(|user| !self.inside && !user.bytes().all(|b| b.is_ascii_digit()))
+        if self.inside || matches!(self.owner, Owner::Container { .. }) {
+            return None;
+        }
+
+        let unit = self.unit.known()?.as_ref()?;
+        unit.user.as_deref().filter(|user| !user.bytes().all(|b| b.is_ascii_digit()))
     }
 
     /// Returns the name of the unit that [`unit`](Self::unit) describes.
@@ -128,35 +132,47 @@ impl Machine {
 
     /// Returns one line for each unknown fact, with the reason.
     pub fn unknowns(&self) -> Vec<String> {
-        fn note<T>(lines: &mut Vec<String>, what: &str, fact: &Fact<T>) {
+        fn push_if_unknown<T>(lines: &mut Vec<String>, what: &str, fact: &Fact<T>) {
             lines.extend(fact.why_unknown().map(|why| format!("{what}: {why}")));
         }
+
         let mut lines = Vec::new();
-        note(&mut lines, "operating system", &self.system);
-        note(&mut lines, "user", &self.user);
-        note(&mut lines, "sudo", &self.sudo);
-        note(&mut lines, MODE_FILE, &self.installed);
-        note(&mut lines, NODE_FILE, &self.peers);
-        note(&mut lines, "deploy.sh", &self.deploy_scripts);
-        note(&mut lines, self.unit_name(), &self.unit);
-        note(&mut lines, self.container_name(), &self.container);
-        note(&mut lines, "ports", &self.ports);
+        push_if_unknown(&mut lines, "operating system", &self.system);
+        push_if_unknown(&mut lines, "user", &self.user);
+        push_if_unknown(&mut lines, "sudo", &self.sudo);
+        push_if_unknown(&mut lines, MODE_FILE, &self.installed);
+        push_if_unknown(&mut lines, NODE_FILE, &self.peers);
+        push_if_unknown(&mut lines, "deploy.sh", &self.deploy_scripts);
+        push_if_unknown(&mut lines, self.unit_name(), &self.unit);
+        push_if_unknown(&mut lines, self.container_name(), &self.container);
+
+        push_if_unknown(&mut lines, "ports", &self.ports);
         if !self.binds.is_empty() {
-            note(&mut lines, "addresses", &self.addresses);
+            push_if_unknown(&mut lines, "addresses", &self.addresses);
         }
+
         for file_system in &self.file_systems {
-            note(&mut lines, &format!("file system of {}", file_system.directory), &file_system.space);
+            push_if_unknown(
+                &mut lines,
+                &format!("file system of {}", file_system.directory),
+                &file_system.space,
+            );
         }
         for directory in &self.writable {
-            note(&mut lines, &format!("right to write in {}", directory.directory), &directory.writable);
+            push_if_unknown(
+                &mut lines,
+                &format!("right to write in {}", directory.directory),
+                &directory.writable,
+            );
         }
-        note(&mut lines, "limit of open files", &self.limits.open_files);
-        note(&mut lines, "limit of locked memory", &self.limits.locked_memory);
-        note(&mut lines, "vm.max_map_count", &self.limits.max_map_count);
-        note(&mut lines, "clock", &self.clock);
-        note(&mut lines, "certificate directory", &self.certificates);
-        note(&mut lines, "leftovers", &self.leftovers);
-        note(&mut lines, "processes", &self.processes);
+
+        push_if_unknown(&mut lines, "limit of open files", &self.limits.open_files);
+        push_if_unknown(&mut lines, "limit of locked memory", &self.limits.locked_memory);
+        push_if_unknown(&mut lines, "vm.max_map_count", &self.limits.max_map_count);
+        push_if_unknown(&mut lines, "clock", &self.clock);
+        push_if_unknown(&mut lines, "certificate directory", &self.certificates);
+        push_if_unknown(&mut lines, "leftovers", &self.leftovers);
+        push_if_unknown(&mut lines, "processes", &self.processes);
         lines
     }
 }
@@ -372,12 +388,16 @@ impl Rights {
     /// Returns `true` if `user` certainly cannot create a file in it. The user's groups are unknown, except
     /// the one with the user's name.
     pub fn shut_out(&self, user: &str) -> bool {
-        let may = |shift: u32| (self.mode >> shift) & 0o3 == 0o3;
+        // Creating a file takes the rights to write and to search.
+        let owner_may = self.mode & 0o300 == 0o300;
+        let group_may = self.mode & 0o030 == 0o030;
+        let others_may = self.mode & 0o003 == 0o003;
+
         match user {
             "root" | "0" => false,
-            _ if user == self.owner => !may(6),
-            _ if user == self.group => !may(3),
-            _ => !may(3) && !may(0),
+            _ if user == self.owner => !owner_may,
+            _ if user == self.group => !group_may,
+            _ => !group_may && !others_may,
         }
     }
 }

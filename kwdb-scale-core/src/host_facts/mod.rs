@@ -57,6 +57,10 @@ pub enum StoreContent {
 }
 
 impl StoreContent {
+    fn has_exports_directory(&self) -> bool {
+        matches!(self, Self::InUse(names) if names.iter().any(|name| name == EXPORTS))
+    }
+
     /// Returns `true` if a node's files are there without its start mode: KWDB does not start that node again.
     pub(crate) fn lacks_start_mode(&self) -> bool {
         matches!(self, Self::InUse(names) if !names.iter().any(|name| name == START_MODE))
@@ -67,12 +71,12 @@ impl StoreContent {
 const NOT_LOOKED_AT: &str = "it was not inspected";
 
 /// Number of names in a truncated listing.
-const SHOWN: usize = 10;
+const MAX_NAMES_SHOWN: usize = 10;
 
 /// Formats the first names of a directory listing, and counts the rest.
 pub fn first_names(names: &[String]) -> String {
-    let shown: Vec<&str> = names.iter().take(SHOWN).map(String::as_str).collect();
-    match names.len().saturating_sub(SHOWN) {
+    let shown: Vec<&str> = names.iter().take(MAX_NAMES_SHOWN).map(String::as_str).collect();
+    match names.len().saturating_sub(MAX_NAMES_SHOWN) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
@@ -96,13 +100,14 @@ pub fn is_of_a_store(name: &str) -> bool {
         "raft",
         "lost+found",
     ];
-    const BEGINNINGS: [&str; 5] = ["MANIFEST-", "OPTIONS-", "kwbase.", "kwbase-temp", "cockroach-temp"];
+    const PREFIXES: [&str; 5] = ["MANIFEST-", "OPTIONS-", "kwbase.", "kwbase-temp", "cockroach-temp"];
+
     let numbered = name.rsplit_once('.').is_some_and(|(number, kind)| {
         matches!(kind, "sst" | "log" | "dbtmp" | "blob")
             && !number.is_empty()
             && number.bytes().all(|b| b.is_ascii_digit())
     });
-    numbered || NAMES.contains(&name) || BEGINNINGS.iter().any(|b| name.starts_with(b))
+    numbered || NAMES.contains(&name) || PREFIXES.iter().any(|b| name.starts_with(b))
 }
 
 /// One store directory of a host.
@@ -316,7 +321,10 @@ impl HostFacts {
     /// Returns the command of the host's node with the paths and ports of the machine, if the unit runs it in the installer's container.
     #[doc(hidden)]
     pub fn command_on_machine(&self, command: &StartCommand) -> Option<StartCommand> {
-        let mapping = self.setup.mapping.as_ref().filter(|_| command.program() == Some(compose::PROGRAM))?;
+        let mapping = self.setup.mapping.as_ref()?;
+        if command.program() != Some(compose::PROGRAM) {
+            return None;
+        }
         Some(StartCommand { args: mapping.command(&command.args), ..command.clone() })
     }
 
@@ -345,14 +353,14 @@ impl HostFacts {
     /// Returns the directories that hold exports or may do so, each with the reason if that is unknown.
     pub(crate) fn exports(&self) -> Vec<(String, Option<&str>)> {
         let Some(probed) = &self.setup.exports else {
-            let has_directory = |store: &&StoreFacts| matches!(&store.content, Fact::Known(StoreContent::InUse(names)) if names.iter().any(|name| name == EXPORTS));
-            return self
+            // Without a probe, only the listings of the stores tell where exports may be.
+            let stores = self
                 .stores
                 .iter()
-                .filter(has_directory)
-                .map(|store| (exports_in(&store.path), None))
-                .collect();
+                .filter(|store| store.content.known().is_some_and(StoreContent::has_exports_directory));
+            return stores.map(|store| (exports_in(&store.path), None)).collect();
         };
+
         let used = probed.iter().filter(|(_, is_used)| *is_used != Fact::Known(false));
         used.map(|(path, is_used)| (path.clone(), is_used.why_unknown())).collect()
     }
@@ -367,16 +375,16 @@ impl HostFacts {
     #[doc(hidden)]
     pub fn runs_as(&self, process: &NodeProcess) -> bool {
         let inside = self.machine.as_deref().is_some_and(|machine| machine.inside);
-        let mut users = self.users.known().into_iter().flatten().filter(|_| !inside);
-        users.any(|user| user.is_node() && user.pid == process.pid)
-            || process.stores.iter().any(|path| self.has_store(path))
+        let mut users = self.users.known().into_iter().flatten();
+        let holds_lock = !inside && users.any(|user| user.is_node() && user.pid == process.pid);
+        holds_lock || process.stores.iter().any(|path| self.has_store(path))
     }
 
     /// Truncates the listings of the stores. Only a joining host needs them in full.
     pub(crate) fn brief(mut self) -> Self {
         for store in &mut self.stores {
             if let Fact::Known(StoreContent::InUse(names)) = &mut store.content {
-                names.truncate(SHOWN);
+                names.truncate(MAX_NAMES_SHOWN);
             }
         }
         self

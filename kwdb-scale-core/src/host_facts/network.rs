@@ -34,14 +34,18 @@ impl LocalNetwork {
     }
 
     /// Returns `true` if the network has only one address.
-    fn is_one(self) -> bool {
+    fn is_single_address(self) -> bool {
         self.prefix == if self.ip.is_ipv4() { 32 } else { 128 }
     }
 }
 
 impl fmt::Display for LocalNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_one() { write!(f, "{}", self.ip) } else { write!(f, "{}/{}", self.ip, self.prefix) }
+        if self.is_single_address() {
+            write!(f, "{}", self.ip)
+        } else {
+            write!(f, "{}/{}", self.ip, self.prefix)
+        }
     }
 }
 

@@ -40,12 +40,13 @@ impl OtherService {
     pub fn cure(&self) -> String {
         match self {
             Self::User { unit, user } => format!(
-                "once the node is empty, run this there in a login of {user}: systemctl --user disable --now {}",
+                "once the node is empty, run this there in a login of {user}: \
+                 systemctl --user disable --now {}",
                 quote(unit)
             ),
             Self::System(unit) => format!(
-                "if it runs nothing else, configure owner = \"systemd\" and unit = \"{unit}\"; otherwise make sure that it does not \
-                 start the node again"
+                "if it runs nothing else, configure owner = \"systemd\" and unit = \"{unit}\"; \
+                 otherwise make sure that it does not start the node again"
             ),
         }
     }

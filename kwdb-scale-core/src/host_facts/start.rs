@@ -55,6 +55,7 @@ impl Owner {
                 &[("owner.container.engine", engine), ("owner.container.name", name)]
             }
         };
+
         for (field, text) in names {
             let plain = |c: char| c.is_ascii_alphanumeric() || "._-@:/".contains(c);
             if text.is_empty() || text.starts_with('-') || !text.chars().all(plain) {
@@ -162,7 +163,7 @@ impl Placement {
 
 impl Described {
     /// Returns `true` if an address cannot lead to another node: it is the node's own, or a wildcard.
-    fn is_own(&self, address: &Address) -> bool {
+    fn is_own_or_wildcard(&self, address: &Address) -> bool {
         let own = [&self.address, &self.listen_addr];
         is_any(&with_port(address).0) || own.into_iter().flatten().any(|own| own == address)
     }
@@ -189,18 +190,18 @@ impl StartLine {
     /// one that cannot join the cluster.
     ///
     /// `line` is `None` if the host did not report the command, and `mode` if the cluster's is unknown.
-    /// `nobody` returns `true` for an address that is known to have no live member.
+    /// `has_no_live_member` returns `true` for an address that is known to have no live member.
     pub(crate) fn fault(
         line: Option<&Self>,
         described: &Described,
         secure: bool,
         mode: Option<&StartMode>,
-        nobody: impl Fn(&Address) -> bool,
+        has_no_live_member: impl Fn(&Address) -> bool,
     ) -> Option<(String, &'static str)> {
         match line {
-            Some(line) => {
-                line.differs(described, secure, mode).or_else(|| line.joins_nobody(described, nobody))
-            }
+            Some(line) => line
+                .differs(described, secure, mode)
+                .or_else(|| line.join_fault(described, has_no_live_member)),
             None => Some((
                 "does not report its command line".to_owned(),
                 "name the unit or container of the node",
@@ -216,78 +217,106 @@ impl StartLine {
         secure: bool,
         mode: Option<&StartMode>,
     ) -> Option<(String, &'static str)> {
-        const SAME: &str = "correct its command line, or the configuration of the host";
         if let Some(mode) = mode
             && self.start_mode.as_ref() != Some(mode)
         {
             let what = format!("does not run kwbase {mode}, as the cluster does");
             return Some((what, "correct its command line"));
         }
-        if self.insecure == secure {
-            let (runs, is) = if self.insecure { ("with", "secure") } else { ("without", "insecure") };
-            return Some((
-                format!("runs kwbase {runs} --insecure, but the host is configured as {is}"),
-                SAME,
-            ));
+
+        let what = self
+            .security_mismatch(secure)
+            .or_else(|| self.store_mismatch(&described.stores))
+            .or_else(|| self.certs_dir_mismatch(described))
+            .or_else(|| self.address_mismatch(described))
+            .or_else(|| self.locality_mismatch(described))?;
+        Some((what, "correct its command line, or the configuration of the host"))
+    }
+
+    fn security_mismatch(&self, secure: bool) -> Option<String> {
+        let runs_securely = !self.insecure;
+        if runs_securely == secure {
+            return None;
         }
-        let known = &described.stores;
-        if !known.is_empty() {
-            // A store that is not configured has not been checked for old data.
-            let other = self.stores.iter().find(|store| !known.iter().any(|k| same_path(k, store)));
-            let told = match other {
-                Some(other) => Some(format!("has --store={other}")),
-                None => self.stores.is_empty().then(|| "has no --store".to_owned()),
-            };
-            if let Some(told) = told {
-                return Some((format!("{told}, but the host is configured with {}", known.join(", ")), SAME));
-            }
+
+        let (runs, configured) = if self.insecure { ("with", "secure") } else { ("without", "insecure") };
+        Some(format!("runs kwbase {runs} --insecure, but the host is configured as {configured}"))
+    }
+
+    fn store_mismatch(&self, configured: &[String]) -> Option<String> {
+        if configured.is_empty() {
+            return None;
         }
-        if let (Some(own), Some(known)) = (&self.certs_dir, &described.certs_dir)
-            && !same_path(own, known)
-        {
-            return Some((format!("has --certs-dir={own}, but the host is configured with {known}"), SAME));
+
+        // A store that is not configured has not been checked for old data.
+        let unconfigured =
+            self.stores.iter().find(|store| !configured.iter().any(|path| same_path(path, store)));
+        let flag = match unconfigured {
+            Some(store) => format!("--store={store}"),
+            None if self.stores.is_empty() => "no --store".to_owned(),
+            None => return None,
+        };
+        Some(format!("has {flag}, but the host is configured with {}", configured.join(", ")))
+    }
+
+    fn certs_dir_mismatch(&self, described: &Described) -> Option<String> {
+        let own = self.certs_dir.as_ref()?;
+        let configured = described.certs_dir.as_ref()?;
+        if same_path(own, configured) {
+            return None;
         }
-        if let (Some(own), Some(known)) = (&self.address, &described.address)
-            && differ(own, known)
-        {
-            return Some((format!("advertises {own}, but the host is configured with {known}"), SAME));
-        }
-        if let Some(known) = &described.locality
-            && self.locality.as_ref() != Some(known)
-            && (self.locality.is_some() || !self.has_variables)
-        {
-            let told = self
-                .locality
-                .as_ref()
-                .map_or_else(|| "no --locality".to_owned(), |l| format!("--locality={l}"));
-            return Some((format!("has {told}, but the host is configured with {known}"), SAME));
-        }
-        None
+        Some(format!("has --certs-dir={own}, but the host is configured with {configured}"))
+    }
+
+    fn address_mismatch(&self, described: &Described) -> Option<String> {
+        let own = self.address.as_ref()?;
+        let configured = described.address.as_ref()?;
+        certainly_differ(own, configured)
+            .then(|| format!("advertises {own}, but the host is configured with {configured}"))
+    }
+
+    fn locality_mismatch(&self, described: &Described) -> Option<String> {
+        let configured = described.locality.as_ref()?;
+        let flag = match &self.locality {
+            Some(own) if own == configured => return None,
+            Some(own) => format!("--locality={own}"),
+            // A variable that could not be expanded may hold the flag.
+            None if self.has_variables => return None,
+            None => "no --locality".to_owned(),
+        };
+        Some(format!("has {flag}, but the host is configured with {configured}"))
     }
 
     /// Returns the reason and the cure if `--join` names no live member.
-    fn joins_nobody(
+    fn join_fault(
         &self,
         described: &Described,
-        nobody: impl Fn(&Address) -> bool,
+        has_no_live_member: impl Fn(&Address) -> bool,
     ) -> Option<(String, &'static str)> {
-        const JOIN: &str = "list live members in its --join";
+        const CURE: &str = "list live members in its --join";
         if self.join.is_empty() {
-            return Some(("has no --join, so its node would create a new cluster".to_owned(), JOIN));
+            return Some(("has no --join, so its node would create a new cluster".to_owned(), CURE));
         }
+
         let all = self.join.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
-        let alone = |address: &Address| described.is_own(address) || nobody(address);
-        self.join.iter().all(alone).then(|| {
-            (format!("has --join={all}, where no member is alive, so its node would never join"), JOIN)
+        let is_dead_end =
+            |address: &Address| described.is_own_or_wildcard(address) || has_no_live_member(address);
+        self.join.iter().all(is_dead_end).then(|| {
+            (format!("has --join={all}, where no member is alive, so its node would never join"), CURE)
         })
     }
 }
 
 /// Returns `true` if two addresses certainly differ. A host name may resolve to any IP address.
-fn differ(a: &Address, b: &Address) -> bool {
-    let ((a, a_port), (b, b_port)) = (with_port(a), with_port(b));
-    let number = |host: &str| host.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
-    a_port != b_port || number(&a).zip(number(&b)).is_some_and(|(a, b)| a != b)
+fn certainly_differ(a: &Address, b: &Address) -> bool {
+    let (a_host, a_port) = with_port(a);
+    let (b_host, b_port) = with_port(b);
+    if a_port != b_port {
+        return true;
+    }
+
+    let specific_ip = |host: &str| host.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
+    specific_ip(&a_host).zip(specific_ip(&b_host)).is_some_and(|(a, b)| a != b)
 }
 
 #[cfg(test)]
