@@ -1,7 +1,7 @@
 //! Plans that remove dead nodes whose machines will not come back.
 
 use super::{Leaving, Plan, Step};
-use crate::topology::{NodeId, ids};
+use crate::topology::{Address, NodeId, ids};
 
 impl Plan {
     /// Returns the dead nodes that this plan removes because their machines will not come back. Empty for every other plan.
@@ -17,21 +17,12 @@ impl Plan {
     /// nodes from starting, and correcting `--join` lists.
     pub fn never_again(&self) -> Vec<String> {
         let gone = self.gone();
-        let mut lines: Vec<String> =
-            gone.iter().filter_map(|id| self.leaving(*id)).map(|leaving| self.never(leaving)).collect();
-        let is_unused = |l: &&Leaving| {
-            self.member_at(&l.address).is_none()
-                && !self
-                    .steps
-                    .iter()
-                    .any(|s| matches!(s, Step::Join { address, .. } if *address == l.address))
-        };
-        let addresses: Vec<String> = gone
-            .iter()
-            .filter_map(|id| self.leaving(*id))
-            .filter(is_unused)
-            .map(|l| l.address.to_string())
-            .collect();
+        let leaving: Vec<&Leaving> = gone.iter().filter_map(|id| self.leaving(*id)).collect();
+        let mut lines: Vec<String> = leaving.iter().map(|node| Self::warning_against_restart(node)).collect();
+
+        let unused =
+            leaving.iter().map(|node| &node.address).filter(|address| !self.keeps_address_in_use(address));
+        let addresses: Vec<String> = unused.map(ToString::to_string).collect();
         if let Some(stale) = self.findings.iter().find(|finding| finding.check == "join-lists") {
             lines.extend(stale.cure.clone());
         } else if !addresses.is_empty() {
@@ -40,15 +31,21 @@ impl Plan {
         lines
     }
 
-    fn never(&self, leaving: &Leaving) -> String {
+    /// Returns `true` if a member has this address, or a new node joins at it.
+    fn keeps_address_in_use(&self, address: &Address) -> bool {
+        let joins_there = |step: &Step| matches!(step, Step::Join { address: new, .. } if new == address);
+        self.member_at(address).is_some() || self.steps.iter().any(joins_there)
+    }
+
+    fn warning_against_restart(leaving: &Leaving) -> String {
         let stores: Vec<String> = leaving.stores.iter().map(ToString::to_string).collect();
         let place = match &leaving.host {
             Some(host) => format!("host {host}"),
             None => format!("the machine that had {}", leaving.address),
         };
         format!(
-            "never start {} again on its old store ({}): if {place} ever boots again, disable the unit or container of its node before \
-             connecting it to the network",
+            "never start {} again on its old store ({}): if {place} ever boots again, disable the unit \
+             or container of its node before connecting it to the network",
             ids(&[leaving.node]),
             stores.join(", ")
         )
