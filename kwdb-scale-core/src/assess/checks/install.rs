@@ -8,21 +8,21 @@ use super::subjects::{is_installed_by, machines};
 use crate::assess::{Change, Context};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Machine, Owner, StoreFacts, System};
-use crate::observation::HostMap;
+use crate::observation::{HostMap, Observation};
 use crate::request::{Install, Request};
 use crate::topology::{HostName, NodeClass};
 
-fn system(facts: &HostFacts) -> Option<&System> {
+fn operating_system(facts: &HostFacts) -> Option<&System> {
     facts.machine.as_deref()?.system.known()
 }
 
 fn architecture(facts: &HostFacts) -> Option<&str> {
-    system(facts).map(|system| system.architecture.as_str())
+    operating_system(facts).map(|system| system.architecture.as_str())
 }
 
 /// Returns a text such as `debian 12`.
-fn release(facts: &HostFacts) -> Option<String> {
-    let System { id, version, .. } = system(facts)?;
+fn os_release(facts: &HostFacts) -> Option<String> {
+    let System { id, version, .. } = operating_system(facts)?;
     Some(format!("{} {}", id.as_ref()?, version.as_deref().unwrap_or_default()).trim_end().to_owned())
 }
 
@@ -33,25 +33,54 @@ pub(crate) fn models<'a>(
     change: &Change,
     new: &HostFacts,
 ) -> Result<Vec<&'a HostName>, (String, String)> {
-    let (obs, host) = (hosts.observation, &new.host);
+    check_host_allows_install(new)?;
+    let obs = hosts.observation;
+    let candidates = candidate_models(hosts, request, change)?;
+
+    let mut models = candidates.clone();
+    models.retain(|member| why_not_copyable(obs, member, new).is_none());
+    if models.is_empty() {
+        return Err(explain_no_model(obs, &candidates, new));
+    }
+
+    // Members with the new host's operating system come first.
+    models.sort_by_key(|member| known_facts(obs, member).and_then(os_release) != os_release(new));
+    Ok(models)
+}
+
+/// Checks that a unit will run the host's node, and that commands run as root. The error is a reason and a cure.
+fn check_host_allows_install(new: &HostFacts) -> Result<(), (String, String)> {
+    let host = &new.host;
     let machine = new.machine.as_deref();
-    if new.script.is_some()
-        || !machine.is_some_and(|machine| matches!(machine.owner, Owner::Systemd { .. }) && !machine.inside)
-    {
+
+    let is_run_by_unit =
+        machine.is_some_and(|machine| matches!(machine.owner, Owner::Systemd { .. }) && !machine.inside);
+    if new.script.is_some() || !is_run_by_unit {
         let cure = format!("set owner = \"systemd\" for host {host}, without method and exec_prefix");
         return Err(("an installed node is run by its unit".to_owned(), cure));
     }
+
     if machine.is_none_or(|machine| machine.user != Fact::Known("root".to_owned())) {
-        return Err((
-            "its commands do not run as root".to_owned(),
-            format!("set sudo = true for host {host}"),
-        ));
+        let cure = format!("set sudo = true for host {host}");
+        return Err(("its commands do not run as root".to_owned(), cure));
     }
-    // One by one, all members may leave. The last to leave is the best of those.
+    Ok(())
+}
+
+/// Returns the hosts of the members that the request allows to be copied. The error is a reason and a cure.
+fn candidate_models<'a>(
+    hosts: &HostMap<'a>,
+    request: &Request,
+    change: &Change,
+) -> Result<Vec<&'a HostName>, (String, String)> {
     let (leaving, mut members): (Vec<_>, Vec<_>) =
-        obs.of_class(NodeClass::Member).partition(|node| change.remove.contains(&node.id));
-    members.extend(leaving.into_iter().rev().filter(|_| request.operation.is_one_by_one()));
+        hosts.observation.of_class(NodeClass::Member).partition(|node| change.remove.contains(&node.id));
+    // One by one, all members may leave. The last to leave is the best of those.
+    if request.operation.is_one_by_one() {
+        members.extend(leaving.into_iter().rev());
+    }
     let mut members: Vec<&HostName> = members.into_iter().filter_map(|node| hosts.host_of(node)).collect();
+
     if let Some(Install::Like(model)) = request.operation.extra_options().install {
         let names = Vec::from_iter(members.iter().take(5).map(|member| member.as_str())).join(", ");
         members.retain(|member| **member == model);
@@ -62,145 +91,161 @@ pub(crate) fn models<'a>(
             ));
         }
     }
-    let own = architecture(new);
-    let objection = |member: &HostName| {
-        let Some(facts) = obs.hosts.get(member).and_then(Fact::known) else {
-            return Some("could not be inspected".to_owned());
-        };
-        let is_contained =
-            |machine: &Machine| machine.inside || matches!(machine.owner, Owner::Container { .. });
-        if facts.setup.mapping.is_none() && facts.machine.as_deref().is_some_and(is_contained) {
-            return Some("runs its node in a container that deploy.sh did not install".to_owned());
-        }
-        let Some(unit) = running_unit(facts) else {
-            return Some("runs its node without a unit".to_owned());
-        };
-        if mounts_segments(obs) && !matches!(unit.user.as_deref(), Some("root" | "0")) {
-            return Some(
-                "runs a release before V3.0.0 as a user other than root, who needs sudo to read compressed time-series data, and \
-                 the copy would have no sudo"
-                    .to_owned(),
-            );
-        }
-        match architecture(facts) {
-            Some(theirs) if Some(theirs) == own => None,
-            theirs => Some(format!(
-                "has the architecture {}, not {}",
-                theirs.unwrap_or("unknown"),
-                own.unwrap_or("unknown")
-            )),
-        }
-    };
-    let objections: Vec<String> = members
-        .iter()
-        .filter_map(|member| Some(format!("host {member} {}", objection(member)?)))
-        .take(3)
-        .collect();
-    let start_unit =
-        members.iter().find_map(|member| obs.hosts.get(*member)?.known()?.cure_for_container_without_unit());
-    members.retain(|member| objection(member).is_none());
-    if members.is_empty() {
-        let why = if objections.is_empty() {
-            "no member's host is configured".to_owned()
-        } else {
-            objections.join("; ")
-        };
-        return Err((
-            format!("no member can be copied: {why}"),
-            start_unit.unwrap_or_else(|| format!("install KWDB on host {host} with its installer")),
-        ));
-    }
-    members
-        .sort_by_key(|member| obs.hosts.get(*member).and_then(Fact::known).and_then(release) != release(new));
     Ok(members)
 }
 
+/// Returns the reason why a member cannot be copied to the new host, as the words that follow its name.
+fn why_not_copyable(obs: &Observation, member: &HostName, new: &HostFacts) -> Option<String> {
+    let Some(facts) = known_facts(obs, member) else {
+        return Some("could not be inspected".to_owned());
+    };
+    let is_contained = |machine: &Machine| machine.inside || matches!(machine.owner, Owner::Container { .. });
+    if facts.setup.mapping.is_none() && facts.machine.as_deref().is_some_and(is_contained) {
+        return Some("runs its node in a container that deploy.sh did not install".to_owned());
+    }
+
+    let Some(unit) = running_unit(facts) else {
+        return Some("runs its node without a unit".to_owned());
+    };
+    if mounts_segments(obs) && !matches!(unit.user.as_deref(), Some("root" | "0")) {
+        let why = "runs a release before V3.0.0 as a user other than root, who needs sudo to read \
+                   compressed time-series data, and the copy would have no sudo";
+        return Some(why.to_owned());
+    }
+
+    let ours = architecture(new);
+    let theirs = architecture(facts);
+    if theirs.is_some() && theirs == ours {
+        return None;
+    }
+    Some(format!("has the architecture {}, not {}", theirs.unwrap_or("unknown"), ours.unwrap_or("unknown")))
+}
+
+/// Returns the reason why none of the candidates can be copied, and its cure.
+fn explain_no_model(obs: &Observation, candidates: &[&HostName], new: &HostFacts) -> (String, String) {
+    let objections: Vec<String> = candidates
+        .iter()
+        .filter_map(|member| Some(format!("host {member} {}", why_not_copyable(obs, member, new)?)))
+        .take(3)
+        .collect();
+    let why = if objections.is_empty() {
+        "no member's host is configured".to_owned()
+    } else {
+        objections.join("; ")
+    };
+
+    let start_unit =
+        candidates.iter().find_map(|member| known_facts(obs, member)?.cure_for_container_without_unit());
+    let cure = start_unit.unwrap_or_else(|| format!("install KWDB on host {} with its installer", new.host));
+    (format!("no member can be copied: {why}"), cure)
+}
+
+fn known_facts<'a>(obs: &'a Observation, host: &HostName) -> Option<&'a HostFacts> {
+    obs.hosts.get(host)?.known()
+}
+
+/// Checks that each host to be installed has a model, and that nothing is known to prevent the copy.
 pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
-    let bare = machines(cx).into_iter().filter(|new| is_installed_by(cx.request, new.facts));
-    let problems = bare.filter_map(|new| {
-        let failed = || {
-            let why = new.facts.setup.installation.clone()?.err()?;
-            Some((why, format!("correct that, or install KWDB on host {} with its installer", new.host)))
+    let mut problems = Vec::new();
+    for new in machines(cx) {
+        if !is_installed_by(cx.request, new.facts) {
+            continue;
+        }
+
+        let host = new.host;
+        let (why, cure) = if let Err(no_model) = models(&cx.hosts, cx.request, cx.change, new.facts) {
+            no_model
+        } else if let Some(Err(why)) = &new.facts.setup.installation {
+            (why.clone(), format!("correct that, or install KWDB on host {host} with its installer"))
+        } else {
+            continue;
         };
-        let (why, cure) = models(&cx.hosts, cx.request, cx.change, new.facts).err().or_else(failed)?;
-        Some(Problem::new(format!("KWDB cannot be installed on host {}: {why}", new.host)).cure(cure))
-    });
-    problems.collect()
+        problems.push(Problem::new(format!("KWDB cannot be installed on host {host}: {why}")).cure(cure));
+    }
+    problems
 }
 
 /// Finds the ways in which a copy will differ from its model, or from the other members.
 pub(super) fn differences(cx: &Context<'_>) -> Vec<Problem> {
-    let known = |host: &HostName| cx.obs.hosts.get(host).and_then(Fact::known);
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for new in machines(cx) {
         let Some(Ok(installation)) = &new.facts.setup.installation else { continue };
-        let (host, name) = (new.host, &installation.model);
-        let Some(model) = known(name) else { continue };
-        if installation.container.is_none() && release(model) != release(new.facts) {
-            let show = |facts| release(facts).unwrap_or_else(|| "an unknown system".to_owned());
-            found.push(
-                Problem::new(format!(
-                    "host {host} has {}, but its model {name} has {}",
-                    show(new.facts),
-                    show(model)
-                ))
-                .cure(
-                    "nothing, if the copied kwbase runs there; the operation tries it before the first start",
-                ),
+        let host = new.host;
+        let model_name = &installation.model;
+        let Some(model) = known_facts(cx.obs, model_name) else { continue };
+
+        if installation.container.is_none() && os_release(model) != os_release(new.facts) {
+            let show = |facts| os_release(facts).unwrap_or_else(|| "an unknown system".to_owned());
+            let message = format!(
+                "host {host} has {}, but its model {model_name} has {}",
+                show(new.facts),
+                show(model)
             );
+            let cure =
+                "nothing, if the copied kwbase runs there; the operation tries it before the first start";
+            problems.push(Problem::new(message).cure(cure));
         }
-        let others = cx.staying.iter().filter_map(|node| known(cx.hosts.host_of(node)?));
-        let lines =
-            Vec::from_iter(others.filter(|other| running_unit(other).is_some()).filter_map(|other| {
-                let (ours, theirs) = (&model.setup.settings, &other.setup.settings);
-                let differing =
-                    ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
-                let differing = Vec::from_iter(BTreeSet::from_iter(differing.map(String::as_str))).join(", ");
-                (!differing.is_empty()).then(|| format!("host {} differs in {differing}", other.host))
-            }));
+
+        let lines = describe_differing_members(cx, model);
         if !lines.is_empty() {
-            found.push(
-                Problem::new(format!(
-                    "host {host} becomes a copy of {name}, but the members are not all alike"
-                ))
-                .evidence(super::some(lines, cx.policy.list_ranges))
-                .cure("choose the member to copy with --install=HOST"),
-            );
+            let message =
+                format!("host {host} becomes a copy of {model_name}, but the members are not all alike");
+            let problem = Problem::new(message).evidence(super::some(lines, cx.policy.list_ranges));
+            problems.push(problem.cure("choose the member to copy with --install=HOST"));
         }
-        let is_plain = |store: &StoreFacts| {
-            store.leads_to.is_none() && !store.is_mounted() && store.mounted_below().next().is_none()
-        };
-        for (theirs, ours) in model
-            .stores
-            .iter()
-            .zip(&new.facts.stores)
-            .filter(|(theirs, ours)| !is_plain(theirs) && is_plain(ours))
-        {
-            let kind = theirs
-                .leads_to
-                .as_ref()
-                .map_or("is or holds a mount point".to_owned(), |to| format!("is a link to {to}"));
-            found.push(
-                Problem::new(format!(
-                    "{} of host {name} {kind}, but {} of host {host} will be a plain directory",
+
+        for (theirs, ours) in model.stores.iter().zip(&new.facts.stores) {
+            if !is_plain_directory(theirs) && is_plain_directory(ours) {
+                let kind = match &theirs.leads_to {
+                    Some(target) => format!("is a link to {target}"),
+                    None => "is or holds a mount point".to_owned(),
+                };
+                let message = format!(
+                    "{} of host {model_name} {kind}, but {} of host {host} will be a plain directory",
                     theirs.path, ours.path
-                ))
-                .cure(format!("mount or link the data disk of host {host} first, if it has one")),
-            );
+                );
+                let cure = format!("mount or link the data disk of host {host} first, if it has one");
+                problems.push(Problem::new(message).cure(cure));
+            }
         }
     }
-    found
+    problems
+}
+
+/// Returns a line for each remaining member whose unit has other settings than the model's.
+fn describe_differing_members(cx: &Context<'_>, model: &HostFacts) -> Vec<String> {
+    let members = cx.staying.iter().filter_map(|node| known_facts(cx.obs, cx.hosts.host_of(node)?));
+    let ours = &model.setup.settings;
+
+    let mut lines = Vec::new();
+    for member in members.filter(|member| running_unit(member).is_some()) {
+        let theirs = &member.setup.settings;
+        let mut names: BTreeSet<&str> = ours.keys().chain(theirs.keys()).map(String::as_str).collect();
+        names.retain(|name| ours.get(*name) != theirs.get(*name));
+
+        let differing = Vec::from_iter(names).join(", ");
+        if !differing.is_empty() {
+            lines.push(format!("host {} differs in {differing}", member.host));
+        }
+    }
+    lines
+}
+
+/// Returns `true` if a store is not reached through a link, and has no known mount point at or below it.
+fn is_plain_directory(store: &StoreFacts) -> bool {
+    store.leads_to.is_none() && !store.is_mounted() && store.mounted_below().next().is_none()
 }
 
 /// Finds what would make the first start of an installed node fail.
 pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
-    let all = machines(cx)
-        .into_iter()
-        .flat_map(|new| new.facts.setup.obstacles.iter().map(move |obstacle| (new.host, obstacle)));
-    let problems = all.map(|(host, obstacle)| {
-        Problem::new(format!("the node on host {host} could not start: {}", obstacle.what))
-            .cure(format!("as root on host {host}, {}", obstacle.cure))
-            .inspect(host)
-    });
-    problems.collect()
+    let mut problems = Vec::new();
+    for new in machines(cx) {
+        let host = new.host;
+        for obstacle in &new.facts.setup.obstacles {
+            let message = format!("the node on host {host} could not start: {}", obstacle.what);
+            let cure = format!("as root on host {host}, {}", obstacle.cure);
+            problems.push(Problem::new(message).cure(cure).inspect(host));
+        }
+    }
+    problems
 }

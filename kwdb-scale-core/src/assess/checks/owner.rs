@@ -5,7 +5,7 @@ use super::{Problem, means, subjects};
 use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
-use crate::host_facts::{DirectoryUser, HostFacts, Machine, NodeProcess, Owner, StartLine, UNIT};
+use crate::host_facts::{DirectoryUser, HostFacts, Machine, Owner, StartLine, UNIT};
 use crate::observation::Node;
 use crate::request::Finish;
 use crate::topology::{Address, HostName, NodeClass};
@@ -14,7 +14,7 @@ use crate::topology::{Address, HostName, NodeClass};
 /// exist.
 struct ConfiguredOwner<'a> {
     owner: &'a Owner,
-    there: Fact<Option<OwnerState<'a>>>,
+    status: Fact<Option<OwnerState<'a>>>,
 }
 
 /// The state of an existing unit or container.
@@ -26,13 +26,13 @@ struct OwnerState<'a> {
     /// The command line with which it starts its node, if known.
     starts: Option<&'a StartLine>,
     /// Describes what would restart it after a stop, and how to prevent that.
-    returns: Option<&'a str>,
+    restarted_by: Option<&'a str>,
 }
 
 /// Returns the configured unit or container of a host, if there is one.
-fn of(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
+fn configured_owner(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
     let machine: &Machine = facts.machine.as_deref()?;
-    let there = match &machine.owner {
+    let status = match &machine.owner {
         Owner::Quit | Owner::Pid => return None,
         Owner::Systemd { .. } => machine.unit.as_ref().map(|unit| {
             unit.as_ref().map(|u| OwnerState {
@@ -40,7 +40,7 @@ fn of(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
                 is_up: u.is_up(),
                 main_pid: u.main_pid,
                 starts: u.starts.as_ref(),
-                returns: None,
+                restarted_by: None,
             })
         }),
         Owner::Container { .. } => machine.container.as_ref().map(|container| {
@@ -49,27 +49,34 @@ fn of(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
                 is_up: c.is_up(),
                 main_pid: None,
                 starts: c.starts.as_ref(),
-                returns: c.returns.as_deref(),
+                restarted_by: c.returns.as_deref(),
             })
         }),
     };
-    Some(ConfiguredOwner { owner: &machine.owner, there })
+    Some(ConfiguredOwner { owner: &machine.owner, status })
 }
 
 /// If process `main` is another node on the same machine, and the host's own node runs as a separate process,
 /// returns the stores of `main`.
-fn another(facts: &HostFacts, main: u32) -> Option<&[String]> {
+fn stores_of_other_node(facts: &HostFacts, main: u32) -> Option<&[String]> {
     let machine = facts.machine.as_deref().filter(|m| !m.inside)?;
     let processes = machine.processes.known()?;
-    let ours = |p: &&NodeProcess| facts.runs_as(p);
-    let held = processes.iter().find(|p| p.pid == main).filter(|p| !ours(p) && !p.stores.is_empty())?;
-    processes.iter().any(|p| ours(&p)).then_some(&held.stores[..])
+    let main_process = processes.iter().find(|process| process.pid == main)?;
+    if facts.runs_as(main_process) || main_process.stores.is_empty() {
+        return None;
+    }
+
+    let own_node_runs = processes.iter().any(|process| facts.runs_as(process));
+    own_node_runs.then_some(main_process.stores.as_slice())
 }
 
 /// For a node that is stopped by a signal, returns the reason why its process was not found. Returns `None`
 /// if it was found, or if the node is stopped in another way.
-fn process_not_found(facts: &HostFacts) -> Option<String> {
-    facts.machine.as_deref().filter(|machine| machine.owner == Owner::Pid)?;
+fn why_process_not_found(facts: &HostFacts) -> Option<String> {
+    if facts.machine.as_deref()?.owner != Owner::Pid {
+        return None;
+    }
+
     match &facts.users {
         Fact::Known(users) if users.iter().any(DirectoryUser::is_node) => None,
         Fact::Known(_) => Some("no node holds the lock of its store".to_owned()),
@@ -79,16 +86,19 @@ fn process_not_found(facts: &HostFacts) -> Option<String> {
 
 /// Finds a unit or container that runs a host's node although no owner is configured. Returns its name, and
 /// the configuration keys that would declare it.
-fn keeper(facts: &HostFacts, node: &Node) -> Option<(String, String)> {
+fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, String)> {
     let machine = facts.machine.as_deref().filter(|machine| machine.owner.is_quit())?;
     let own = facts.process_at(node.address.known()?)?;
+
     // The inspection may have reported only the installer's unit, and not the unit of each process.
-    let unit = machine.unit.known().and_then(Option::as_ref).filter(|_| !machine.inside);
-    let installers = unit.filter(|unit| unit.main_pid == Some(own.pid)).map(|_| UNIT);
-    if let Some(unit) = installers.or(own.unit.as_deref()) {
+    let unit = machine.unit.known().and_then(Option::as_ref);
+    let is_installers = !machine.inside && unit.is_some_and(|unit| unit.main_pid == Some(own.pid));
+    let unit_name = if is_installers { Some(UNIT) } else { own.unit.as_deref() };
+    if let Some(unit) = unit_name {
         let more = if unit == UNIT { String::new() } else { format!(" and unit = \"{unit}\"") };
         return Some((format!("unit {unit}"), format!("owner = \"systemd\"{more}")));
     }
+
     let by_container = "owner = \"container\", its engine and its name (container = \"NAME\")";
     match &own.container {
         Some(id) => Some((format!("container {}", id.get(..12).unwrap_or(id)), by_container.to_owned())),
@@ -104,7 +114,7 @@ fn keeper(facts: &HostFacts, node: &Node) -> Option<(String, String)> {
 fn start_mismatch(
     cx: &Context<'_>,
     facts: &HostFacts,
-    there: &OwnerState<'_>,
+    status: &OwnerState<'_>,
 ) -> Option<(String, &'static str)> {
     if facts.setup.needs_reload {
         return Some((
@@ -116,27 +126,39 @@ fn start_mismatch(
         let what = "was not compared with the host's configuration".to_owned();
         return Some((what, "inspect the host again"));
     };
-    let lives = |n: &&Node| n.class == NodeClass::Member && n.is_live != Fact::Known(false);
-    StartLine::fault(there.starts, described, facts.secure, cx.mode.known(), |address| {
-        let same = |other: &Address| other == address;
-        let of = cx.obs.nodes.values().filter(|n| n.address.known().is_some_and(same));
-        of.clone().next().is_some() && !of.clone().any(|n| lives(&n))
+
+    StartLine::fault(status.starts, described, facts.secure, cx.mode.known(), |address| {
+        has_no_live_member(cx, address)
     })
 }
 
+/// Returns `true` if the cluster knows nodes at this address, and none is a member that may be alive.
+fn has_no_live_member(cx: &Context<'_>, address: &Address) -> bool {
+    let mut nodes = cx.obs.nodes.values().filter(|node| node.address.known() == Some(address)).peekable();
+    nodes.peek().is_some() && !nodes.any(|node| node.class == NodeClass::Member && may_be_alive(node))
+}
+
+fn may_be_alive(node: &Node) -> bool {
+    node.is_live != Fact::Known(false)
+}
+
+fn retry_when_owner_changes(host: &HostName, owner: &Owner) -> Retry {
+    Retry::WhenFactChanges(format!("{owner} of host {host}"))
+}
+
 /// Returns a problem if the configured unit or container does not exist, or if its state is unknown.
-fn absent(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) -> Option<Problem> {
+fn check_owner_exists(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) -> Option<Problem> {
     let owner = owned.owner;
-    let keeper = match owner {
+    let manager = match owner {
         Owner::Container { .. } => "its engine",
         Owner::Systemd { .. } | Owner::Quit | Owner::Pid => "systemd",
     };
-    match &owned.there {
+    match &owned.status {
         Fact::Known(Some(_)) => None,
         Fact::Known(None) => Some(Problem::new(format!("host {host} has no {owner}")).cure(cure)),
         Fact::Unknown(why) => {
             Some(Problem::unknown(&format!("the state of {owner} on host {host}"), why).cure(format!(
-                "check the owner of host {host} in the configuration, and that {keeper} runs there"
+                "check the owner of host {host} in the configuration, and that {manager} runs there"
             )))
         }
     }
@@ -146,132 +168,179 @@ fn absent(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) -> Option<Pr
 /// configured node. That of a leaving node must run exactly that node, and must not be restarted after its
 /// stop.
 pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = Vec::new();
-    let retry = |host: &HostName, owner: &Owner| Retry::WhenFactChanges(format!("{owner} of host {host}"));
-    for new in
-        subjects::machines(cx).into_iter().filter(|new| !subjects::is_installed_by(cx.request, new.facts))
-    {
-        // Skip deploy.sh hosts: the script rewrites the unit before starting it, and has its own checks.
-        let Some(owned) = of(new.facts).filter(|_| new.facts.script.is_none()) else { continue };
-        let create = match owned.owner {
-            Owner::Container { .. } => {
-                "create it with the node's full command line, including --join (docker create or podman create)"
-            }
-            Owner::Systemd { .. } | Owner::Quit | Owner::Pid => {
-                "copy a member's installation with --install, or install KWDB by hand"
-            }
-        };
-        let cure = format!("{create}; or correct its name in the configuration of host {}", new.host);
-        let retry = || retry(new.host, owned.owner);
-        found.extend(absent(new.host, &owned, &cure).map(|p| p.retry(retry())));
-        let Fact::Known(Some(there)) = &owned.there else { continue };
-        if let Some((what, cure)) = start_mismatch(cx, new.facts, there) {
-            let message = format!("{} of host {} {what}", owned.owner, new.host);
-            found.push(Problem::new(message).cure(cure).retry(retry()));
+    let mut problems = Vec::new();
+    for new in subjects::machines(cx) {
+        if !subjects::is_installed_by(cx.request, new.facts) {
+            problems.extend(check_joining_owner(cx, new.host, new.facts));
         }
     }
-    if cx.request.options.finish != Finish::Stop || cx.is_gone() {
-        return found;
+
+    let stops_nodes = cx.request.options.finish == Finish::Stop && !cx.is_gone();
+    if !stops_nodes {
+        return problems;
     }
+
     for node in &cx.leaving {
         let Some(host) = cx.hosts.host_of(node) else { continue };
-        let facts = match cx.obs.hosts.get(host) {
-            Some(Fact::Known(facts)) => facts,
+        match cx.obs.hosts.get(host) {
+            Some(Fact::Known(facts)) => problems.extend(check_leaving_process(cx, node, host, facts)),
             // If an owner is configured, the check `stopping-host` reports a host that could not be
             // inspected.
-            Some(Fact::Unknown(why))
-                if node.is_live != Fact::Known(false) && !cx.obs.owned.contains(host) =>
-            {
-                found.push(
-                    Problem::unknown(&format!("whether a service would restart node {} on host {host}", node.id.0), why)
-                        .cure(format!(
-                            "make host {host} reachable; or empty the node and leave it running (finish: leave-drained); or remove the \
-                             host from the configuration, and make sure yourself that nothing restarts the node"
-                        ))
-                        .retry(Retry::WhenFactChanges(format!("facts of host {host}"))),
-                );
-                continue;
+            Some(Fact::Unknown(why)) if may_be_alive(node) && !cx.obs.owned.contains(host) => {
+                problems.push(uninspected_host_problem(node, host, why));
             }
-            _ => continue,
-        };
-        let mut others = facts.stores.iter().filter_map(|store| Some((store, node_of(cx.obs, store)?)));
-        if let Some((store, other)) = others.find(|(_, other)| other.id != node.id) {
-            found.push(
-                Problem::new(format!(
-                    "host {host} does not confirm {}: its store {} is that of {}",
-                    node.id, store.path, other.id
-                ))
-                .cure(format!("correct how host {host} is reached, or its stores, in the configuration"))
-                .retry(Retry::WhenFactChanges(format!("store of host {host}"))),
-            );
-            continue;
+            _ => {}
         }
-        if let Some(why) = process_not_found(facts).filter(|_| node.is_live != Fact::Known(false)) {
-            found.push(
-                Problem::new(format!("the process of {} is not found on host {host}, so it cannot be stopped: {why}", node.id))
-                    .cure(format!("correct the stores of host {host} in the configuration, or remove its owner to stop it with kwbase \
-                        quit"))
-                    .retry(Retry::WhenFactChanges(format!("processes of host {host}"))),
-            );
-        }
-        let Some((keeper, described)) = keeper(facts, node) else { continue };
-        let message = format!(
-            "the process of node {} belongs to {keeper} of host {host}, but no owner is configured, so the node would be restarted after \
-             its stop, at the next boot at the latest",
-            node.id.0
-        );
-        found.push(
-            Problem::new(message)
-                .cure(format!("configure host {host} with {described}"))
-                .retry(Retry::WhenFactChanges(format!("owner of host {host}"))),
-        );
     }
+
     for (node, host) in means::owned(cx) {
-        let facts = cx.obs.hosts.get(host).and_then(Fact::known);
         // A node that is down does not need to be stopped, and its unit or container may no longer exist.
-        let Some(facts) = facts.filter(|_| node.is_live != Fact::Known(false)) else { continue };
-        let Some(owned) = of(facts) else { continue };
-        let owner = owned.owner;
-        let problem = |message: String| Problem::new(message).retry(retry(host, owner));
-        let cure = format!("correct the owner of host {host} in the configuration");
-        found.extend(absent(host, &owned, &cure).map(|p| p.retry(retry(host, owner))));
-        let Fact::Known(Some(there)) = &owned.there else { continue };
-        if let Some(cure) = facts.cure_for_container_without_unit() {
-            let message =
-                format!("{owner} of host {host} is {}, but Docker has started its container", there.state);
-            found.push(problem(message).cure(cure));
-        } else if !there.is_up {
-            let message = format!(
-                "{owner} of host {host} is {}, but {} is alive, so it does not run there",
-                there.state, node.id
-            );
-            found.push(problem(message).cure(&cure));
-        }
-        if let Some(stores) = there.main_pid.and_then(|pid| another(facts, pid)) {
-            let stores = stores.join(",");
-            found.push(
-                problem(format!("{owner} of host {host} runs another node, that of --store={stores}"))
-                    .cure(&cure),
-            );
-        }
-        if let Some(why) = there.returns {
-            let message = format!("something would start {owner} of host {host} again after its stop: {why}");
-            found.push(problem(message).cure("make that change, then plan again"));
+        if let Some(Fact::Known(facts)) = cx.obs.hosts.get(host)
+            && may_be_alive(node)
+        {
+            problems.extend(check_leaving_owner(node, host, facts));
         }
     }
-    found
+    problems
 }
 
+/// Checks that the unit or container of a new node exists, and starts the configured node.
+fn check_joining_owner(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
+    // Skip deploy.sh hosts: the script rewrites the unit before starting it, and has its own checks.
+    if facts.script.is_some() {
+        return None;
+    }
+    let owned = configured_owner(facts)?;
+    let owner = owned.owner;
+
+    let problem = if let Fact::Known(Some(status)) = &owned.status {
+        let (what, cure) = start_mismatch(cx, facts, status)?;
+        Problem::new(format!("{owner} of host {host} {what}")).cure(cure)
+    } else {
+        check_owner_exists(host, &owned, &create_owner_cure(host, owner))?
+    };
+    Some(problem.retry(retry_when_owner_changes(host, owner)))
+}
+
+fn create_owner_cure(host: &HostName, owner: &Owner) -> String {
+    let create = match owner {
+        Owner::Container { .. } => {
+            "create it with the node's full command line, including --join (docker create or podman create)"
+        }
+        Owner::Systemd { .. } | Owner::Quit | Owner::Pid => {
+            "copy a member's installation with --install, or install KWDB by hand"
+        }
+    };
+    format!("{create}; or correct its name in the configuration of host {host}")
+}
+
+fn uninspected_host_problem(node: &Node, host: &HostName, why: &str) -> Problem {
+    let what = format!("whether a service would restart node {} on host {host}", node.id.0);
+    let cure = format!(
+        "make host {host} reachable; or empty the node and leave it running (finish: leave-drained); or \
+         remove the host from the configuration, and make sure yourself that nothing restarts the node"
+    );
+    Problem::unknown(&what, why).cure(cure).retry(Retry::WhenFactChanges(format!("facts of host {host}")))
+}
+
+/// Checks that a leaving node's host has no store of another node, that the process can be found, and that no
+/// undeclared owner would restart it.
+fn check_leaving_process(cx: &Context<'_>, node: &Node, host: &HostName, facts: &HostFacts) -> Vec<Problem> {
+    let retry_on = |fact: &str| Retry::WhenFactChanges(format!("{fact} of host {host}"));
+
+    for store in &facts.stores {
+        if let Some(other) = node_of(cx.obs, store)
+            && other.id != node.id
+        {
+            let message = format!(
+                "host {host} does not confirm {}: its store {} is that of {}",
+                node.id, store.path, other.id
+            );
+            let cure = format!("correct how host {host} is reached, or its stores, in the configuration");
+            return vec![Problem::new(message).cure(cure).retry(retry_on("store"))];
+        }
+    }
+
+    let mut problems = Vec::new();
+    if let Some(why) = why_process_not_found(facts)
+        && may_be_alive(node)
+    {
+        let message =
+            format!("the process of {} is not found on host {host}, so it cannot be stopped: {why}", node.id);
+        let cure = format!(
+            "correct the stores of host {host} in the configuration, or remove its owner to stop it with \
+             kwbase quit"
+        );
+        problems.push(Problem::new(message).cure(cure).retry(retry_on("processes")));
+    }
+
+    if let Some((owner, keys)) = find_undeclared_owner(facts, node) {
+        let message = format!(
+            "the process of node {} belongs to {owner} of host {host}, but no owner is configured, so the \
+             node would be restarted after its stop, at the next boot at the latest",
+            node.id.0
+        );
+        let cure = format!("configure host {host} with {keys}");
+        problems.push(Problem::new(message).cure(cure).retry(retry_on("owner")));
+    }
+    problems
+}
+
+/// Checks that the configured unit or container of a leaving node runs that node, and would stay stopped.
+fn check_leaving_owner(node: &Node, host: &HostName, facts: &HostFacts) -> Vec<Problem> {
+    let Some(owned) = configured_owner(facts) else { return Vec::new() };
+    let owner = owned.owner;
+    let correct_owner = format!("correct the owner of host {host} in the configuration");
+    let Fact::Known(Some(status)) = &owned.status else {
+        let missing = check_owner_exists(host, &owned, &correct_owner);
+        return Vec::from_iter(missing.map(|problem| problem.retry(retry_when_owner_changes(host, owner))));
+    };
+
+    let problem = |message: String| Problem::new(message).retry(retry_when_owner_changes(host, owner));
+    let mut problems = Vec::new();
+    if let Some(cure) = facts.cure_for_container_without_unit() {
+        let message =
+            format!("{owner} of host {host} is {}, but Docker has started its container", status.state);
+        problems.push(problem(message).cure(cure));
+    } else if !status.is_up {
+        let message = format!(
+            "{owner} of host {host} is {}, but {} is alive, so it does not run there",
+            status.state, node.id
+        );
+        problems.push(problem(message).cure(&correct_owner));
+    }
+
+    if let Some(stores) = status.main_pid.and_then(|pid| stores_of_other_node(facts, pid)) {
+        let stores = stores.join(",");
+        let message = format!("{owner} of host {host} runs another node, that of --store={stores}");
+        problems.push(problem(message).cure(&correct_owner));
+    }
+
+    if let Some(why) = status.restarted_by {
+        let message = format!("something would start {owner} of host {host} again after its stop: {why}");
+        problems.push(problem(message).cure("make that change, then plan again"));
+    }
+    problems
+}
+
+/// Finds leaving nodes whose unit or container the lifecycle does not report, so that its stop is not verified.
 pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
-    let hosts = cx.leaving.iter().filter(|_| !cx.is_gone()).filter_map(|node| cx.hosts.host_of(node));
-    let has_owner = |host: &&HostName| {
-        let machine =
-            cx.obs.hosts.get(*host).and_then(Fact::known).and_then(|facts| facts.machine.as_deref());
-        machine.is_some_and(|machine| machine.owner.is_service()) && !cx.obs.owned.contains(*host)
-    };
-    let problem = |host| {
-        Problem::new(format!("a unit or a container runs the node of host {host}, but it will not be checked that this was stopped"))
-            .cure("implement NodeLifecycle::owned and looks_on, or NodeLifecycle::wrapped in a wrapper")
-    };
-    hosts.filter(has_owner).map(problem).collect()
+    if cx.is_gone() {
+        return Vec::new();
+    }
+
+    let mut problems = Vec::new();
+    for host in cx.leaving.iter().filter_map(|node| cx.hosts.host_of(node)) {
+        let Some(Fact::Known(facts)) = cx.obs.hosts.get(host) else { continue };
+        let has_service = facts.machine.as_deref().is_some_and(|machine| machine.owner.is_service());
+        if has_service && !cx.obs.owned.contains(host) {
+            let message = format!(
+                "a unit or a container runs the node of host {host}, but it will not be checked that this \
+                 was stopped"
+            );
+            let cure = "implement NodeLifecycle::owned and looks_on, or NodeLifecycle::wrapped in a wrapper";
+            problems.push(Problem::new(message).cure(cure));
+        }
+    }
+    problems
 }
