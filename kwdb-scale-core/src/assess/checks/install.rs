@@ -145,7 +145,7 @@ fn known_facts<'a>(obs: &'a Observation, host: &HostName) -> Option<&'a HostFact
 }
 
 /// Checks that each host to be installed has a model, and that nothing is known to prevent the copy.
-pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in machines(cx) {
         if !is_installed_by(cx.request, new.facts) {
@@ -166,7 +166,7 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds the ways in which a copy will differ from its model, or from the other members.
-pub(super) fn differences(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in machines(cx) {
         let Some(Ok(installation)) = &new.facts.setup.installation else { continue };
@@ -237,7 +237,7 @@ fn is_plain_directory(store: &StoreFacts) -> bool {
 }
 
 /// Finds what would make the first start of an installed node fail.
-pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_start_obstacles(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in machines(cx) {
         let host = new.host;

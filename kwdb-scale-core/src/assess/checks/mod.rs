@@ -388,11 +388,11 @@ static CATALOGUE: &[Check] = table! {
         "every new host could be inspected", "unknown is never a pass";
     "hosts-of-members", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], hosts::check_others_inspected,
         "every host of a member and the `control_host` could be inspected", "unknown is never a pass";
-    "install", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], install::possible,
+    "install", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], install::check_installable,
         "with `--install`: a member [can be copied](install.md) to each bare host", "what KWDB's installers leave on a host";
-    "install-differs", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], install::differences,
+    "install-differs", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], install::find_copy_differences,
         "with `--install`: the model has the new host's system release and kind of store, and the flags, drop-ins and limits of the other members", "a copy inherits them";
-    "install-usable", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], install::usable,
+    "install-usable", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], install::find_start_obstacles,
         "before the first start of an installed node: its user can run kwbase and use its directories and keys, and its image is the model's", "after that start, an undo removes nothing";
     "host-store-empty", [REFUSE NO REFUSE NO], [Cluster Hosts Journals], [Plan Start Installed], stores::check_store_empty,
         "the store of a new host is absent or empty", PAGE;
@@ -504,14 +504,14 @@ static CATALOGUE: &[Check] = table! {
         "if a unit or a container keeps a leaving node: its host has `kwbase` and the certificate of root", "the stop asks a member that stays at the last moment, from there";
     "stop-works", [NO REFUSE REFUSE NO], [Cluster StopTrial], [Plan Start], means::report_stop_errors,
         "the read-only commands of each stop succeed; tried when no other check refuses", "a stop that fails comes after all data has moved";
-    "process-owner", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Installed], owner::owners,
+    "process-owner", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Installed], owner::check_owners,
         "the unit or container of a node is configured and exists; that of a new node starts it as configured and joins a member; \
          nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
     "process-service", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], processes::find_restarting_services,
         "no leaving node runs in a user unit, or in a service such as cron that cannot be its owner", "such a service restarted a removed node (observed)";
     "process-unseen", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], processes::find_unmatched_processes,
         "the process of a live leaving node is found on its host, and uses the configured stores", "unknown is never a pass";
-    "process-owner-unreported", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], owner::unreported,
+    "process-owner-unreported", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], owner::find_unreported_owners,
         "the caller's own ports report the unit or container of a leaving node", "unknown is never a pass";
     "means", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], means::report,
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";

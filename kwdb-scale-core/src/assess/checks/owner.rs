@@ -167,7 +167,7 @@ fn check_owner_exists(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) 
 /// Checks the units and containers of joining and leaving nodes. That of a new node must exist and start the
 /// configured node. That of a leaving node must run exactly that node, and must not be restarted after its
 /// stop.
-pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in subjects::machines(cx) {
         if !subjects::is_installed_by(cx.request, new.facts) {
@@ -324,7 +324,7 @@ fn check_leaving_owner(node: &Node, host: &HostName, facts: &HostFacts) -> Vec<P
 }
 
 /// Finds leaving nodes whose unit or container the lifecycle does not report, so that its stop is not verified.
-pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn find_unreported_owners(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() {
         return Vec::new();
     }
