@@ -32,7 +32,7 @@ pub(super) struct Transfer<'a, H: ?Sized> {
 
 impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     /// Copies chunks of programs. Verifies the files that end with them, and puts those in place.
-    pub(super) async fn programs(&self, mut chunks: Vec<Chunk<'_>>) -> Result<(), PortError> {
+    pub(super) async fn copy_programs(&self, mut chunks: Vec<Chunk<'_>>) -> Result<(), PortError> {
         let paths = BTreeSet::from_iter(chunks.iter().map(|chunk| chunk.path));
         let begun = self.on_host(&Vec::from_iter(["begin"].into_iter().chain(paths)), String::new()).await?;
         chunks.retain(|chunk| !Reply::read(&begun).all('C').any(|copied| copied == chunk.path));
@@ -46,8 +46,9 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             return Ok(());
         }
         let (originals, copies) = try_join(
-            self.model
-                .as_model(&Vec::from_iter(["sum"].into_iter().chain(chunks.iter().map(|file| file.path)))),
+            self.model.run_model_script(&Vec::from_iter(
+                ["sum"].into_iter().chain(chunks.iter().map(|file| file.path)),
+            )),
             self.on_host(&["sum"], lines(chunks.iter().map(|file| format!("{} {}", file.bytes, file.path)))),
         )
         .await?;
@@ -68,13 +69,13 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     /// Writes the image to an archive on the model, because the output of `docker save` cannot be read in pieces.
     pub(super) async fn save_image(&self, container: &NewContainer) -> Result<(), PortError> {
         if !self.has_image(container).await? {
-            self.model.as_model(&["save", &self.archive(container), &container.image]).await?;
+            self.model.run_model_script(&["save", &self.archive_path(container), &container.image]).await?;
         }
         Ok(())
     }
 
     /// Copies one of `of` equal parts of the archive.
-    pub(super) async fn image(
+    pub(super) async fn copy_image_part(
         &self,
         container: &NewContainer,
         part: usize,
@@ -83,14 +84,14 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         if self.has_image(container).await? {
             return Ok(());
         }
-        let archive = self.archive(container);
+        let archive = self.archive_path(container);
         let (bytes, _) =
             try_join(self.size(&archive), self.on_host(&["begin", &archive], String::new())).await?;
         self.copy(vec![(&archive, share(bytes, part.saturating_sub(1), of)..share(bytes, part, of))]).await
     }
 
     pub(super) async fn load_image(&self, container: &NewContainer) -> Result<(), PortError> {
-        let archive = self.archive(container);
+        let archive = self.archive_path(container);
         if !self.has_image(container).await? {
             let bytes = self.size(&archive).await?.to_string();
             let fingerprint = self.model.fingerprint(&container.image).await?;
@@ -102,11 +103,11 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
     /// Removes the archive on the model.
     pub(super) async fn discard_archive(&self, container: &NewContainer) -> Result<(), PortError> {
-        self.model.as_model(&["discard", &self.archive(container)]).await.map(drop)
+        self.model.run_model_script(&["discard", &self.archive_path(container)]).await.map(drop)
     }
 
     /// Returns the path of the archive on both hosts.
-    pub(super) fn archive(&self, container: &NewContainer) -> String {
+    pub(super) fn archive_path(&self, container: &NewContainer) -> String {
         let id = container.image.trim_start_matches("sha256:").chars().filter(char::is_ascii_hexdigit);
         format!("/var/lib/kwdb-scale-image.{}.tar", String::from_iter(id.take(12)))
     }
@@ -117,11 +118,11 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     }
 
     async fn size(&self, path: &str) -> Result<u64, PortError> {
-        let reply = self.model.as_model(&["size", path]).await?;
+        let reply = self.model.run_model_script(&["size", path]).await?;
         Reply::read(&reply)
             .one('Z')
             .and_then(|bytes| bytes.parse().ok())
-            .ok_or_else(|| self.model.changed(path))
+            .ok_or_else(|| self.model.changed_error(path))
     }
 
     /// Copies ranges of bytes into files that `begin` has created.
@@ -143,7 +144,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         let bytes = STANDARD.decode(self.model.run(Command { output_cap, ..read }).await?).ok();
         let bytes = bytes
             .filter(|bytes| u64::try_from(bytes.len()) == Ok(len))
-            .ok_or_else(|| self.model.changed(path))?;
+            .ok_or_else(|| self.model.changed_error(path))?;
         let (file, seek) = (format!("of={path}{PART}"), format!("seek={start}"));
         let write = [
             "dd",
@@ -159,6 +160,6 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     }
 
     async fn on_host(&self, words: &[&str], input: String) -> Result<String, PortError> {
-        self.host.as_target(self.account, words, input).await
+        self.host.run_target_script(self.account, words, input).await
     }
 }

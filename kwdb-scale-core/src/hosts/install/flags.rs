@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 pub(super) type Flags = Vec<(String, Vec<String>)>;
 
 /// Returns the words for a flag, such as `--store=/a --store=/b`.
-pub(super) fn words(name: &str, values: &[String]) -> String {
+pub(super) fn spell(name: &str, values: &[String]) -> String {
     let word =
         |value: &String| if value == "true" { format!("--{name}") } else { format!("--{name}={value}") };
     Vec::from_iter(values.iter().map(word)).join(" ")
@@ -39,7 +39,7 @@ pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)])
                     Some((name, values, after_value(after)))
                 });
             if let Some((name, values, after)) = found {
-                edited.extend(seen.insert(name).then(|| words(name, values)));
+                edited.extend(seen.insert(name).then(|| spell(name, values)));
                 (rest, starts_word) = (after, false);
             } else {
                 edited.push(c);

@@ -58,7 +58,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let recipe = self.recipe(&Vec::from_iter(self.model.host.rpc_address())).await?;
         let Recipe { paths, service, missing, .. } = &recipe;
         let account = [service.user.as_str(), &service.group];
-        let found = self.host.as_target(account, &["look"], lines(paths.keys().cloned())).await?;
+        let found = self.host.run_target_script(account, &["look"], lines(paths.keys().cloned())).await?;
         let found = Reply::read(&found);
         let existing = self.equal_files(&recipe, &found).await?;
         let mut container = container(service);
@@ -66,9 +66,12 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let mut all = obstacles::missing_programs(&recipe);
         all.extend(obstacles::conflicts(paths, &found, &existing));
         let program = service.program().ok().filter(|_| container.is_none());
-        let needs =
-            obstacles::needs(program.as_deref(), &service.arguments_on_machine(), container.is_some());
-        all.extend(obstacles::access(&self.host, account, "plan", needs).await?);
+        let needs = obstacles::required_access(
+            program.as_deref(),
+            &service.arguments_on_machine(),
+            container.is_some(),
+        );
+        all.extend(obstacles::test_access(&self.host, account, "plan", needs).await?);
         if let Some(container) = container.as_mut().filter(|_| !missing.contains("docker")) {
             all.extend(self.inspect_engine(service, container).await?);
         }
@@ -117,7 +120,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             }
         }
         if programs.len() > 1 {
-            let sums = self.model.as_model(&programs).await?;
+            let sums = self.model.run_model_script(&programs).await?;
             ours.extend(programs.into_iter().skip(1).zip(Reply::read(&sums).all('H').map(str::to_owned)));
         }
         let equal = ours.into_iter().filter(|(path, identity)| theirs.get(path) == Some(&identity.as_str()));
@@ -132,10 +135,12 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
     ) -> Result<Vec<Obstacle>, PortError> {
         let account = [service.user.as_str(), &service.group];
         let fingerprint = self.model.fingerprint(&container.image).await?;
-        let reply =
-            self.host.as_target(account, &["engine", &fingerprint, &container.tag], String::new()).await?;
+        let reply = self
+            .host
+            .run_target_script(account, &["engine", &fingerprint, &container.tag], String::new())
+            .await?;
         let reply = Reply::read(&reply);
-        let mut all = obstacles::reported(&reply, account);
+        let mut all = obstacles::from_reply(&reply, account);
         if let Some(file) = service.compose() {
             all.extend(obstacles::unmet_settings(&file, &reply));
         }
@@ -158,9 +163,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         };
         match job.action {
             InstallAction::Account => self.create_account(installation, &job.join).await?,
-            InstallAction::Programs { part, .. } => transfer.programs(installation.part(part)).await?,
+            InstallAction::Programs { part, .. } => transfer.copy_programs(installation.part(part)).await?,
             InstallAction::SaveImage => transfer.save_image(container()?).await?,
-            InstallAction::Image { part, of } => transfer.image(container()?, part, of).await?,
+            InstallAction::Image { part, of } => transfer.copy_image_part(container()?, part, of).await?,
             InstallAction::LoadImage => transfer.load_image(container()?).await?,
             InstallAction::Service => self.set_up(installation, &job.join).await?,
             InstallAction::Remove => {
@@ -174,7 +179,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
                 {
                     kept.push(format!(
                         "{} on host {}, if it is there",
-                        transfer.archive(container),
+                        transfer.archive_path(container),
                         installation.model
                     ));
                 }
@@ -196,9 +201,10 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
                 ),
             )
         };
-        let service =
-            Service::parse(&Reply::read(&self.model.as_model(&["service", self.model.unit()]).await?))
-                .map_err(refuse)?;
+        let service = Service::parse(&Reply::read(
+            &self.model.run_model_script(&["service", self.model.unit()]).await?,
+        ))
+        .map_err(refuse)?;
         let (program, arguments) = (service.program().map_err(refuse)?, service.arguments());
         // Checked here, so that a fault in the new host's flags is not reported as the model's.
         own_flags(&service.arguments_on_machine(), self.host.host, join)
@@ -206,10 +212,13 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let words = Vec::from_iter(
             ["files", &program, &service.home].into_iter().chain(data_directories(&arguments, false)),
         );
-        let files = Files::parse(&Reply::read(&self.model.as_model(&words).await?)).map_err(refuse)?;
+        let files =
+            Files::parse(&Reply::read(&self.model.run_model_script(&words).await?)).map_err(refuse)?;
         let kind = if service.compose_file.is_some() { "container" } else { "bare" };
-        let tools =
-            self.host.as_target([&service.user, &service.group], &["tools", kind], String::new()).await?;
+        let tools = self
+            .host
+            .run_target_script([&service.user, &service.group], &["tools", kind], String::new())
+            .await?;
         let tools = Reply::read(&tools)
             .all('T')
             .filter_map(|tool| tool.split_once('='))
@@ -237,17 +246,17 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         if account(installation) != [user, group]
             || installation.home.as_ref().is_some_and(|planned| planned != home)
         {
-            return Err(self.model.changed("the node's account"));
+            return Err(self.model.changed_error("the node's account"));
         }
         let is_foreign_file = |new: &&NewPath| !is_directory(&new.kind) && !is_derived(&recipe, new);
         if let Some(new) = installation.paths.iter().find(is_foreign_file) {
-            return Err(self.model.changed(&new.path.escape_debug().to_string()));
+            return Err(self.model.changed_error(&new.path.escape_debug().to_string()));
         }
         let without_size = |container: NewContainer| NewContainer { bytes: None, ..container };
         if container(&recipe.service).map(without_size)
             != installation.container.as_deref().cloned().map(without_size)
         {
-            return Err(self.model.changed("the image, the privilege or a mount of the container"));
+            return Err(self.model.changed_error("the image, the privilege or a mount of the container"));
         }
         match obstacles::missing_programs(&recipe).first() {
             Some(Obstacle { what, cure }) => Err(PortError::new(
@@ -290,7 +299,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         if let Some(path) =
             planned.symmetric_difference(&texts.iter().map(|file| file.path.as_str()).collect()).next()
         {
-            return Err(self.model.changed(path));
+            return Err(self.model.changed_error(path));
         }
         let links = installation.paths.iter().filter_map(|new| match &new.kind {
             PathKind::Link { target } => Some(format!("{}\n{target}", new.path)),
@@ -324,6 +333,6 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         words: &[&str],
         input: String,
     ) -> Result<String, PortError> {
-        self.host.as_target(account(installation), words, input).await
+        self.host.run_target_script(account(installation), words, input).await
     }
 }

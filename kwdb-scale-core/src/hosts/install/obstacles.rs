@@ -24,9 +24,10 @@ pub(crate) async fn before_start<H: HostTransport + ?Sized>(
     command: &[String],
     in_container: bool,
 ) -> Vec<Obstacle> {
-    let needs = needs(command.first().map(String::as_str), &Arguments::parse(command), in_container);
+    let needs =
+        required_access(command.first().map(String::as_str), &Arguments::parse(command), in_container);
     // The script asks the unit for its group.
-    access(host, [user, ""], "start", needs).await.unwrap_or_else(|error| {
+    test_access(host, [user, ""], "start", needs).await.unwrap_or_else(|error| {
         vec![obstacle(
             format!("it is unknown whether {user} can run the node: {}", error.chain()),
             "fix that error",
@@ -34,8 +35,8 @@ pub(crate) async fn before_start<H: HostTransport + ?Sized>(
     })
 }
 
-/// Returns the input of [`access`].
-pub(super) fn needs(program: Option<&str>, arguments: &Arguments, in_container: bool) -> String {
+/// Returns the input of [`test_access`].
+pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_container: bool) -> String {
     let line = |path: &str| match path {
         _ if arguments.stores().any(|store| store == path) => format!("store {path}"),
         _ if arguments.get("certs-dir").is_some_and(|dir| Path::new(dir) == Path::new(path)) => {
@@ -48,17 +49,17 @@ pub(super) fn needs(program: Option<&str>, arguments: &Arguments, in_container: 
 }
 
 /// Tests the rights of the node's user. `when` is `plan` or `start`.
-pub(super) async fn access<H: HostTransport + ?Sized>(
+pub(super) async fn test_access<H: HostTransport + ?Sized>(
     host: &Remote<'_, H>,
     account: Account<'_>,
     when: &str,
     needs: String,
 ) -> Result<Vec<Obstacle>, PortError> {
-    Ok(reported(&Reply::read(&host.as_target(account, &["access", when], needs).await?), account))
+    Ok(from_reply(&Reply::read(&host.run_target_script(account, &["access", when], needs).await?), account))
 }
 
 /// Returns the obstacles in a reply of `target.sh`.
-pub(super) fn reported(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
+pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
     // Before a start the caller does not know the group.
     let group = if group.is_empty() { user } else { group };
     let give = |path: &str| match reply.has("Kno-user") {

@@ -37,21 +37,21 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
     }
 
     /// Runs `model.sh`, and returns its reply.
-    pub(super) async fn as_model(&self, words: &[&str]) -> Result<String, PortError> {
+    pub(super) async fn run_model_script(&self, words: &[&str]) -> Result<String, PortError> {
         self.script(Command::new(sh(MODEL).into_iter().chain(words.iter().map(|word| (*word).to_owned()))))
             .await
     }
 
     /// Returns what identifies an image of the model in any engine, which its id does not.
     pub(super) async fn fingerprint(&self, image: &str) -> Result<String, PortError> {
-        let reply = self.as_model(&["fingerprint", image]).await?;
+        let reply = self.run_model_script(&["fingerprint", image]).await?;
         let fingerprint =
             Reply::read(&reply).one('I').filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        fingerprint.map(str::to_owned).ok_or_else(|| self.changed("the image"))
+        fingerprint.map(str::to_owned).ok_or_else(|| self.changed_error("the image"))
     }
 
     /// Runs `target.sh`, and returns its reply.
-    pub(super) async fn as_target(
+    pub(super) async fn run_target_script(
         &self,
         [user, group]: Account<'_>,
         words: &[&str],
@@ -87,7 +87,7 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
     }
 
     /// Returns the error for a part of the model that differs from the plan.
-    pub(super) fn changed(&self, what: &str) -> PortError {
+    pub(super) fn changed_error(&self, what: &str) -> PortError {
         let text = format!(
             "{what} on host {} has changed since the plan was made; undo the operation, and plan again",
             self.host.name

@@ -15,7 +15,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    pub(super) fn all(text: &str) -> Vec<Self> {
+    pub(super) fn parse_all(text: &str) -> Vec<Self> {
         let (mut lines, mut continues) = (Vec::<Self>::new(), false);
         for (index, text) in text.split_inclusive('\n').enumerate() {
             match lines.last_mut().filter(|_| continues) {
@@ -45,7 +45,7 @@ impl Service {
         let of = |unit: &Text| {
             let found =
                 |line: Line| Some((line.value(key)?.to_owned(), format!("{}:{}", unit.path, line.number)));
-            Vec::from_iter(Line::all(&unit.text).into_iter().filter_map(found))
+            Vec::from_iter(Line::parse_all(&unit.text).into_iter().filter_map(found))
         };
         self.units.iter().flat_map(of).collect()
     }
@@ -98,7 +98,7 @@ impl Service {
                 .any(|start| key.starts_with(start))
         };
         let mut limits = BTreeMap::new();
-        for line in self.units.iter().flat_map(|unit| Line::all(&unit.text)) {
+        for line in self.units.iter().flat_map(|unit| Line::parse_all(&unit.text)) {
             limits.extend(
                 line.directive()
                     .filter(|(key, _)| is_limit(key))

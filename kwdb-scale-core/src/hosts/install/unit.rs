@@ -100,13 +100,13 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
             Some(("Environment", _)) => flags::replace(&line.text, &escaped, &[]),
             _ => line.text,
         };
-        unit.text = Line::all(&rename(&unit.text)).into_iter().map(edit).collect();
+        unit.text = Line::parse_all(&rename(&unit.text)).into_iter().map(edit).collect();
     }
     edit_compose(service, |start| flags::replace(&rename(start), own, SHORT))?;
     let present = service.arguments();
     let missing = |all: &Flags| -> String {
         let missing = all.iter().filter(|(name, values)| !values.is_empty() && present.get(name).is_none());
-        missing.map(|(name, values)| format!(" {}", flags::words(name, values))).collect()
+        missing.map(|(name, values)| format!(" {}", flags::spell(name, values))).collect()
     };
     match service.compose_file {
         Some(_) => edit_compose(service, |start| format!("{start}{}", missing(own)))?,
@@ -152,7 +152,7 @@ fn display(service: &Service, own: &Flags, options: &Arguments) -> String {
         match value == "true"
             || !is_secret && (is_configured || written.all(name).any(|written| written == value))
         {
-            true => quote::quote(&flags::words(name, std::slice::from_ref(value))),
+            true => quote::quote(&flags::spell(name, std::slice::from_ref(value))),
             false => format!("--{name}=[redacted]"),
         }
     });
@@ -180,7 +180,7 @@ impl Adapted {
             |path: String, count: u64| format!("ExecStartPre={prefix}{path} -w vm.max_map_count={count}\n");
         for unit in &mut service.units {
             let mut text = String::new();
-            for line in Line::all(&unit.text) {
+            for line in Line::parse_all(&unit.text) {
                 let place = format!("{}:{}", unit.path, line.number);
                 let (key, value) = line.directive().unwrap_or_default();
                 let is_command = key.starts_with("Exec") && !value.is_empty();
@@ -222,7 +222,7 @@ impl Adapted {
 /// Edits the text of the `ExecStart` that is in effect.
 fn edit_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
     for unit in service.units.iter_mut().rev() {
-        let mut lines = Line::all(&unit.text);
+        let mut lines = Line::parse_all(&unit.text);
         if let Some(start) = lines.iter_mut().rfind(|line| line.value("ExecStart").is_some()) {
             edit(&mut start.text);
             unit.text = lines.into_iter().map(|line| line.text).collect();
