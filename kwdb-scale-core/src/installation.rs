@@ -198,14 +198,14 @@ impl Installation {
     pub(crate) fn actions(&self) -> impl Iterator<Item = InstallAction> {
         let of = self.chunks().count().div_ceil(CHUNKS_PER_ACTION);
         let programs = (1..=of).map(move |part| InstallAction::Programs { part, of });
+
         let image = self.image_bytes().map(|bytes| {
-            let of = usize::try_from(bytes.div_ceil(CHUNK))
-                .unwrap_or(usize::MAX)
-                .div_ceil(CHUNKS_PER_ACTION)
-                .max(1);
+            let chunks = usize::try_from(bytes.div_ceil(CHUNK)).unwrap_or(usize::MAX);
+            let of = chunks.div_ceil(CHUNKS_PER_ACTION).max(1);
             let parts = (1..=of).map(move |part| InstallAction::Image { part, of });
             [InstallAction::SaveImage].into_iter().chain(parts).chain([InstallAction::LoadImage])
         });
+
         [InstallAction::Account]
             .into_iter()
             .chain(programs)
@@ -221,11 +221,14 @@ impl Installation {
     pub(crate) fn left_at(&self, action: InstallAction) -> Option<(u64, u64)> {
         match action {
             InstallAction::Programs { part, .. } => {
-                let from = |chunks| self.chunks().skip(chunks).map(|chunk| chunk.len()).sum();
-                Some((from(part.saturating_sub(1).saturating_mul(CHUNKS_PER_ACTION)), from(0)))
+                let bytes_after = |chunks| self.chunks().skip(chunks).map(|chunk| chunk.len()).sum();
+                let copied_chunks = part.saturating_sub(1).saturating_mul(CHUNKS_PER_ACTION);
+                Some((bytes_after(copied_chunks), bytes_after(0)))
             }
             InstallAction::Image { part, of } => {
-                self.image_bytes().map(|bytes| (bytes - share(bytes, part.saturating_sub(1), of), bytes))
+                let bytes = self.image_bytes()?;
+                let copied = share(bytes, part.saturating_sub(1), of);
+                Some((bytes - copied, bytes))
             }
             _ => None,
         }
@@ -233,43 +236,65 @@ impl Installation {
 
     /// Lists what is created, one kind a line. The programs of a directory are counted if they are many.
     pub(crate) fn listing(&self) -> Vec<String> {
-        const NAMED: usize = 12;
-        let of = |is_it: fn(&PathKind) -> bool| {
-            Vec::from_iter(self.paths.iter().filter(|new| is_it(&new.kind)).map(|new| new.path.as_str()))
-        };
-        let mut lines = Vec::from_iter(
-            self.home.as_ref().map(|_| format!("user {}, without a login or sudo", self.user)),
-        );
-        let mebibytes =
-            self.chunks().filter(Chunk::is_last).map(|chunk| chunk.bytes).sum::<u64>().div_ceil(1 << 20);
-        for (title, paths) in [
-            (format!("directories of {}", self.user), of(|kind| *kind == PathKind::DataDirectory)),
-            ("directories".to_owned(), of(|kind| *kind == PathKind::Directory)),
-            (format!("programs ({mebibytes} MiB)"), of(|kind| matches!(kind, PathKind::Program { .. }))),
-            ("links".to_owned(), of(|kind| matches!(kind, PathKind::Link { .. }))),
-            ("configuration".to_owned(), of(|kind| *kind == PathKind::Configuration)),
+        let mut lines = Vec::new();
+        if self.home.is_some() {
+            lines.push(format!("user {}, without a login or sudo", self.user));
+        }
+
+        let program_bytes: u64 = self.chunks().filter(Chunk::is_last).map(|chunk| chunk.bytes).sum();
+        let mebibytes = program_bytes.div_ceil(1 << 20);
+        let groups = [
+            (
+                format!("directories of {}", self.user),
+                self.paths_where(|kind| *kind == PathKind::DataDirectory),
+            ),
+            ("directories".to_owned(), self.paths_where(|kind| *kind == PathKind::Directory)),
+            (
+                format!("programs ({mebibytes} MiB)"),
+                self.paths_where(|kind| matches!(kind, PathKind::Program { .. })),
+            ),
+            ("links".to_owned(), self.paths_where(|kind| matches!(kind, PathKind::Link { .. }))),
+            ("configuration".to_owned(), self.paths_where(|kind| *kind == PathKind::Configuration)),
             ("there already, and left alone".to_owned(), self.existing.iter().map(String::as_str).collect()),
-        ] {
-            let named = Vec::from_iter(paths.iter().copied().take(NAMED)).join(", ");
-            match paths.len() {
-                0 => {}
-                1..=NAMED => lines.push(format!("{title}: {named}")),
-                all => lines
-                    .push(format!("{title}: {named} and {} more, which the plan's file lists", all - NAMED)),
+        ];
+        for (title, paths) in groups {
+            if !paths.is_empty() {
+                lines.push(format!("{title}: {}", abbreviate_list(&paths)));
             }
         }
-        if let Some(NewContainer { tag, image, bytes, privileged, mounts }) = self.container.as_deref() {
-            let id: String = image.trim_start_matches("sha256:").chars().take(12).collect();
-            let size =
-                bytes.map_or("there already".to_owned(), |bytes| format!("{} MiB", bytes.div_ceil(1 << 20)));
-            let rights =
-                if *privileged { "privileged, with full access to the host" } else { "not privileged" };
-            lines.push(format!("image: {tag} ({id}, {size})"));
-            lines.push(format!("container: {rights}; mounts {}", mounts.join(", ")));
+
+        if let Some(container) = &self.container {
+            lines.extend(describe_container(container));
         }
-        lines.extend((!self.limits.is_empty()).then(|| format!("limits: {}", self.limits.join(", "))));
+        if !self.limits.is_empty() {
+            lines.push(format!("limits: {}", self.limits.join(", ")));
+        }
         lines
     }
+
+    fn paths_where(&self, is_wanted: fn(&PathKind) -> bool) -> Vec<&str> {
+        self.paths.iter().filter(|new| is_wanted(&new.kind)).map(|new| new.path.as_str()).collect()
+    }
+}
+
+/// Names the first paths, and counts the rest.
+fn abbreviate_list(paths: &[&str]) -> String {
+    const NAMED: usize = 12;
+
+    let named = Vec::from_iter(paths.iter().copied().take(NAMED)).join(", ");
+    if paths.len() <= NAMED {
+        return named;
+    }
+    format!("{named} and {} more, which the plan's file lists", paths.len() - NAMED)
+}
+
+fn describe_container(container: &NewContainer) -> [String; 2] {
+    let NewContainer { tag, image, bytes, privileged, mounts } = container;
+    let id: String = image.trim_start_matches("sha256:").chars().take(12).collect();
+    let size = bytes.map_or("there already".to_owned(), |bytes| format!("{} MiB", bytes.div_ceil(1 << 20)));
+    let rights = if *privileged { "privileged, with full access to the host" } else { "not privileged" };
+
+    [format!("image: {tag} ({id}, {size})"), format!("container: {rights}; mounts {}", mounts.join(", "))]
 }
 
 /// Returns the bytes in the first `parts` of `of` equal parts.

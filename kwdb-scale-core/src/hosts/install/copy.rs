@@ -34,25 +34,36 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     /// Copies chunks of programs. Verifies the files that end with them, and puts those in place.
     pub(super) async fn copy_programs(&self, mut chunks: Vec<Chunk<'_>>) -> Result<(), PortError> {
         let paths = BTreeSet::from_iter(chunks.iter().map(|chunk| chunk.path));
-        let begun = self.on_host(&Vec::from_iter(["begin"].into_iter().chain(paths)), String::new()).await?;
+        let begin = Vec::from_iter(["begin"].into_iter().chain(paths));
+        let begun = self.run_on_host(&begin, String::new()).await?;
         chunks.retain(|chunk| !Reply::read(&begun).all('C').any(|copied| copied == chunk.path));
+
         let ranges = chunks.chunk_by(|a, b| a.path == b.path).filter_map(|file| {
             let (first, last) = file.first().zip(file.last())?;
             Some((first.path, first.index * CHUNK..last.index * CHUNK + last.len()))
         });
-        self.copy(ranges.collect()).await?;
+        self.copy_ranges(ranges.collect()).await?;
+
         chunks.retain(Chunk::is_last);
         if chunks.is_empty() {
             return Ok(());
         }
-        let (originals, copies) = try_join(
-            self.model.run_model_script(&Vec::from_iter(
-                ["sum"].into_iter().chain(chunks.iter().map(|file| file.path)),
-            )),
-            self.on_host(&["sum"], lines(chunks.iter().map(|file| format!("{} {}", file.bytes, file.path)))),
-        )
-        .await?;
-        let (originals, copies) = (Reply::read(&originals), Reply::read(&copies));
+        self.verify_checksums(&chunks).await?;
+
+        let files = lines(chunks.iter().map(|file| format!("{:o} {}", file.mode & 0o755, file.path)));
+        self.run_on_host(&["finish"], files).await.map(drop)
+    }
+
+    /// Fails unless the file of each chunk has the same checksum on both hosts.
+    async fn verify_checksums(&self, chunks: &[Chunk<'_>]) -> Result<(), PortError> {
+        let sum_originals = Vec::from_iter(["sum"].into_iter().chain(chunks.iter().map(|file| file.path)));
+        let copied_files = lines(chunks.iter().map(|file| format!("{} {}", file.bytes, file.path)));
+        let (originals, copies) =
+            try_join(self.model.run_model_script(&sum_originals), self.run_on_host(&["sum"], copied_files))
+                .await?;
+
+        let originals = Reply::read(&originals);
+        let copies = Reply::read(&copies);
         let equal =
             originals.all('H').zip(copies.all('H')).take_while(|(original, copy)| original == copy).count();
         if let Some(file) = chunks.get(equal) {
@@ -62,8 +73,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             );
             return Err(PortError::new(PortErrorKind::CommandFailed, text));
         }
-        let files = lines(chunks.iter().map(|file| format!("{:o} {}", file.mode & 0o755, file.path)));
-        self.on_host(&["finish"], files).await.map(drop)
+        Ok(())
     }
 
     /// Writes the image to an archive on the model, because the output of `docker save` cannot be read in pieces.
@@ -86,18 +96,23 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         }
         let archive = self.archive_path(container);
         let (bytes, _) =
-            try_join(self.size(&archive), self.on_host(&["begin", &archive], String::new())).await?;
-        self.copy(vec![(&archive, share(bytes, part.saturating_sub(1), of)..share(bytes, part, of))]).await
+            try_join(self.size_on_model(&archive), self.run_on_host(&["begin", &archive], String::new()))
+                .await?;
+
+        let start = share(bytes, part.saturating_sub(1), of);
+        let end = share(bytes, part, of);
+        self.copy_ranges(vec![(&archive, start..end)]).await
     }
 
     pub(super) async fn load_image(&self, container: &NewContainer) -> Result<(), PortError> {
         let archive = self.archive_path(container);
         if !self.has_image(container).await? {
-            let bytes = self.size(&archive).await?.to_string();
+            let bytes = self.size_on_model(&archive).await?.to_string();
             let fingerprint = self.model.fingerprint(&container.image).await?;
-            self.on_host(&["load", &fingerprint, &archive, &bytes], String::new()).await?;
+            self.run_on_host(&["load", &fingerprint, &archive, &bytes], String::new()).await?;
         }
-        self.on_host(&["discard", &archive], String::new()).await?;
+
+        self.run_on_host(&["discard", &archive], String::new()).await?;
         self.discard_archive(container).await
     }
 
@@ -114,10 +129,10 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
     async fn has_image(&self, container: &NewContainer) -> Result<bool, PortError> {
         let fingerprint = self.model.fingerprint(&container.image).await?;
-        Ok(Reply::read(&self.on_host(&["has-image", &fingerprint], String::new()).await?).has("I"))
+        Ok(Reply::read(&self.run_on_host(&["has-image", &fingerprint], String::new()).await?).has("I"))
     }
 
-    async fn size(&self, path: &str) -> Result<u64, PortError> {
+    async fn size_on_model(&self, path: &str) -> Result<u64, PortError> {
         let reply = self.model.run_model_script(&["size", path]).await?;
         Reply::read(&reply)
             .one('Z')
@@ -126,7 +141,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     }
 
     /// Copies ranges of bytes into files that `begin` has created.
-    async fn copy(&self, ranges: Vec<(&str, Range<u64>)>) -> Result<(), PortError> {
+    async fn copy_ranges(&self, ranges: Vec<(&str, Range<u64>)>) -> Result<(), PortError> {
         // Collected first, because a stream of an iterator could not be sent to another thread.
         let mut pieces = Vec::new();
         for (path, Range { mut start, end }) in ranges {
@@ -141,11 +156,14 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     async fn copy_piece(&self, path: &str, start: u64, len: u64) -> Result<(), PortError> {
         let read = Command::new(["sh", "-c", READ, "sh", path, &start.to_string(), &len.to_string()]);
         let output_cap = usize::try_from(2 * PIECE).unwrap_or(usize::MAX);
-        let bytes = STANDARD.decode(self.model.run(Command { output_cap, ..read }).await?).ok();
-        let bytes = bytes
+        let bytes = STANDARD
+            .decode(self.model.run(Command { output_cap, ..read }).await?)
+            .ok()
             .filter(|bytes| u64::try_from(bytes.len()) == Ok(len))
             .ok_or_else(|| self.model.changed_error(path))?;
-        let (file, seek) = (format!("of={path}{PART}"), format!("seek={start}"));
+
+        let file = format!("of={path}{PART}");
+        let seek = format!("seek={start}");
         let write = [
             "dd",
             &file,
@@ -159,7 +177,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         self.host.run(Command { stdin: Some(bytes), ..Command::new(write) }).await.map(drop)
     }
 
-    async fn on_host(&self, words: &[&str], input: String) -> Result<String, PortError> {
+    async fn run_on_host(&self, words: &[&str], input: String) -> Result<String, PortError> {
         self.host.run_target_script(self.account, words, input).await
     }
 }

@@ -20,37 +20,59 @@ pub(super) fn is_comment(line: &str) -> bool {
 ///
 /// `short` lists further spellings, such as `("-s", "store")`.
 pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)]) -> String {
-    let (mut edited, mut seen) = (String::new(), BTreeSet::new());
+    let mut edited = String::new();
+    let mut seen = BTreeSet::new();
     for line in text.split_inclusive('\n') {
-        let (mut rest, mut starts_word) = (line, true);
+        if is_comment(line) {
+            edited.push_str(line);
+            continue;
+        }
+
+        let mut rest = line;
+        let mut starts_word = true;
         while let Some(c) = rest.chars().next() {
-            let found =
-                flags.iter().filter(|_| starts_word && !is_comment(line)).find_map(|(name, values)| {
-                    let long = rest
-                        .strip_prefix("--")
-                        .and_then(|rest| rest.strip_prefix(name.as_str()))
-                        .filter(|rest| rest.starts_with(['=', ' ', '\t']));
-                    let after = long.or_else(|| {
-                        short
-                            .iter()
-                            .filter(|(_, long)| long == name)
-                            .find_map(|(short, _)| rest.strip_prefix(short))
-                    })?;
-                    Some((name, values, after_value(after)))
-                });
-            if let Some((name, values, after)) = found {
-                edited.extend(seen.insert(name).then(|| spell(name, values)));
-                (rest, starts_word) = (after, false);
+            if starts_word && let Some((name, values, after)) = leading_flag(rest, flags, short) {
+                let is_first_use = seen.insert(name);
+                if is_first_use {
+                    edited += &spell(name, values);
+                }
+                rest = after;
+                starts_word = false;
             } else {
                 edited.push(c);
-                (rest, starts_word) = (rest.get(c.len_utf8()..).unwrap_or_default(), is_gap(c) || c == '=');
+                rest = rest.get(c.len_utf8()..).unwrap_or_default();
+                starts_word = ends_word(c) || c == '=';
             }
         }
     }
     edited
 }
 
-fn is_gap(c: char) -> bool {
+/// If `text` starts with one of `flags`, returns its name, its new values, and the text after its old value.
+fn leading_flag<'a>(
+    text: &'a str,
+    flags: &'a Flags,
+    short: &[(&str, &str)],
+) -> Option<(&'a str, &'a [String], &'a str)> {
+    flags.iter().find_map(|(name, values)| {
+        let rest = after_name(text, name, short)?;
+        Some((name.as_str(), values.as_slice(), after_value(rest)))
+    })
+}
+
+/// Skips the name of a flag, in its long or its short spelling.
+fn after_name<'a>(text: &'a str, name: &str, short: &[(&str, &str)]) -> Option<&'a str> {
+    if let Some(long) = text.strip_prefix("--")
+        && let Some(rest) = long.strip_prefix(name)
+        && rest.starts_with(['=', ' ', '\t'])
+    {
+        return Some(rest);
+    }
+
+    short.iter().filter(|(_, long)| *long == name).find_map(|(short, _)| text.strip_prefix(short))
+}
+
+fn ends_word(c: char) -> bool {
     c.is_ascii_whitespace() || "\"'\\".contains(c)
 }
 
@@ -58,16 +80,17 @@ fn is_gap(c: char) -> bool {
 fn after_value(text: &str) -> &str {
     let value = text.strip_prefix('=').unwrap_or_else(|| text.trim_start_matches([' ', '\t']));
     let quoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.split_once(quote));
-    quoted.map_or_else(|| value.trim_start_matches(|c| !is_gap(c)), |(_, after)| after)
+    quoted.map_or_else(|| value.trim_start_matches(|c| !ends_word(c)), |(_, after)| after)
 }
 
 /// Returns `text` with `old` replaced wherever it is a whole host name or IP address.
 pub(super) fn replace_host(text: &str, old: &str, new: &str) -> String {
     let is_part = |c: char| c.is_ascii_alphanumeric() || ".-_/".contains(c);
-    let (mut edited, mut end) = (String::new(), 0);
+    let mut edited = String::new();
+    let mut end = 0;
     for (at, _) in text.match_indices(old) {
-        let (before, after) =
-            (text.get(..at).unwrap_or_default(), text.get(at + old.len()..).unwrap_or_default());
+        let before = text.get(..at).unwrap_or_default();
+        let after = text.get(at + old.len()..).unwrap_or_default();
         if !before.ends_with(is_part) && !after.starts_with(is_part) {
             edited.extend([before.get(end..).unwrap_or_default(), new]);
             end = at + old.len();

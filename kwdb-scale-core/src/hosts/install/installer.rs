@@ -8,6 +8,7 @@ use super::obstacles;
 use super::own_flags::own_flags;
 use super::recipe::{Recipe, data_directories, recipe};
 use super::remote::{Account, Remote, lines};
+use super::unit::Tools;
 use crate::canonical::sha256_hex;
 use crate::hosts::reply::{Reply, keyed};
 use crate::installation::{
@@ -42,9 +43,32 @@ fn is_directory(kind: &PathKind) -> bool {
 }
 
 /// Returns `true` if the recipe has the same path, of the same kind.
-fn is_derived(recipe: &Recipe, new: &NewPath) -> bool {
+fn is_in_recipe(recipe: &Recipe, new: &NewPath) -> bool {
     recipe.paths.get(&new.path) == Some(&new.kind)
         || new.path == SYSCTL_FILE && new.kind == PathKind::Configuration
+}
+
+/// Returns the paths of the recipe that the host lacks. `found` is the reply to `look`.
+fn paths_to_create(recipe: &Recipe, found: &Reply<'_>, equal_files: &[String]) -> Vec<NewPath> {
+    let has_user = found.has("U");
+    let has_directory = |path: &str| found.all('D').any(|directory| directory == path);
+
+    let mut new = Vec::new();
+    for (path, kind) in &recipe.paths {
+        let is_left_alone = match kind {
+            PathKind::Directory => has_directory(path),
+            // Any other data directory is listed even if it exists, because its owner may have to change.
+            PathKind::DataDirectory => {
+                let is_home = *path == recipe.service.home && path.starts_with("/home/");
+                is_home && (has_user || has_directory(path))
+            }
+            _ => equal_files.contains(path),
+        };
+        if !is_left_alone {
+            new.push(NewPath { path: path.clone(), kind: kind.clone() });
+        }
+    }
+    new
 }
 
 fn account(installation: &Installation) -> Account<'_> {
@@ -55,8 +79,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
     /// Returns what has to be created on the host. Changes nothing. The error lists every obstacle.
     pub(crate) async fn plan(&self) -> Result<Installation, PortError> {
         // The list of members is not known yet, and changes no path.
-        let recipe = self.recipe(&Vec::from_iter(self.model.host.rpc_address())).await?;
+        let recipe = self.derive_recipe(&Vec::from_iter(self.model.host.rpc_address())).await?;
         let Recipe { paths, service, missing, .. } = &recipe;
+
         let account = [service.user.as_str(), &service.group];
         let found = self.host.run_target_script(account, &["look"], lines(paths.keys().cloned())).await?;
         let found = Reply::read(&found);
@@ -65,42 +90,38 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
         let mut all = obstacles::missing_programs(&recipe);
         all.extend(obstacles::conflicts(paths, &found, &existing));
-        let program = service.program().ok().filter(|_| container.is_none());
+        let program = if container.is_none() { service.program().ok() } else { None };
         let needs = obstacles::required_access(
             program.as_deref(),
             &service.arguments_on_machine(),
             container.is_some(),
         );
         all.extend(obstacles::test_access(&self.host, account, "plan", needs).await?);
-        if let Some(container) = container.as_mut().filter(|_| !missing.contains("docker")) {
+        if let Some(container) = &mut container
+            && !missing.contains("docker")
+        {
             all.extend(self.inspect_engine(service, container).await?);
         }
+
         if !all.is_empty() {
             let all = Vec::from_iter(all.iter().map(|Obstacle { what, cure }| format!("{what} ({cure})")));
             return Err(PortError::new(PortErrorKind::Config, all.join("; ")));
         }
 
-        let is_directory = |path: &str| found.all('D').any(|directory| directory == path);
-        let exists = |path: &String, kind: &PathKind| match kind {
-            PathKind::Directory => is_directory(path),
-            PathKind::DataDirectory => {
-                *path == service.home && (found.has("U") || is_directory(path)) && path.starts_with("/home/")
-            }
-            _ => existing.contains(path),
-        };
-        let new = paths.iter().filter(|(path, kind)| !exists(path, kind));
+        let mut limits = service.limits();
+        if let Some(count) = recipe.max_map_count {
+            limits.push(format!("vm.max_map_count={count}"));
+        }
+
+        let has_user = found.has("U");
         Ok(Installation {
             model: self.model.host.name.clone(),
             user: service.user.clone(),
             group: service.group.clone(),
-            home: (!found.has("U")).then(|| service.home.clone()),
-            paths: new.map(|(path, kind)| NewPath { path: path.clone(), kind: kind.clone() }).collect(),
+            home: (!has_user).then(|| service.home.clone()),
+            paths: paths_to_create(&recipe, &found, &existing),
             command: Some(recipe.command.clone()),
-            limits: service
-                .limits()
-                .into_iter()
-                .chain(recipe.max_map_count.map(|count| format!("vm.max_map_count={count}")))
-                .collect(),
+            limits,
             container: container.map(Box::new),
             existing,
         })
@@ -111,10 +132,13 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let theirs = BTreeMap::from_iter(found.all('F').zip(found.all('=')));
         let mut ours =
             BTreeMap::from_iter(recipe.texts.iter().map(|file| (file.path.as_str(), sha256_hex(&file.text))));
+
         let mut programs = vec!["sum"];
         for (path, kind) in recipe.paths.iter().filter(|(path, _)| theirs.contains_key(path.as_str())) {
             match kind {
-                PathKind::Link { target } => drop(ours.insert(path, format!("link {target}"))),
+                PathKind::Link { target } => {
+                    ours.insert(path, format!("link {target}"));
+                }
                 PathKind::Program { .. } => programs.push(path),
                 _ => {}
             }
@@ -123,6 +147,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             let sums = self.model.run_model_script(&programs).await?;
             ours.extend(programs.into_iter().skip(1).zip(Reply::read(&sums).all('H').map(str::to_owned)));
         }
+
         let equal = ours.into_iter().filter(|(path, identity)| theirs.get(path) == Some(&identity.as_str()));
         Ok(equal.map(|(path, _)| path.to_owned()).collect())
     }
@@ -140,11 +165,16 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             .run_target_script(account, &["engine", &fingerprint, &container.tag], String::new())
             .await?;
         let reply = Reply::read(&reply);
+
         let mut all = obstacles::from_reply(&reply, account);
         if let Some(file) = service.compose() {
             all.extend(obstacles::unmet_settings(&file, &reply));
         }
-        container.bytes = container.bytes.filter(|_| !reply.has("I"));
+
+        let has_image = reply.has("I");
+        if has_image {
+            container.bytes = None;
+        }
         let free = reply.items().iter().filter_map(|item| keyed(item)).find(|(key, _)| *key == "free");
         if let Some((bytes, (_, free))) = container.bytes.zip(free) {
             all.extend(obstacles::no_room(self.host.host.name.as_str(), bytes, free.parse().ok()));
@@ -161,37 +191,41 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             let text = format!("the plan copies no image to host {}", job.host);
             installation.container.as_deref().ok_or_else(|| PortError::new(PortErrorKind::Config, text))
         };
+
         match job.action {
             InstallAction::Account => self.create_account(installation, &job.join).await?,
             InstallAction::Programs { part, .. } => transfer.copy_programs(installation.part(part)).await?,
             InstallAction::SaveImage => transfer.save_image(container()?).await?,
             InstallAction::Image { part, of } => transfer.copy_image_part(container()?, part, of).await?,
             InstallAction::LoadImage => transfer.load_image(container()?).await?,
-            InstallAction::Service => self.set_up(installation, &job.join).await?,
-            InstallAction::Remove => {
-                let reply = self.on_host(installation, &["remove"], String::new()).await?;
-                let mut kept = Vec::from_iter(
-                    Reply::read(&reply).all('S').map(|path| format!("{path}, which is in use")),
-                );
-                // The model may have died, which must not prevent an undo.
-                if let Ok(container) = container()
-                    && transfer.discard_archive(container).await.is_err()
-                {
-                    kept.push(format!(
-                        "{} on host {}, if it is there",
-                        transfer.archive_path(container),
-                        installation.model
-                    ));
-                }
-                let except =
-                    if kept.is_empty() { String::new() } else { format!(", except for {}", kept.join("; ")) };
-                return Ok(format!("what was installed on host {} is removed{except}", job.host));
-            }
+            InstallAction::Service => self.set_up_service(installation, &job.join).await?,
+            InstallAction::Remove => return self.remove(job, &transfer).await,
         }
         Ok("done".to_owned())
     }
 
-    async fn recipe(&self, join: &[Address]) -> Result<Recipe, PortError> {
+    /// Removes what was installed, and returns a summary that names what had to stay.
+    async fn remove(&self, job: &InstallHost, transfer: &Transfer<'_, H>) -> Result<String, PortError> {
+        let installation = &job.installation;
+        let reply = self.run_on_host(installation, &["remove"], String::new()).await?;
+        let mut kept =
+            Vec::from_iter(Reply::read(&reply).all('S').map(|path| format!("{path}, which is in use")));
+
+        // The model may have died, which must not prevent an undo.
+        if let Some(container) = &installation.container
+            && transfer.discard_archive(container).await.is_err()
+        {
+            let archive = transfer.archive_path(container);
+            kept.push(format!("{archive} on host {}, if it is there", installation.model));
+        }
+
+        let except =
+            if kept.is_empty() { String::new() } else { format!(", except for {}", kept.join("; ")) };
+        Ok(format!("what was installed on host {} is removed{except}", job.host))
+    }
+
+    /// Reads the model, and derives the files of the new host from it.
+    async fn derive_recipe(&self, join: &[Address]) -> Result<Recipe, PortError> {
         let refuse = |why| {
             PortError::new(
                 PortErrorKind::Config,
@@ -201,30 +235,36 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
                 ),
             )
         };
-        let service = Service::parse(&Reply::read(
-            &self.model.run_model_script(&["service", self.model.unit()]).await?,
-        ))
-        .map_err(refuse)?;
-        let (program, arguments) = (service.program().map_err(refuse)?, service.arguments());
+
+        let reply = self.model.run_model_script(&["service", self.model.unit()]).await?;
+        let service = Service::parse(&Reply::read(&reply)).map_err(refuse)?;
+        let program = service.program().map_err(refuse)?;
+        let arguments = service.arguments();
+
         // Checked here, so that a fault in the new host's flags is not reported as the model's.
         own_flags(&service.arguments_on_machine(), self.host.host, join)
             .map_err(|why| PortError::new(PortErrorKind::Config, why))?;
-        let words = Vec::from_iter(
-            ["files", &program, &service.home].into_iter().chain(data_directories(&arguments, false)),
-        );
-        let files =
-            Files::parse(&Reply::read(&self.model.run_model_script(&words).await?)).map_err(refuse)?;
+
+        let mut words = vec!["files", &program, &service.home];
+        words.extend(data_directories(&arguments, false));
+        let reply = self.model.run_model_script(&words).await?;
+        let files = Files::parse(&Reply::read(&reply)).map_err(refuse)?;
+
+        let tools = self.find_tools(&service).await?;
+        recipe(&service, &files, self.host.host, self.host.unit(), join, &tools).map_err(refuse)
+    }
+
+    /// Asks the new host where it has the programs that the unit may run.
+    async fn find_tools(&self, service: &Service) -> Result<Tools, PortError> {
         let kind = if service.compose_file.is_some() { "container" } else { "bare" };
-        let tools = self
+        let reply = self
             .host
             .run_target_script([&service.user, &service.group], &["tools", kind], String::new())
             .await?;
-        let tools = Reply::read(&tools)
-            .all('T')
-            .filter_map(|tool| tool.split_once('='))
-            .map(|(name, path)| (name.to_owned(), path.to_owned()))
-            .collect();
-        recipe(&service, &files, self.host.host, self.host.unit(), join, &tools).map_err(refuse)
+
+        let reply = Reply::read(&reply);
+        let tools = reply.all('T').filter_map(|tool| tool.split_once('='));
+        Ok(tools.map(|(name, path)| (name.to_owned(), path.to_owned())).collect())
     }
 
     /// Fails unless the model still yields the installation. Must pass before any action but the removal.
@@ -241,23 +281,26 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         installation: &Installation,
         join: &[Address],
     ) -> Result<Recipe, PortError> {
-        let recipe = self.recipe(join).await?;
+        let recipe = self.derive_recipe(join).await?;
         let Service { user, group, home, .. } = &recipe.service;
         if account(installation) != [user, group]
             || installation.home.as_ref().is_some_and(|planned| planned != home)
         {
             return Err(self.model.changed_error("the node's account"));
         }
-        let is_foreign_file = |new: &&NewPath| !is_directory(&new.kind) && !is_derived(&recipe, new);
+
+        let is_foreign_file = |new: &&NewPath| !is_directory(&new.kind) && !is_in_recipe(&recipe, new);
         if let Some(new) = installation.paths.iter().find(is_foreign_file) {
             return Err(self.model.changed_error(&new.path.escape_debug().to_string()));
         }
+
         let without_size = |container: NewContainer| NewContainer { bytes: None, ..container };
-        if container(&recipe.service).map(without_size)
-            != installation.container.as_deref().cloned().map(without_size)
-        {
+        let current = container(&recipe.service).map(without_size);
+        let planned = installation.container.as_deref().cloned().map(without_size);
+        if current != planned {
             return Err(self.model.changed_error("the image, the privilege or a mount of the container"));
         }
+
         match obstacles::missing_programs(&recipe).first() {
             Some(Obstacle { what, cure }) => Err(PortError::new(
                 PortErrorKind::NotFound,
@@ -269,65 +312,79 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
     async fn create_account(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
         let recipe = self.planned_recipe(installation, join).await?;
+
         // Plans of older versions also list directories below a store, which kwbase creates itself.
-        let paths = installation.paths.iter().filter(|new| is_derived(&recipe, new));
+        let paths = installation.paths.iter().filter(|new| is_in_recipe(&recipe, new));
         let line = |new: &NewPath| match new.kind {
             PathKind::Directory => format!("root {}", new.path),
             PathKind::DataDirectory => format!("data {}", new.path),
             _ => format!("file {}", new.path),
         };
         let home = installation.home.as_deref().unwrap_or_default();
-        self.on_host(installation, &["account", home], lines(paths.map(line))).await.map(drop)
+        self.run_on_host(installation, &["account", home], lines(paths.map(line))).await.map(drop)
     }
 
-    async fn set_up(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
-        let Recipe { mut texts, max_map_count, service, .. } =
-            self.planned_recipe(installation, join).await?;
+    /// Returns the configuration files to write. Fails unless they are exactly the planned ones.
+    fn planned_texts(
+        &self,
+        installation: &Installation,
+        mut texts: Vec<Text>,
+        max_map_count: Option<u64>,
+    ) -> Result<Vec<Text>, PortError> {
         let planned = installation.paths.iter().filter(|new| new.kind == PathKind::Configuration);
         let planned = BTreeSet::from_iter(planned.map(|new| new.path.as_str()));
+
         texts.retain(|file| !installation.existing.contains(&file.path));
-        if let Some(count) = max_map_count.filter(|_| planned.contains(SYSCTL_FILE)) {
-            texts.insert(
-                0,
-                Text {
-                    path: SYSCTL_FILE.to_owned(),
-                    mode: 0o644,
-                    text: format!("vm.max_map_count = {count}\n"),
-                },
-            );
-        }
-        if let Some(path) =
-            planned.symmetric_difference(&texts.iter().map(|file| file.path.as_str()).collect()).next()
+        if let Some(count) = max_map_count
+            && planned.contains(SYSCTL_FILE)
         {
+            let text = format!("vm.max_map_count = {count}\n");
+            texts.insert(0, Text { path: SYSCTL_FILE.to_owned(), mode: 0o644, text });
+        }
+
+        let derived = BTreeSet::from_iter(texts.iter().map(|file| file.path.as_str()));
+        if let Some(path) = planned.symmetric_difference(&derived).next() {
             return Err(self.model.changed_error(path));
         }
+        Ok(texts)
+    }
+
+    async fn set_up_service(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
+        let Recipe { texts, max_map_count, service, .. } = self.planned_recipe(installation, join).await?;
+        let mut texts = self.planned_texts(installation, texts, max_map_count)?;
+
         let links = installation.paths.iter().filter_map(|new| match &new.kind {
             PathKind::Link { target } => Some(format!("{}\n{target}", new.path)),
             _ => None,
         });
-        self.on_host(installation, &["link"], lines(links)).await?;
+        self.run_on_host(installation, &["link"], lines(links)).await?;
         if let Some(container) = &installation.container {
             let fingerprint = self.model.fingerprint(&container.image).await?;
-            self.on_host(installation, &["tag", &fingerprint, &container.tag], String::new()).await?;
+            self.run_on_host(installation, &["tag", &fingerprint, &container.tag], String::new()).await?;
         }
-        let write = async |file: Text| {
-            let (mode, bytes) = (format!("{:o}", file.mode), file.text.len().to_string());
-            self.on_host(installation, &["write", &file.path, &mode, &bytes], file.text).await
-        };
+
         // The unit is written last, because a host that has one counts as installed.
         let unit = texts.pop();
         for file in texts {
-            write(file).await?;
+            self.write_file(installation, file).await?;
         }
+
         let program = service.program().map_err(|why| PortError::new(PortErrorKind::Config, why))?;
-        self.on_host(installation, &["try", &program], String::new()).await?;
+        self.run_on_host(installation, &["try", &program], String::new()).await?;
+
         if let Some(unit) = unit {
-            write(unit).await?;
+            self.write_file(installation, unit).await?;
         }
-        self.on_host(installation, &["reload"], String::new()).await.map(drop)
+        self.run_on_host(installation, &["reload"], String::new()).await.map(drop)
     }
 
-    async fn on_host(
+    async fn write_file(&self, installation: &Installation, file: Text) -> Result<(), PortError> {
+        let mode = format!("{:o}", file.mode);
+        let bytes = file.text.len().to_string();
+        self.run_on_host(installation, &["write", &file.path, &mode, &bytes], file.text).await.map(drop)
+    }
+
+    async fn run_on_host(
         &self,
         installation: &Installation,
         words: &[&str],

@@ -47,13 +47,23 @@ pub(super) struct Files {
     pub(super) top: Option<String>,
 }
 
-fn mode(octal: &str) -> Option<u32> {
+fn parse_mode(octal: &str) -> Option<u32> {
     u32::from_str_radix(octal, 8).ok()
 }
 
-fn text(head: &str, text: Option<&str>) -> Option<Text> {
-    let (bits, path) = head.split_once(' ')?;
-    Some(Text { path: path.to_owned(), mode: mode(bits)?, text: text?.to_owned() })
+/// Parses a file that is reported as two items: `MODE PATH`, then its text.
+fn parse_file(head: &str, text: Option<&str>) -> Result<Text, &'static str> {
+    let (bits, path) = head.split_once(' ').ok_or(MALFORMED)?;
+    let mode = parse_mode(bits).ok_or(MALFORMED)?;
+    let text = text.ok_or(MALFORMED)?;
+    Ok(Text { path: path.to_owned(), mode, text: text.to_owned() })
+}
+
+/// Parses `MODE BYTES PATH`.
+fn parse_program(item: &str) -> Option<(String, u32, u64)> {
+    let (bits, rest) = item.split_once(' ')?;
+    let (bytes, path) = rest.split_once(' ')?;
+    Some((path.to_owned(), parse_mode(bits)?, bytes.parse().ok()?))
 }
 
 const MALFORMED: &str = "its reply cannot be parsed";
@@ -64,16 +74,13 @@ impl Service {
         let mut items = reply.items().iter().copied();
         while let Some(item) = items.next() {
             match (item.split_at_checked(1), keyed(item)) {
-                (Some(("U", head)), _) => service.units.push(text(head, items.next()).ok_or(MALFORMED)?),
-                (Some(("V", head)), _) => {
-                    service.environments.push(text(head, items.next()).ok_or(MALFORMED)?)
-                }
-                (Some(("C", head)), _) => {
-                    service.compose_file = Some(text(head, items.next()).ok_or(MALFORMED)?)
-                }
+                (Some(("U", head)), _) => service.units.push(parse_file(head, items.next())?),
+                (Some(("V", head)), _) => service.environments.push(parse_file(head, items.next())?),
+                (Some(("C", head)), _) => service.compose_file = Some(parse_file(head, items.next())?),
                 (Some(("W", head)), _) => {
-                    service.container_environment = Some(text(head, items.next()).ok_or(MALFORMED)?)
+                    service.container_environment = Some(parse_file(head, items.next())?)
                 }
+
                 (_, Some(("compose-other", path))) => {
                     return Err(format!(
                         "docker-compose also reads {path}, which KWDB's installer does not write"
@@ -97,17 +104,12 @@ impl Service {
 
 impl Files {
     pub(super) fn parse(reply: &Reply<'_>) -> Result<Self, String> {
-        let (mut files, mut real_top) = (Self::default(), None);
+        let mut files = Self::default();
+        let mut real_top = None;
         let mut items = reply.items().iter().copied();
         while let Some(item) = items.next() {
             match (item.split_at_checked(1), keyed(item)) {
-                (Some(("F", file)), _) => {
-                    let mut fields = file.splitn(3, ' ');
-                    let (bits, bytes) =
-                        (fields.next().and_then(mode), fields.next().and_then(|bytes| bytes.parse().ok()));
-                    let ((bits, bytes), path) = bits.zip(bytes).zip(fields.next()).ok_or(MALFORMED)?;
-                    files.programs.push((path.to_owned(), bits, bytes));
-                }
+                (Some(("F", file)), _) => files.programs.push(parse_program(file).ok_or(MALFORMED)?),
                 (Some(("L", path)), _) => {
                     files.links.push((path.to_owned(), items.next().ok_or(MALFORMED)?.to_owned()))
                 }
@@ -115,7 +117,7 @@ impl Files {
                     files.system_links.push((path.to_owned(), items.next().ok_or(MALFORMED)?.to_owned()))
                 }
                 (Some(("N", path)), _) => files.library_path.push(path.trim().to_owned()),
-                (Some(("T", head)), _) => files.texts.push(text(head, items.next()).ok_or(MALFORMED)?),
+                (Some(("T", head)), _) => files.texts.push(parse_file(head, items.next())?),
                 (Some(("B", path)), _) => return Err(format!("{path} is a device")),
                 (Some(("R", path)), _) => {
                     return Err(format!("{path} cannot be read; set sudo = true for the host"));
@@ -125,6 +127,7 @@ impl Files {
                 _ => {}
             }
         }
+
         // The directory may itself be a link. Its copy is a directory of that name.
         if let Some((top, real_top)) = files.top.as_ref().zip(real_top) {
             for (_, target) in &mut files.links {

@@ -37,15 +37,22 @@ pub(crate) async fn before_start<H: HostTransport + ?Sized>(
 
 /// Returns the input of [`test_access`].
 pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_container: bool) -> String {
-    let line = |path: &str| match path {
-        _ if arguments.stores().any(|store| store == path) => format!("store {path}"),
-        _ if arguments.get("certs-dir").is_some_and(|dir| Path::new(dir) == Path::new(path)) => {
-            format!("certs {path}")
-        }
-        _ => format!("data {path}"),
-    };
-    let directories = data_directories(arguments, in_container).filter(|path| path.starts_with('/'));
-    lines(program.map(|program| format!("program {program}")).into_iter().chain(directories.map(line)))
+    let mut needs = Vec::new();
+    if let Some(program) = program {
+        needs.push(format!("program {program}"));
+    }
+
+    for path in data_directories(arguments, in_container).filter(|path| path.starts_with('/')) {
+        let kind = if arguments.stores().any(|store| store == path) {
+            "store"
+        } else if arguments.get("certs-dir").is_some_and(|dir| Path::new(dir) == Path::new(path)) {
+            "certs"
+        } else {
+            "data"
+        };
+        needs.push(format!("{kind} {path}"));
+    }
+    lines(needs)
 }
 
 /// Tests the rights of the node's user. `when` is `plan` or `start`.
@@ -55,20 +62,23 @@ pub(super) async fn test_access<H: HostTransport + ?Sized>(
     when: &str,
     needs: String,
 ) -> Result<Vec<Obstacle>, PortError> {
-    Ok(from_reply(&Reply::read(&host.run_target_script(account, &["access", when], needs).await?), account))
+    let reply = host.run_target_script(account, &["access", when], needs).await?;
+    Ok(from_reply(&Reply::read(&reply), account))
 }
 
 /// Returns the obstacles in a reply of `target.sh`.
 pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
     // Before a start the caller does not know the group.
     let group = if group.is_empty() { user } else { group };
-    let give = |path: &str| match reply.has("Kno-user") {
-        true => format!(
-            "groupadd -rf {group} && useradd -r -s /sbin/nologin -g {group} {user} && {}",
-            give_to(user, path)
-        ),
-        false => give_to(user, path),
+    let give = |path: &str| {
+        let chown = give_to(user, path);
+        if reply.has("Kno-user") {
+            format!("groupadd -rf {group} && useradd -r -s /sbin/nologin -g {group} {user} && {chown}")
+        } else {
+            chown
+        }
     };
+
     let items = BTreeSet::from_iter(reply.items().iter().filter_map(|item| keyed(item)));
     let found = items.into_iter().filter_map(|(key, value)| {
         let path = quote::quote(value);
@@ -147,16 +157,16 @@ pub(super) fn unmet_settings(file: &Compose, engine: &Reply<'_>) -> Vec<Obstacle
 /// Returns an obstacle unless `free` bytes on `host` hold an image twice, as Docker needs it, and leave 1 GiB.
 pub(super) fn no_room(host: &str, image: u64, free: Option<u64>) -> Option<Obstacle> {
     let needed = image.saturating_mul(2).saturating_add(1 << 30);
+    if free.is_some_and(|free| free >= needed) {
+        return None;
+    }
+
+    let needed = size(needed);
     let has = free.map_or("an unknown amount".to_owned(), size);
-    free.is_none_or(|free| free < needed).then(|| {
-        obstacle(
-            format!(
-                "the copy of the image needs {} in /var/lib of host {host}, which has {has}",
-                size(needed)
-            ),
-            "free that space, or load the image on the new host yourself",
-        )
-    })
+    Some(obstacle(
+        format!("the copy of the image needs {needed} in /var/lib of host {host}, which has {has}"),
+        "free that space, or load the image on the new host yourself",
+    ))
 }
 
 /// Returns the obstacles among the paths that exist. `found` is the reply to `look`, and `equal` has the files that equal ours.
@@ -165,36 +175,42 @@ pub(super) fn conflicts(
     found: &Reply<'_>,
     equal: &[String],
 ) -> Vec<Obstacle> {
-    let (directories, others) = (BTreeSet::from_iter(found.all('D')), BTreeSet::from_iter(found.all('F')));
+    let directories = BTreeSet::from_iter(found.all('D'));
+    let others = BTreeSet::from_iter(found.all('F'));
     let is_directory = |kind: &PathKind| matches!(kind, PathKind::Directory | PathKind::DataDirectory);
-    let differs =
-        |(path, kind): &(&String, &PathKind)| match (is_directory(kind), directories.contains(path.as_str()))
-        {
-            (true, true) => false,
-            (false, true) => !equal.contains(path),
-            (_, false) => others.contains(path.as_str()) && !equal.contains(path),
+
+    let mut different = Vec::new();
+    for (path, kind) in paths {
+        let is_taken = if directories.contains(path.as_str()) {
+            !is_directory(kind)
+        } else {
+            others.contains(path.as_str())
         };
-    let different = Vec::from_iter(paths.iter().filter(differs).map(|(path, _)| path.as_str()));
+        if is_taken && !equal.contains(path) {
+            different.push(path.as_str());
+        }
+    }
+
+    // A directory that others may write in matters only if a file is installed below it.
     let holds_file = |open: &&str| {
         paths.iter().any(|(path, kind)| !is_directory(kind) && Path::new(path).starts_with(open))
     };
     let open = Vec::from_iter(found.all('W').filter(holds_file).filter(|open| !different.contains(open)));
-    let (different, open) = (quote::line(different), quote::line(open));
-    let all = [
-        (
-            &different,
-            obstacle(
-                format!("these paths exist, differ, and are not overwritten: {different}"),
-                "move them away",
-            ),
-        ),
-        (
-            &open,
-            obstacle(
-                "other users than root could change files that root reads or runs",
-                format!("run chown root: {open} && chmod go-w {open}"),
-            ),
-        ),
-    ];
-    all.into_iter().filter(|(paths, _)| !paths.is_empty()).map(|(_, obstacle)| obstacle).collect()
+
+    let mut obstacles = Vec::new();
+    let different = quote::line(different);
+    if !different.is_empty() {
+        obstacles.push(obstacle(
+            format!("these paths exist, differ, and are not overwritten: {different}"),
+            "move them away",
+        ));
+    }
+    let open = quote::line(open);
+    if !open.is_empty() {
+        obstacles.push(obstacle(
+            "other users than root could change files that root reads or runs",
+            format!("run chown root: {open} && chmod go-w {open}"),
+        ));
+    }
+    obstacles
 }

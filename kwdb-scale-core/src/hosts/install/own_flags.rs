@@ -44,40 +44,9 @@ pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) 
             host.name
         ));
     }
-    let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
-    let like_model = |name: &str, port: Option<u16>| {
-        let theirs = Address::new(model.get(name)?);
-        let name = if is_local(&theirs) { with_port(&theirs).0 } else { with_port(&rpc).0 };
-        Some(
-            port.or(theirs.port())
-                .map_or_else(|| Address::new(name.clone()), |port| join_address(&name, port)),
-        )
-    };
-    let one = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
-    let port = rpc.port().unwrap_or(PORT);
-    let listen = host.listen_addr.clone().or_else(|| like_model("listen-addr", Some(port)));
-    let mut flags = vec![
-        ("listen-addr", one(listen.or_else(|| (port != PORT).then(|| join_address("", port))))),
-        ("advertise-addr", one(Some(rpc.clone()))),
-        ("sql-addr", one(host.sql_addr.clone())),
-        ("advertise-sql-addr", one(host.advertise_sql_addr.clone())),
-        ("http-addr", one(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
-        ("brpc-addr", one(host.brpc_addr.clone().or_else(|| like_model("brpc-addr", None)))),
-        ("store", host.stores.iter().map(|store| store.value()).collect()),
-        ("ts-store", host.ts_store.clone()),
-        (
-            "locality",
-            Vec::from_iter(
-                host.locality.as_ref().map(ToString::to_string).filter(|locality| !locality.is_empty()),
-            ),
-        ),
-        ("join", vec![Vec::from_iter(join.iter().map(Address::as_str)).join(",")]),
-    ];
-    flags.extend((!host.attrs.is_empty()).then(|| ("attrs", vec![host.attrs.join(":")])));
-    if let Security::Certs { certs_dir } = &host.security {
-        flags.push(("certs-dir", vec![certs_dir.clone()]));
-    }
-    let mut flags: Flags = flags.into_iter().map(|(name, values)| (name.to_owned(), values)).collect();
+
+    let mut flags = identity_flags(model, host, join)?;
+
     // If an option already has the same value on the model host, keep the model's spelling.
     let options = options(host);
     for (name, _) in &options.flags {
@@ -85,13 +54,64 @@ pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) 
             flags.push((name.clone(), options.all(name).map(str::to_owned).collect()));
         }
     }
-    let is_plain = |text: &String| text.chars().all(|c| c.is_alphanumeric() || PLAIN.contains(c));
-    match flags.iter().find(|(name, values)| !is_plain(name) || !values.iter().all(is_plain)) {
-        Some((name, _)) => Err(format!(
-            "the value of --{name} for host {} would need quotes in a unit; use only letters, digits and {PLAIN}",
-            host.name
-        )),
-        None => Ok(flags),
+
+    for (name, values) in &flags {
+        if needs_quotes(name) || values.iter().any(|value| needs_quotes(value)) {
+            return Err(format!(
+                "the value of --{name} for host {} would need quotes in a unit; \
+                 use only letters, digits and {PLAIN}",
+                host.name
+            ));
+        }
+    }
+    Ok(flags)
+}
+
+fn needs_quotes(text: &str) -> bool {
+    !text.chars().all(|c| c.is_alphanumeric() || PLAIN.contains(c))
+}
+
+/// Returns the flags for the addresses, the directories and the place of a host in the cluster.
+fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {
+    let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
+    let port = rpc.port().unwrap_or(PORT);
+
+    let like_model =
+        |flag, port| model.get(flag).map(|address| adapt_address(&Address::new(address), &rpc, port));
+    let mut listen = host.listen_addr.clone().or_else(|| like_model("listen-addr", Some(port)));
+    if listen.is_none() && port != PORT {
+        listen = Some(join_address("", port));
+    }
+    let locality = host.locality.as_ref().map(ToString::to_string).filter(|locality| !locality.is_empty());
+
+    let one = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
+    let mut flags = vec![
+        ("listen-addr", one(listen)),
+        ("advertise-addr", one(Some(rpc.clone()))),
+        ("sql-addr", one(host.sql_addr.clone())),
+        ("advertise-sql-addr", one(host.advertise_sql_addr.clone())),
+        ("http-addr", one(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
+        ("brpc-addr", one(host.brpc_addr.clone().or_else(|| like_model("brpc-addr", None)))),
+        ("store", host.stores.iter().map(|store| store.value()).collect()),
+        ("ts-store", host.ts_store.clone()),
+        ("locality", Vec::from_iter(locality)),
+        ("join", vec![Vec::from_iter(join.iter().map(Address::as_str)).join(",")]),
+    ];
+    if !host.attrs.is_empty() {
+        flags.push(("attrs", vec![host.attrs.join(":")]));
+    }
+    if let Security::Certs { certs_dir } = &host.security {
+        flags.push(("certs-dir", vec![certs_dir.clone()]));
+    }
+    Ok(flags.into_iter().map(|(name, values)| (name.to_owned(), values)).collect())
+}
+
+/// Moves an address of the model to the machine of `rpc`, and to `port` if one is given.
+fn adapt_address(model: &Address, rpc: &Address, port: Option<u16>) -> Address {
+    let (name, _) = if is_local(model) { with_port(model) } else { with_port(rpc) };
+    match port.or(model.port()) {
+        Some(port) => join_address(&name, port),
+        None => Address::new(name),
     }
 }
 

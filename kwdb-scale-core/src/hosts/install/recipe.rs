@@ -9,7 +9,7 @@ use super::unit::{self, Adapted, Tools};
 use crate::host_facts::{MODE_FILE, NODE_FILE};
 use crate::hosts::command::{HTTP_PORT, KwbaseHost};
 use crate::installation::PathKind;
-use crate::start_command::{Arguments, compose};
+use crate::start_command::{Arguments, compose, file_name};
 use crate::topology::{Address, is_any, join_address, with_port};
 
 const UNITS: &str = "/etc/systemd/system";
@@ -32,11 +32,13 @@ pub(super) struct Recipe {
 
 /// Returns the directories of the machine that a node uses. Those below a store are left out: kwbase creates them, and a new store is empty.
 pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> impl Iterator<Item = &str> {
-    let others = ["certs-dir", "ts-store", "log-dir", "sql-audit-dir", "temp-dir", "external-io-dir"];
-    let others = others
-        .into_iter()
-        .take(if in_container { 1 } else { usize::MAX })
-        .flat_map(|name| arguments.all(name));
+    let flags: &[&str] = if in_container {
+        &["certs-dir"]
+    } else {
+        &["certs-dir", "ts-store", "log-dir", "sql-audit-dir", "temp-dir", "external-io-dir"]
+    };
+    let others = flags.iter().flat_map(|name| arguments.all(name));
+
     let is_own = |path: &&str| {
         !["", "disabled"].contains(path)
             && !arguments.stores().any(|store| Path::new(path).starts_with(store))
@@ -73,38 +75,15 @@ pub(super) fn recipe(
             compose::PROGRAM
         ));
     }
+
     let Adapted { service, max_map_count, missing, command } = unit::adapt(model, host, join, tools)?;
-    if let Some(name) = [&service.user, &service.group].into_iter().find(|name| !is_account(name)) {
+    if let Some(name) = [&service.user, &service.group].into_iter().find(|name| !is_plain_account_name(name))
+    {
         return Err(format!("its unit runs as '{name}', which is not a plain account name"));
     }
-    let mut texts: Vec<Text> = files.texts.iter().map(|file| helper(file, &service, host, join)).collect();
-    let generated = |path: &str, text: String| Text { path: path.to_owned(), mode: 0o644, text };
-    if !files.library_path.is_empty() {
-        texts.push(generated("/etc/ld.so.conf.d/kaiwudb.conf", files.library_path.join("\n") + "\n"));
-    }
-    texts.iter_mut().for_each(|file| file.mode = root_mode(file.mode));
-    // Only systemd and docker-compose read these, as root.
-    let private = |file: &Text, path: String| Text {
-        path,
-        mode: 0o600 | if file.mode & 0o004 == 0 { 0 } else { 0o044 },
-        text: file.text.clone(),
-    };
-    for file in service.environments.iter().chain(&service.container_environment).chain(&service.compose_file)
-    {
-        texts.retain(|other| other.path != file.path);
-        texts.push(private(file, file.path.clone()));
-    }
-    let unit = format!("{UNITS}/{}.service", unit.trim_end_matches(".service"));
-    let (main, drop_ins) = service.units.split_first().ok_or("it has no unit")?;
-    if main.path.contains('@') {
-        return Err(format!("{} is a template", main.path));
-    }
-    texts.extend(
-        drop_ins.iter().map(|file| {
-            private(file, format!("{unit}.d/{}", file.path.rsplit('/').next().unwrap_or_default()))
-        }),
-    );
-    texts.push(private(main, unit));
+
+    let mut texts = helper_files(files, &service, host, join);
+    add_service_files(&mut texts, &service, unit)?;
 
     let programs = files.programs.iter().map(|(path, mode, bytes)| {
         (path.clone(), PathKind::Program { bytes: *bytes, mode: root_mode(*mode) })
@@ -115,44 +94,84 @@ pub(super) fn recipe(
     if !in_container && !paths.contains_key(&host.program) && host.program.contains('/') {
         return Err(format!("it has no {}, which is the program of host {}", host.program, host.name));
     }
+
     add_directories(&mut paths, &service)?;
-    let is_plain = |path: &str| {
-        path.starts_with('/')
-            && !path.contains(char::is_control)
-            && !Path::new(path).components().any(|part| part == Component::ParentDir)
-    };
-    match paths.keys().find(|path| !is_plain(path)) {
-        Some(path) => Err(format!("'{}' is not a plain absolute path", path.escape_debug())),
-        None => Ok(Recipe {
-            paths,
-            texts,
-            max_map_count,
-            service,
-            missing,
-            compose_plugin: tools.get("compose plugin").cloned(),
-            command,
-        }),
+    if let Some(path) = paths.keys().find(|path| !is_plain_absolute_path(path)) {
+        return Err(format!("'{}' is not a plain absolute path", path.escape_debug()));
     }
+
+    let compose_plugin = tools.get("compose plugin").cloned();
+    Ok(Recipe { paths, texts, max_map_count, service, missing, compose_plugin, command })
 }
 
-fn is_account(name: &str) -> bool {
+/// Returns the helper scripts, the installer's records and the library path of the new host.
+fn helper_files(files: &Files, service: &Service, host: &KwbaseHost, join: &[Address]) -> Vec<Text> {
+    let mut texts =
+        Vec::from_iter(files.texts.iter().map(|file| adapt_helper_file(file, service, host, join)));
+    if !files.library_path.is_empty() {
+        let text = files.library_path.join("\n") + "\n";
+        texts.push(Text { path: "/etc/ld.so.conf.d/kaiwudb.conf".to_owned(), mode: 0o644, text });
+    }
+
+    for file in &mut texts {
+        file.mode = root_mode(file.mode);
+    }
+    texts
+}
+
+/// Adds the environment files, the compose file, the drop-ins, and last the unit.
+fn add_service_files(texts: &mut Vec<Text>, service: &Service, unit: &str) -> Result<(), String> {
+    for file in service.environments.iter().chain(&service.container_environment).chain(&service.compose_file)
+    {
+        texts.retain(|other| other.path != file.path);
+        texts.push(copy_for_root(file, file.path.clone()));
+    }
+
+    let (main, drop_ins) = service.units.split_first().ok_or("it has no unit")?;
+    if main.path.contains('@') {
+        return Err(format!("{} is a template", main.path));
+    }
+
+    let unit = format!("{UNITS}/{}.service", unit.trim_end_matches(".service"));
+    for file in drop_ins {
+        texts.push(copy_for_root(file, format!("{unit}.d/{}", file_name(&file.path))));
+    }
+    texts.push(copy_for_root(main, unit));
+    Ok(())
+}
+
+/// Copies a file that only systemd or docker-compose reads, as root. It is private unless the original is public.
+fn copy_for_root(file: &Text, path: String) -> Text {
+    let is_public = file.mode & 0o004 != 0;
+    let mode = if is_public { 0o644 } else { 0o600 };
+    Text { path, mode, text: file.text.clone() }
+}
+
+fn is_plain_absolute_path(path: &str) -> bool {
+    path.starts_with('/')
+        && !path.contains(char::is_control)
+        && !Path::new(path).components().any(|part| part == Component::ParentDir)
+}
+
+fn is_plain_account_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
 }
 
-fn has_below(paths: &BTreeMap<String, PathKind>, directory: &str) -> bool {
+fn has_path_below(paths: &BTreeMap<String, PathKind>, directory: &str) -> bool {
     paths.keys().any(|path| Path::new(path).starts_with(directory))
 }
 
 /// Adds the links to files that are copied.
 fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<(), String> {
     for (path, target) in &files.links {
-        if has_below(paths, target) {
+        if has_path_below(paths, target) {
             paths.insert(path.clone(), PathKind::Link { target: target.clone() });
         } else if !files.top.as_ref().is_some_and(|top| Path::new(target).starts_with(top)) {
             return Err(format!("the link {path} leads to {target}, outside of the files that are copied"));
         }
     }
+
     for (path, target) in &files.system_links {
         if paths.contains_key(target) {
             paths.entry(path.clone()).or_insert_with(|| PathKind::Link { target: target.clone() });
@@ -164,14 +183,18 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
 fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) -> Result<(), String> {
     let arguments = service.arguments_on_machine();
     let directories = || data_directories(&arguments, service.compose_file.is_some());
+
     // Refuse this layout, because the node's user owns its data directories and could replace a file that
     // root will run.
-    if let Some(directory) = directories().find(|directory| has_below(paths, directory)) {
+    if let Some(directory) = directories().find(|directory| has_path_below(paths, directory)) {
         return Err(format!("the node writes in {directory}, which also holds programs or configuration"));
     }
+
     let home =
-        Some(service.home.as_str()).filter(|home| home.starts_with("/home/") && !has_below(paths, home));
+        Some(service.home.as_str()).filter(|home| home.starts_with("/home/") && !has_path_below(paths, home));
     paths.extend(directories().chain(home).map(|path| (path.to_owned(), PathKind::DataDirectory)));
+
+    // The `*` makes the working directory itself count as a parent.
     let working = service.working_directory().map(|path| format!("{}/*", path.trim_end_matches('/')));
     let outputs = service.output_files();
     let parents =
@@ -185,46 +208,61 @@ fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) ->
 }
 
 /// Adapts a helper script, or a record of the installer (`create_info_files` in kaiwudb_install.sh).
-fn helper(file: &Text, service: &Service, host: &KwbaseHost, join: &[Address]) -> Text {
+fn adapt_helper_file(file: &Text, service: &Service, host: &KwbaseHost, join: &[Address]) -> Text {
     // The records describe the machine. A script runs kwbase where the node runs.
-    let (arguments, on_machine) = (service.arguments(), service.arguments_on_machine());
-    let (name, port) = host.rpc_address().as_ref().map(with_port).unwrap_or_default();
-    let with_lines = |new: &[(usize, String)]| {
-        let line = |(index, old): (usize, &str)| {
-            format!("{}\n", new.iter().find(|(at, _)| *at == index).map_or(old, |(_, new)| new))
-        };
-        file.text.lines().enumerate().map(line).collect()
-    };
     let text = match file.path.as_str() {
-        MODE_FILE => with_lines(&[
-            (3, on_machine.stores().next().unwrap_or_default().to_owned()),
-            (4, port.to_string()),
-            (
-                5,
-                on_machine
-                    .get("http-addr")
-                    .and_then(|at| Address::new(at).port())
-                    .unwrap_or(HTTP_PORT)
-                    .to_string(),
-            ),
-            (file.text.lines().count().saturating_sub(1), name),
-        ]),
-        NODE_FILE => with_lines(&[(0, Vec::from_iter(join.iter().map(Address::host)).join(" "))]),
-        _ => {
-            let listens = arguments.get("sql-addr").map(Address::new).filter(|at| !at.host().is_empty());
-            let listens = listens.or_else(|| arguments.get("listen-addr").map(Address::new));
-            let sql =
-                host.sql_address().map(|sql| match listens.as_ref().is_none_or(|at| is_any(at.host())) {
-                    true => join_address(
-                        "127.0.0.1",
-                        listens.and_then(|at| at.port()).unwrap_or(with_port(&sql).1),
-                    ),
-                    false => sql,
-                });
-            let mut own = vec![("host".to_owned(), Vec::from_iter(sql.map(|sql| sql.to_string())))];
-            own.extend(arguments.get("certs-dir").map(|dir| ("certs-dir".to_owned(), vec![dir.to_owned()])));
-            file.text.split_inclusive('\n').map(|line| flags::replace(line, &own, &[])).collect()
+        MODE_FILE => adapt_mode_record(&file.text, &service.arguments_on_machine(), host),
+        NODE_FILE => {
+            let members = Vec::from_iter(join.iter().map(Address::host)).join(" ");
+            replace_lines(&file.text, &[(0, members)])
         }
+        _ => adapt_script(&file.text, &service.arguments(), host),
     };
     Text { text, ..file.clone() }
+}
+
+/// Puts the host's store, ports and name into the text of [`MODE_FILE`].
+fn adapt_mode_record(text: &str, on_machine: &Arguments, host: &KwbaseHost) -> String {
+    let (name, port) = host.rpc_address().as_ref().map(with_port).unwrap_or_default();
+    let store = on_machine.stores().next().unwrap_or_default().to_owned();
+    let http_port = on_machine.get("http-addr").and_then(|at| Address::new(at).port()).unwrap_or(HTTP_PORT);
+
+    let last = text.lines().count().saturating_sub(1);
+    replace_lines(text, &[(3, store), (4, port.to_string()), (5, http_port.to_string()), (last, name)])
+}
+
+/// Replaces lines by their index, from 0.
+fn replace_lines(text: &str, replacements: &[(usize, String)]) -> String {
+    let mut edited = String::new();
+    for (index, old) in text.lines().enumerate() {
+        let replacement = replacements.iter().find(|(at, _)| *at == index);
+        edited.push_str(replacement.map_or(old, |(_, new)| new));
+        edited.push('\n');
+    }
+    edited
+}
+
+/// Points the `--host` and `--certs-dir` of each command in a script at the new node.
+fn adapt_script(text: &str, arguments: &Arguments, host: &KwbaseHost) -> String {
+    let sql = local_sql_address(arguments, host).map(|sql| sql.to_string());
+    let mut own = vec![("host".to_owned(), Vec::from_iter(sql))];
+    if let Some(directory) = arguments.get("certs-dir") {
+        own.push(("certs-dir".to_owned(), vec![directory.to_owned()]));
+    }
+
+    // Line by line, because `replace` keeps only the first use of a flag.
+    text.split_inclusive('\n').map(|line| flags::replace(line, &own, &[])).collect()
+}
+
+/// Returns the address at which a client beside the node reaches it: loopback, unless it listens on one host only.
+fn local_sql_address(arguments: &Arguments, host: &KwbaseHost) -> Option<Address> {
+    let sql = host.sql_address()?;
+    let listener = arguments.get("sql-addr").map(Address::new).filter(|at| !at.host().is_empty());
+    let listener = listener.or_else(|| arguments.get("listen-addr").map(Address::new));
+    if listener.as_ref().is_some_and(|at| !is_any(at.host())) {
+        return Some(sql);
+    }
+
+    let port = listener.and_then(|at| at.port()).unwrap_or(with_port(&sql).1);
+    Some(join_address("127.0.0.1", port))
 }

@@ -38,8 +38,10 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
 
     /// Runs `model.sh`, and returns its reply.
     pub(super) async fn run_model_script(&self, words: &[&str]) -> Result<String, PortError> {
-        self.script(Command::new(sh(MODEL).into_iter().chain(words.iter().map(|word| (*word).to_owned()))))
-            .await
+        self.run_script(Command::new(
+            sh(MODEL).into_iter().chain(words.iter().map(|word| (*word).to_owned())),
+        ))
+        .await
     }
 
     /// Returns what identifies an image of the model in any engine, which its id does not.
@@ -57,22 +59,23 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         words: &[&str],
         input: String,
     ) -> Result<String, PortError> {
+        // The script takes its verb first, then the unit and the account, then the arguments of the verb.
         let fixed = [self.unit(), user, group];
         let words = words.iter().take(1).chain(&fixed).chain(words.iter().skip(1));
+
         let mut command = Command::new(sh(TARGET).into_iter().chain(words.map(|word| (*word).to_owned())));
-        (command.stdin, command.env) = (Some(input.into_bytes()), self.host.env.clone());
-        self.script(command).await
+        command.stdin = Some(input.into_bytes());
+        command.env = self.host.env.clone();
+        self.run_script(command).await
     }
 
-    async fn script(&self, command: Command) -> Result<String, PortError> {
+    async fn run_script(&self, command: Command) -> Result<String, PortError> {
         let stdout = self.run(Command { output_cap: 8 << 20, ..command }).await?;
-        match Reply::read(&stdout).is_complete() {
-            true => Ok(stdout),
-            false => Err(PortError::new(
-                PortErrorKind::Malformed,
-                format!("the reply of host {} is incomplete", self.host.name),
-            )),
+        if !Reply::read(&stdout).is_complete() {
+            let text = format!("the reply of host {} is incomplete", self.host.name);
+            return Err(PortError::new(PortErrorKind::Malformed, text));
         }
+        Ok(stdout)
     }
 
     /// Returns the standard output. An error never quotes that, because it may hold an environment file.
@@ -81,6 +84,7 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         if output.end.success() {
             return Ok(output.stdout);
         }
+
         let why = output::last_lines(&output.stderr, 3).replace('\n', "; ");
         let why = if why.is_empty() { output.end.to_string() } else { why };
         Err(PortError::new(PortErrorKind::CommandFailed, format!("host {}: {why}", self.host.name)))

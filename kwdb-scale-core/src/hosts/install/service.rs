@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::flags::is_comment;
-use super::model::{Service, Text};
+use super::model::Service;
 use crate::hosts::command::PROGRAM;
 use crate::start_command::compose::{self, Compose, ComposeCommand};
 use crate::start_command::{Arguments, Environment, split};
@@ -16,11 +16,12 @@ pub(super) struct Line {
 
 impl Line {
     pub(super) fn parse_all(text: &str) -> Vec<Self> {
-        let (mut lines, mut continues) = (Vec::<Self>::new(), false);
+        let mut lines = Vec::<Self>::new();
+        let mut continues = false;
         for (index, text) in text.split_inclusive('\n').enumerate() {
-            match lines.last_mut().filter(|_| continues) {
-                Some(line) => line.text.push_str(text),
-                None => lines.push(Self { number: index + 1, text: text.to_owned() }),
+            match lines.last_mut() {
+                Some(line) if continues => line.text.push_str(text),
+                _ => lines.push(Self { number: index + 1, text: text.to_owned() }),
             }
             if !is_comment(text) {
                 continues = text.trim_end().ends_with('\\');
@@ -30,7 +31,10 @@ impl Line {
     }
 
     pub(super) fn directive(&self) -> Option<(&str, &str)> {
-        let (key, value) = self.text.split_once('=').filter(|_| !is_comment(&self.text))?;
+        if is_comment(&self.text) {
+            return None;
+        }
+        let (key, value) = self.text.split_once('=')?;
         Some((key.trim(), value.trim()))
     }
 
@@ -41,13 +45,16 @@ impl Line {
 
 impl Service {
     /// Returns every value of a directive in order, with its file and line.
-    fn values(&self, key: &str) -> Vec<(String, String)> {
-        let of = |unit: &Text| {
-            let found =
-                |line: Line| Some((line.value(key)?.to_owned(), format!("{}:{}", unit.path, line.number)));
-            Vec::from_iter(Line::parse_all(&unit.text).into_iter().filter_map(found))
-        };
-        self.units.iter().flat_map(of).collect()
+    fn directive_values(&self, key: &str) -> Vec<(String, String)> {
+        let mut values = Vec::new();
+        for unit in &self.units {
+            for line in Line::parse_all(&unit.text) {
+                if let Some(value) = line.value(key) {
+                    values.push((value.to_owned(), format!("{}:{}", unit.path, line.number)));
+                }
+            }
+        }
+        values
     }
 
     /// Returns the compose file, if the unit runs one.
@@ -58,10 +65,13 @@ impl Service {
     /// Returns the words of the start command, with its variables expanded. In a container, its paths are the container's.
     pub(super) fn command(&self) -> Vec<String> {
         let mut environment = Environment::default();
-        self.values("Environment")
-            .iter()
-            .for_each(|(value, _)| environment.assign(split(&value.replace("%%", "%"))));
-        self.environments.iter().for_each(|file| environment.read_file(&file.text));
+        for (value, _) in self.directive_values("Environment") {
+            environment.assign(split(&value.replace("%%", "%")));
+        }
+        for file in &self.environments {
+            environment.read_file(&file.text);
+        }
+
         match self.compose() {
             Some(file) => {
                 file.command(&environment, self.container_environment.as_ref().map(|file| file.text.as_str()))
@@ -74,7 +84,10 @@ impl Service {
     pub(super) fn written_command(&self) -> Vec<String> {
         match self.compose() {
             Some(file) => file.written_command(),
-            None => split(&self.values("ExecStart").pop().unwrap_or_default().0.replace("%%", "%")),
+            None => {
+                let (start, _) = self.directive_values("ExecStart").pop().unwrap_or_default();
+                split(&start.replace("%%", "%"))
+            }
         }
     }
 
@@ -92,26 +105,23 @@ impl Service {
 
     /// Returns the resource limits of the unit and of its container, each as `NAME=VALUE`.
     pub(super) fn limits(&self) -> Vec<String> {
-        let is_limit = |key: &str| {
-            ["Limit", "CPU", "AllowedCPUs", "Memory", "Tasks", "IO"]
-                .iter()
-                .any(|start| key.starts_with(start))
-        };
         let mut limits = BTreeMap::new();
         for line in self.units.iter().flat_map(|unit| Line::parse_all(&unit.text)) {
-            limits.extend(
-                line.directive()
-                    .filter(|(key, _)| is_limit(key))
-                    .map(|(key, value)| (key.to_owned(), value.to_owned())),
-            );
+            if let Some((key, value)) = line.directive()
+                && is_resource_limit(key)
+            {
+                limits.insert(key.to_owned(), value.to_owned());
+            }
         }
+
         if let Some(file) = self.compose() {
-            limits.extend(
-                compose::LIMITS
-                    .into_iter()
-                    .filter_map(|key| Some((key.to_owned(), file.get(key)?.to_owned()))),
-            );
+            for key in compose::LIMITS {
+                if let Some(value) = file.get(key) {
+                    limits.insert(key.to_owned(), value.to_owned());
+                }
+            }
         }
+
         limits
             .iter()
             .filter(|(_, value)| !value.is_empty())
@@ -120,13 +130,15 @@ impl Service {
     }
 
     pub(super) fn working_directory(&self) -> Option<String> {
-        let (path, _) = self.values("WorkingDirectory").pop()?;
+        let (path, _) = self.directive_values("WorkingDirectory").pop()?;
         Some(path.trim_start_matches('-').to_owned()).filter(|path| path.starts_with('/'))
     }
 
     /// Returns the files to which systemd writes the node's output. It does not create their directories.
     pub(super) fn output_files(&self) -> Vec<String> {
-        let values = ["StandardOutput", "StandardError"].into_iter().filter_map(|key| self.values(key).pop());
+        let values = ["StandardOutput", "StandardError"]
+            .into_iter()
+            .filter_map(|key| self.directive_values(key).pop());
         values
             .filter_map(|(value, _)| {
                 Some(value.split_once(':')?.1.to_owned()).filter(|path| path.starts_with('/'))
@@ -136,13 +148,13 @@ impl Service {
 
     /// Returns the path of kwbase. Fails unless the unit runs it directly, or runs the installer's compose file.
     pub(super) fn program(&self) -> Result<String, String> {
-        let (start, place) = self.values("ExecStart").pop().ok_or("its unit has no ExecStart")?;
-        if let Some(file) = self
-            .compose()
-            .filter(|_| ComposeCommand::starts_node(&start, self.working_directory().as_deref()))
+        let (start, place) = self.directive_values("ExecStart").pop().ok_or("its unit has no ExecStart")?;
+        if let Some(file) = self.compose()
+            && ComposeCommand::starts_node(&start, self.working_directory().as_deref())
         {
             return file.check_may_be_copied().map(|()| compose::PROGRAM.to_owned());
         }
+
         let words = split(&start);
         let program = words.first().map(|word| word.trim_start_matches('-')).unwrap_or_default();
         if program.starts_with('/') && Arguments::parse(&[program]).runs(PROGRAM) {
@@ -163,4 +175,8 @@ impl Service {
         });
         place.unwrap_or_else(|| "its start command".to_owned())
     }
+}
+
+fn is_resource_limit(directive: &str) -> bool {
+    ["Limit", "CPU", "AllowedCPUs", "Memory", "Tasks", "IO"].iter().any(|start| directive.starts_with(start))
 }

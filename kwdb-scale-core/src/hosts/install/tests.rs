@@ -223,7 +223,8 @@ fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
 #[test]
 fn the_hosts_options_are_applied_and_shown_without_secrets() {
     let mut host = host();
-    (host.cache, host.max_sql_memory) = (Some("25%".into()), Some("1GiB".into()));
+    host.cache = Some("25%".into());
+    host.max_sql_memory = Some("1GiB".into());
     host.extra_flags =
         ["--log-dir=/logs", "--temp-dir=/var/lib/kaiwudb/tmp", "--no-color"].map(String::from).into();
     let environment = "KAIWUDB_START_ARG=\"--cache=1GiB --vmodule=hidden\"\n";
@@ -271,7 +272,8 @@ fn copy_container(compose_file: &str, change: impl FnOnce(&mut KwbaseHost)) -> R
         ..Service::default()
     };
     let mut host = host();
-    (host.program, host.owner) = (compose::PROGRAM.to_owned(), Owner::Systemd { unit: "kaiwudb".into() });
+    host.program = compose::PROGRAM.to_owned();
+    host.owner = Owner::Systemd { unit: "kaiwudb".into() };
     change(&mut host);
     let script = text(
         "/etc/kaiwudb/script/kw-sql.sh",
@@ -285,7 +287,8 @@ fn a_container_gets_the_hosts_directories_and_ports() {
     let model = compose::tests::INSTALLERS;
     let recipe = copy_container(model, |host| {
         host.advertise_addr = Some("10.0.0.4:26300".into());
-        (host.brpc_addr, host.ts_store) = (Some(":27300".into()), vec!["/var/lib/kaiwudb/ts".into()]);
+        host.brpc_addr = Some(":27300".into());
+        host.ts_store = vec!["/var/lib/kaiwudb/ts".into()];
     })
     .unwrap();
     let expected = model
@@ -471,7 +474,8 @@ async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
 
 /// Performs actions with a mock of both hosts. Also returns the commands that would change the new one.
 async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Result<(), PortError>, String) {
-    let (mut transport, changes) = (MockHostTransport::new(), Arc::new(Mutex::new(Vec::new())));
+    let mut transport = MockHostTransport::new();
+    let changes = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&changes);
     transport.expect_run().returning(move |_, command| {
         let items = match command.argv[4].as_str() {
@@ -482,7 +486,8 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
             "tools" => "Tsysctl=/sbin/sysctl\0".to_owned(),
             verb => {
                 let path = command.argv.get(8).map_or(String::new(), |path| format!(" {path}"));
-                let input = command.stdin.as_deref().filter(|_| verb == "account").unwrap_or_default();
+                let input =
+                    if verb == "account" { command.stdin.as_deref().unwrap_or_default() } else { &[] };
                 log.lock().unwrap().push(format!("{verb}{path}{}", String::from_utf8_lossy(input)));
                 String::new()
             }
@@ -499,7 +504,8 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
     let kwbase = Kwbase::new(Arc::new(transport), [host(), model]).unwrap();
     let mut result = Ok(());
     for &action in actions {
-        let (installation, join) = (installation.clone(), vec!["10.0.0.1:26257".into()]);
+        let installation = installation.clone();
+        let join = vec!["10.0.0.1:26257".into()];
         let job =
             InstallHost { host: host().name, installation, action, join, deadline: Duration::from_secs(1) };
         result = result.and(NodeLifecycle::install(&kwbase, &job).await.map(drop));

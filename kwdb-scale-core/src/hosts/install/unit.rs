@@ -59,17 +59,22 @@ pub(super) fn adapt(
     if arguments.has_variables {
         return Err("its start command has a variable that cannot be expanded".to_owned());
     }
-    let (mut service, mut own) = (model.clone(), own_flags(&model.arguments_on_machine(), host, join)?);
+
+    let mut service = model.clone();
+    let mut own = own_flags(&model.arguments_on_machine(), host, join)?;
     if let Some(file) = &mut service.compose_file {
         own = container::adapt(&mut file.text, &arguments, own)?;
     }
+
     let rename = |text: &str| match (arguments.address(), host.rpc_address()) {
         (Some(old), Some(new)) if !is_local(&old) => flags::replace_host(text, old.host(), new.host()),
         _ => text.to_owned(),
     };
     set_flags(&mut service, &own, &rename)?;
-    verify(model, &service, &own, &rename)?;
-    if let (Ok(ours), Ok(theirs)) = (SharedFlags::of(&service.arguments()), SharedFlags::of(&arguments))
+    verify_flags(model, &service, &own, &rename)?;
+
+    if let Ok(ours) = SharedFlags::of(&service.arguments())
+        && let Ok(theirs) = SharedFlags::of(&arguments)
         && (ours.max_offset != theirs.max_offset || ours.has_other_name(&theirs))
     {
         return Err(format!(
@@ -77,7 +82,8 @@ pub(super) fn adapt(
             host.name
         ));
     }
-    let command = display(&service, &own, &options(host));
+
+    let command = redacted_command(&service, &own, &options(host));
     let mut adapted = Adapted { service, max_map_count: None, missing: BTreeSet::new(), command };
     adapted.adapt_directives(tools)?;
     Ok(adapted)
@@ -91,6 +97,7 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
         .iter()
         .map(|(name, values)| (name.clone(), values.iter().map(|value| value.replace('%', "%%")).collect()))
         .collect();
+
     for file in service.environments.iter_mut().chain(&mut service.container_environment) {
         file.text = flags::replace(&rename(&file.text), own, &[]);
     }
@@ -102,38 +109,43 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
         };
         unit.text = Line::parse_all(&rename(&unit.text)).into_iter().map(edit).collect();
     }
-    edit_compose(service, |start| flags::replace(&rename(start), own, SHORT))?;
+    edit_compose_command(service, |start| flags::replace(&rename(start), own, SHORT))?;
+
     let present = service.arguments();
     let missing = |all: &Flags| -> String {
         let missing = all.iter().filter(|(name, values)| !values.is_empty() && present.get(name).is_none());
         missing.map(|(name, values)| format!(" {}", flags::spell(name, values))).collect()
     };
     match service.compose_file {
-        Some(_) => edit_compose(service, |start| format!("{start}{}", missing(own)))?,
-        None => edit_start(service, |start| start.insert_str(start.trim_end().len(), &missing(&escaped))),
+        Some(_) => edit_compose_command(service, |start| format!("{start}{}", missing(own)))?,
+        None => {
+            edit_exec_start(service, |start| start.insert_str(start.trim_end().len(), &missing(&escaped)))
+        }
     }
     Ok(())
 }
 
 /// Fails unless the command of `copy` is the model's, with the flags of `own`.
-fn verify(
+fn verify_flags(
     model: &Service,
     copy: &Service,
     own: &Flags,
     rename: &dyn Fn(&str) -> String,
 ) -> Result<(), String> {
     let result = copy.arguments();
-    let others = |arguments: &Arguments| {
+    let other_flags = |arguments: &Arguments| {
         let others = arguments.flags.iter().filter(|(name, _)| own.iter().all(|(own, _)| own != name));
         Vec::from_iter(others.map(|(name, value)| (name.clone(), rename(value))))
     };
+
     let wrong = own.iter().find(|(name, values)| result.all(name).ne(values)).map(|(name, _)| name.as_str());
     if wrong.is_none()
-        && others(&result) == others(&model.arguments())
+        && other_flags(&result) == other_flags(&model.arguments())
         && !copy.command().contains(&String::new())
     {
         return Ok(());
     }
+
     let flag = format!("--{}", wrong.unwrap_or("store"));
     Err(format!(
         "{} spells a flag in a way that cannot be adapted; write it as {flag}=VALUE, without quotes",
@@ -142,85 +154,113 @@ fn verify(
 }
 
 /// Returns the start command without `--join`. A value is shown only if the configuration or the command line itself has it.
-fn display(service: &Service, own: &Flags, options: &Arguments) -> String {
-    let (command, written) = (service.command(), Arguments::parse(&service.written_command()));
+fn redacted_command(service: &Service, own: &Flags, options: &Arguments) -> String {
+    let command = service.command();
+    let written = Arguments::parse(&service.written_command());
     let arguments = Arguments::parse(&command);
-    let flags = arguments.flags.iter().filter(|(name, _)| name != "join").map(|(name, value)| {
+
+    let mut words = Vec::new();
+    words.extend(command.first().map(|program| program.trim_start_matches('-').to_owned()));
+    words.extend(arguments.mode.as_ref().map(ToString::to_string));
+
+    for (name, value) in arguments.flags.iter().filter(|(name, _)| name != "join") {
+        let is_switch = value == "true";
         let is_configured = own.iter().any(|(own, _)| own == name) || options.get(name).is_some();
-        let is_secret = ["password", "secret", "token", "key"].iter().any(|word| name.contains(word))
-            || value.contains("://");
-        match value == "true"
-            || !is_secret && (is_configured || written.all(name).any(|written| written == value))
-        {
-            true => quote::quote(&flags::spell(name, std::slice::from_ref(value))),
-            false => format!("--{name}=[redacted]"),
+        let is_written = || written.all(name).any(|written| written == value);
+        if is_switch || (!may_be_secret(name, value) && (is_configured || is_written())) {
+            words.push(quote::quote(&flags::spell(name, std::slice::from_ref(value))));
+        } else {
+            words.push(format!("--{name}=[redacted]"));
         }
-    });
-    let program = command.first().map(|program| program.trim_start_matches('-').to_owned());
-    let mode = arguments.mode.as_ref().map(ToString::to_string);
-    Vec::from_iter(program.into_iter().chain(mode).chain(flags)).join(" ")
+    }
+    words.join(" ")
+}
+
+fn may_be_secret(flag: &str, value: &str) -> bool {
+    ["password", "secret", "token", "key"].iter().any(|word| flag.contains(word)) || value.contains("://")
 }
 
 impl Adapted {
     /// Gives the commands of the unit the new host's programs, and refuses the directives that are not known to be safe.
     fn adapt_directives(&mut self, tools: &Tools) -> Result<(), String> {
         let Self { service, max_map_count, missing, .. } = self;
-        let mut tool = |name: &'static str| {
-            missing.extend((!tools.contains_key(name)).then_some(name));
+        let mut require_tool = |name: &'static str| {
+            if !tools.contains_key(name) {
+                missing.insert(name);
+            }
             tools.get(name).cloned().unwrap_or_default()
         };
         let runs_compose = service.compose_file.is_some();
         if runs_compose {
-            tool("docker");
+            require_tool("docker");
         }
+
         // In systemd, `-` ignores a failure, because a host that is itself a container may not change this
         // setting. `+` runs the command as root, because the node's user has no sudo.
         let prefix = if service.user == "root" { "-" } else { "-+" };
-        let sysctl =
+        let sysctl_line =
             |path: String, count: u64| format!("ExecStartPre={prefix}{path} -w vm.max_map_count={count}\n");
         for unit in &mut service.units {
             let mut text = String::new();
             for line in Line::parse_all(&unit.text) {
                 let place = format!("{}:{}", unit.path, line.number);
                 let (key, value) = line.directive().unwrap_or_default();
-                let is_command = key.starts_with("Exec") && !value.is_empty();
-                if let Some(count) = map_count(value).filter(|_| key == "ExecStartPre") {
-                    *max_map_count = Some(count);
-                    text += &sysctl(tool("sysctl"), count);
-                } else if let Some(command) =
-                    ComposeCommand::parse(value).filter(|_| is_command && runs_compose)
+
+                if key == "ExecStartPre"
+                    && let Some(count) = parse_max_map_count(value)
                 {
-                    let name = if file_name(command.program) == "docker" {
-                        "docker compose"
-                    } else {
-                        "docker-compose"
-                    };
-                    text += &line.text.replacen(command.program, &tool(name), 1);
-                } else if is_command && key != "ExecStart" && !is_kill(value) {
-                    return Err(format!("{place} has a command that is not known to be safe: {key}={value}"));
-                } else if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) {
-                    return Err(format!("{place} has {key}, which is not copied to another host"));
+                    *max_map_count = Some(count);
+                    text += &sysctl_line(require_tool("sysctl"), count);
+                } else if is_command(key, value)
+                    && runs_compose
+                    && let Some(command) = ComposeCommand::parse(value)
+                {
+                    let program = require_tool(compose_tool_name(command.program));
+                    text += &line.text.replacen(command.program, &program, 1);
                 } else {
+                    check_directive_is_safe(key, value, &place)?;
                     text += &line.text;
                 }
             }
             unit.text = text;
         }
+
         // If the model's unit does not set `vm.max_map_count`, the model gets it from elsewhere, such as
         // /etc/sysctl.d.
-        if let (None, Some(count)) =
-            (*max_map_count, service.max_map_count.filter(|count| *count > DEFAULT_MAP_COUNT))
+        if max_map_count.is_none()
+            && let Some(count) = service.max_map_count
+            && count > DEFAULT_MAP_COUNT
         {
             *max_map_count = Some(count);
-            let line = sysctl(tool("sysctl"), count);
-            edit_start(service, |start| start.insert_str(0, &line));
+            let line = sysctl_line(require_tool("sysctl"), count);
+            edit_exec_start(service, |start| start.insert_str(0, &line));
         }
         Ok(())
     }
 }
 
+fn is_command(key: &str, value: &str) -> bool {
+    key.starts_with("Exec") && !value.is_empty()
+}
+
+/// Returns the name under which [`Tools`] has the program of a [`ComposeCommand`].
+fn compose_tool_name(program: &str) -> &'static str {
+    if file_name(program) == "docker" { "docker compose" } else { "docker-compose" }
+}
+
+/// Fails unless the directive at `place` may be copied as it is.
+fn check_directive_is_safe(key: &str, value: &str, place: &str) -> Result<(), String> {
+    if is_command(key, value) && key != "ExecStart" && !is_kill(value) {
+        return Err(format!("{place} has a command that is not known to be safe: {key}={value}"));
+    }
+    if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) {
+        return Err(format!("{place} has {key}, which is not copied to another host"));
+    }
+    Ok(())
+}
+
 /// Edits the text of the `ExecStart` that is in effect.
-fn edit_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
+fn edit_exec_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
     for unit in service.units.iter_mut().rev() {
         let mut lines = Line::parse_all(&unit.text);
         if let Some(start) = lines.iter_mut().rfind(|line| line.value("ExecStart").is_some()) {
@@ -232,7 +272,7 @@ fn edit_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
 }
 
 /// Replaces the start command in the compose file, if there is one.
-fn edit_compose(service: &mut Service, edit: impl Fn(&str) -> String) -> Result<(), String> {
+fn edit_compose_command(service: &mut Service, edit: impl Fn(&str) -> String) -> Result<(), String> {
     if let Some(file) = &mut service.compose_file {
         file.text = Compose::parse(&file.text).edit_command(edit)?;
     }
@@ -243,18 +283,21 @@ fn edit_compose(service: &mut Service, edit: impl Fn(&str) -> String) -> Result<
 fn program_and_arguments(command: &str) -> Vec<&str> {
     let mut words: Vec<&str> = command.split_whitespace().collect();
     if let Some(program) = words.first_mut() {
-        *program = program.rsplit('/').next().unwrap_or_default();
+        *program = file_name(program);
     }
     words
 }
 
 /// Returns the value of `[sudo] sysctl -w vm.max_map_count=N`. On Debian the installer leaves `sysctl` out.
-fn map_count(command: &str) -> Option<u64> {
+fn parse_max_map_count(command: &str) -> Option<u64> {
     let words = program_and_arguments(command);
     let (last, before) = words.split_last()?;
-    let is_known =
-        |word: &&str| ["sudo", "-n", "-w", "-q"].contains(word) || word.rsplit('/').next() == Some("sysctl");
-    last.strip_prefix("vm.max_map_count=")?.parse().ok().filter(|_| before.iter().all(is_known))
+    let is_known = |word: &&str| ["sudo", "-n", "-w", "-q"].contains(word) || file_name(word) == "sysctl";
+    if !before.iter().all(is_known) {
+        return None;
+    }
+
+    last.strip_prefix("vm.max_map_count=")?.parse().ok()
 }
 
 /// Returns `true` for a signal to the node. The prefixes `+` and `!` would send it as root.
