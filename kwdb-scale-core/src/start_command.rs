@@ -50,8 +50,11 @@ impl StartCommand {
         args: impl IntoIterator<Item = S>,
         env: impl IntoIterator<Item = S>,
     ) -> Self {
-        let words = |words: &mut dyn Iterator<Item = S>| words.map(Into::into).collect();
-        Self { node_id, args: words(&mut args.into_iter()), env: words(&mut env.into_iter()) }
+        Self {
+            node_id,
+            args: args.into_iter().map(Into::into).collect(),
+            env: env.into_iter().map(Into::into).collect(),
+        }
     }
 
     /// Returns the program as it was typed. It may be relative to an unknown directory.
@@ -86,27 +89,30 @@ pub fn parse<C: AsRef<str>>(
     columns: &[C],
     rows: &[Vec<Option<String>>],
 ) -> Result<Vec<StartCommand>, PortError> {
+    rows.iter().map(|row| parse_row(columns, row)).collect()
+}
+
+fn parse_row<C: AsRef<str>>(columns: &[C], row: &[Option<String>]) -> Result<StartCommand, PortError> {
     let malformed = |column: &str| {
         let what = format!("start commands: column '{column}' is missing or holds something else");
         PortError::new(PortErrorKind::Malformed, what)
     };
-    let at = |name: &str| columns.iter().position(|column| column.as_ref() == name);
-    let one = |row: &Vec<Option<String>>| {
-        let cell = |name: &str| row.get(at(name)?)?.as_deref();
-        // The column is NULL if the node recorded no list.
-        let list = |name: &str| match cell(name) {
-            None if at(name).is_some() => Some(Vec::new()),
-            text => serde_json::from_str::<Option<Vec<String>>>(text?).ok().map(Option::unwrap_or_default),
-        };
-        Ok(StartCommand {
-            node_id: NodeId(
-                cell("node_id").and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node_id"))?,
-            ),
-            args: list("args").ok_or_else(|| malformed("args"))?,
-            env: list("env").ok_or_else(|| malformed("env"))?,
-        })
+    let cell = |name: &str| {
+        let index = columns.iter().position(|column| column.as_ref() == name);
+        index.map(|index| row.get(index).and_then(Option::as_deref)).ok_or_else(|| malformed(name))
     };
-    rows.iter().map(one).collect()
+
+    let id = cell("node_id")?.and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node_id"))?;
+    let args = parse_list(cell("args")?).ok_or_else(|| malformed("args"))?;
+    let env = parse_list(cell("env")?).ok_or_else(|| malformed("env"))?;
+    Ok(StartCommand { node_id: NodeId(id), args, env })
+}
+
+/// Parses a JSON list of strings. The cell is NULL if the node recorded no list.
+fn parse_list(cell: Option<&str>) -> Option<Vec<String>> {
+    let Some(json) = cell else { return Some(Vec::new()) };
+    let list: Option<Vec<String>> = serde_json::from_str(json).ok()?;
+    Some(list.unwrap_or_default())
 }
 
 /// Returns the text rows that [`parse`] reads, in the order of [`COLUMNS`].

@@ -40,26 +40,22 @@ impl Arguments {
     /// Parses the words of a command. Words before the program belong to wrappers such as `sudo`, and are skipped.
     pub(crate) fn parse<S: AsRef<str>>(words: &[S]) -> Self {
         let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-        let modes = [StartMode::MultiReplica, StartMode::SingleReplica, StartMode::SingleNode];
-        let mode_of = |word: &str| modes.iter().find(|mode| mode.as_str() == word).cloned();
-        let subcommand = words.iter().rposition(|word| mode_of(word).is_some());
-        let before = words.get(..subcommand.unwrap_or(words.len())).unwrap_or_default();
-        let program = before.iter().rposition(|word| is_kwbase(word));
-        let program = program.unwrap_or_else(|| subcommand.unwrap_or(0).saturating_sub(1));
-
+        let program = program_index(&words);
         let mut parsed = Self {
             program: words.get(program).map(|word| file_name(word)).unwrap_or_default().to_owned(),
             mode: None,
             flags: Vec::new(),
             has_variables: false,
         };
+
         let mut rest = words.iter().copied().skip(program + 1).take_while(|word| *word != "--").peekable();
         while let Some(word) = rest.next() {
-            let Some((name, value)) = flag(word) else {
-                parsed.mode = parsed.mode.or_else(|| mode_of(word));
+            let Some((name, value)) = parse_flag(word) else {
+                parsed.mode = parsed.mode.or_else(|| parse_mode(word));
                 parsed.has_variables |= word.starts_with(['$', '`']);
                 continue;
             };
+
             // A switch of a newer release must not swallow the flag after it.
             let value =
                 value.or_else(|| rest.next_if(|next| !SWITCHES.contains(&name) && !next.starts_with("--")));
@@ -112,6 +108,20 @@ impl Arguments {
     }
 }
 
+fn parse_mode(word: &str) -> Option<StartMode> {
+    [StartMode::MultiReplica, StartMode::SingleReplica, StartMode::SingleNode]
+        .into_iter()
+        .find(|mode| mode.as_str() == word)
+}
+
+/// Finds the program: the last kwbase before the subcommand, or else the word just before the subcommand.
+fn program_index(words: &[&str]) -> usize {
+    let subcommand = words.iter().rposition(|word| parse_mode(word).is_some());
+    let before = words.get(..subcommand.unwrap_or(words.len())).unwrap_or_default();
+    let kwbase = before.iter().rposition(|word| is_kwbase(word));
+    kwbase.unwrap_or_else(|| subcommand.unwrap_or(0).saturating_sub(1))
+}
+
 /// Returns `true` if a word is the path of a program whose name starts with `kwbase`.
 pub(super) fn is_kwbase(word: &str) -> bool {
     !word.starts_with('-') && file_name(word).starts_with("kwbase")
@@ -122,14 +132,20 @@ pub(crate) fn file_name(path: &str) -> &str {
 }
 
 /// Returns the long name of a flag, and its value if the word contains one.
-fn flag(word: &str) -> Option<(&str, Option<&str>)> {
+fn parse_flag(word: &str) -> Option<(&str, Option<&str>)> {
     if let Some(long) = word.strip_prefix("--") {
         return Some(long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value))));
     }
+
     let (short, value) = word.split_at_checked(2)?;
-    let (_, name) =
-        [("-s", "store"), ("-j", "join"), ("-p", "port")].into_iter().find(|(s, _)| *s == short)?;
-    Some((name, Some(value.strip_prefix('=').unwrap_or(value)).filter(|value| !value.is_empty())))
+    let name = match short {
+        "-s" => "store",
+        "-j" => "join",
+        "-p" => "port",
+        _ => return None,
+    };
+    let value = value.strip_prefix('=').unwrap_or(value);
+    Some((name, (!value.is_empty()).then_some(value)))
 }
 
 /// Returns a field of a `--store` value such as `path=/data,attrs=ssd`. A field without a name is the path.

@@ -11,17 +11,23 @@ const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 ///
 /// `systemctl show` prints arguments without their quotes, so a quote that is never closed is an ordinary character.
 pub(crate) fn split(command: &str) -> Vec<String> {
-    let (mut words, mut word) = (Vec::new(), None::<String>);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
     let mut chars = command.chars();
     while let Some(c) = chars.next() {
         match c {
-            '\'' | '"' if chars.as_str().contains(c) => quoted(&mut chars, c, word.get_or_insert_default()),
-            '\\' => chars
-                .next()
-                .filter(|c| *c != '\n')
-                .into_iter()
-                .for_each(|c| word.get_or_insert_default().push(c)),
-            '#' if word.is_none() => drop(chars.find(|c| *c == '\n')),
+            '\'' | '"' if chars.as_str().contains(c) => {
+                read_quoted(&mut chars, c, word.get_or_insert_default())
+            }
+            '\\' => {
+                if let Some(escaped) = read_escaped(&mut chars) {
+                    word.get_or_insert_default().push(escaped);
+                }
+            }
+            '#' if word.is_none() => {
+                // Skip the comment.
+                chars.find(|c| *c == '\n');
+            }
             _ if c.is_whitespace() || ";&|<>".contains(c) => words.extend(word.take()),
             _ => word.get_or_insert_default().push(c),
         }
@@ -31,13 +37,35 @@ pub(crate) fn split(command: &str) -> Vec<String> {
 }
 
 /// Appends the text up to the closing `quote` to `text`.
-fn quoted(chars: &mut impl Iterator<Item = char>, quote: char, text: &mut String) {
+fn read_quoted(chars: &mut impl Iterator<Item = char>, quote: char, text: &mut String) {
     while let Some(c) = chars.next().filter(|c| *c != quote) {
         match c {
-            '\\' if quote == '"' => text.extend(chars.next().filter(|c| *c != '\n')),
+            '\\' if quote == '"' => text.extend(read_escaped(chars)),
             _ => text.push(c),
         }
     }
+}
+
+/// Reads the character after a backslash. An escaped line break only continues the line.
+fn read_escaped(chars: &mut impl Iterator<Item = char>) -> Option<char> {
+    chars.next().filter(|c| *c != '\n')
+}
+
+/// Reads a value of an environment file. Quotes count only until its first unquoted character.
+fn read_value(chars: &mut impl Iterator<Item = char>) -> String {
+    let mut value = String::new();
+    let mut is_unquoted = false;
+    while let Some(c) = chars.next().filter(|c| *c != '\n') {
+        match c {
+            '\'' | '"' if !is_unquoted => read_quoted(chars, c, &mut value),
+            ' ' | '\t' if !is_unquoted => {}
+            _ => {
+                is_unquoted = true;
+                value.extend(if c == '\\' { read_escaped(chars) } else { Some(c) });
+            }
+        }
+    }
+    value
 }
 
 /// Returns `true` if a shell runs kwbase.
@@ -62,8 +90,9 @@ impl Environment {
     /// Adds assignments of the form `NAME=value`.
     pub(crate) fn assign(&mut self, assignments: impl IntoIterator<Item = String>) {
         for assignment in assignments {
-            self.0
-                .extend(assignment.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())));
+            if let Some((name, value)) = assignment.split_once('=') {
+                self.0.insert(name.to_owned(), value.to_owned());
+            }
         }
     }
 
@@ -78,24 +107,16 @@ impl Environment {
         let mut rest = text.trim_start();
         while !rest.is_empty() {
             let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
-            let Some((name, _)) = line.split_once('=').filter(|_| !line.starts_with(['#', ';'])) else {
+            let is_comment = line.starts_with(['#', ';']);
+            if !is_comment && let Some((name, _)) = line.split_once('=') {
+                // The value may go on beyond this line.
+                let mut chars = rest.get(name.len() + 1..).unwrap_or_default().chars();
+                let value = read_value(&mut chars);
+                self.0.insert(name.trim_end().to_owned(), value.trim_end().to_owned());
+                rest = chars.as_str().trim_start();
+            } else {
                 rest = after.trim_start();
-                continue;
-            };
-            let mut chars = rest.get(name.len() + 1..).unwrap_or_default().chars();
-            let (mut value, mut is_unquoted) = (String::new(), false);
-            while let Some(c) = chars.next().filter(|c| *c != '\n') {
-                match c {
-                    '\'' | '"' if !is_unquoted => quoted(&mut chars, c, &mut value),
-                    ' ' | '\t' if !is_unquoted => {}
-                    _ => {
-                        is_unquoted = true;
-                        value.extend(if c == '\\' { chars.next().filter(|c| *c != '\n') } else { Some(c) });
-                    }
-                }
             }
-            self.0.insert(name.trim_end().to_owned(), value.trim_end().to_owned());
-            rest = chars.as_str().trim_start();
         }
     }
 
@@ -112,13 +133,23 @@ impl Environment {
         if self.grows_too_much(&words.concat()) {
             return words;
         }
-        let expand = |word: String| match word.strip_prefix('$').filter(|name| is_name(name)) {
-            _ if !word.contains('$') => vec![word],
-            _ if in_shell => self.substitute(&word, true).split_whitespace().map(str::to_owned).collect(),
-            Some(name) => split(self.get(name)),
-            None => vec![self.substitute(&word, false)],
-        };
-        words.into_iter().flat_map(expand).collect()
+
+        words.into_iter().flat_map(|word| self.expand_word(word, in_shell)).collect()
+    }
+
+    fn expand_word(&self, word: String, in_shell: bool) -> Vec<String> {
+        if !word.contains('$') {
+            return vec![word];
+        }
+        if in_shell {
+            return self.substitute(&word, true).split_whitespace().map(str::to_owned).collect();
+        }
+
+        // systemd splits a value into words only if `$NAME` stands alone.
+        match word.strip_prefix('$') {
+            Some(name) if is_variable_name(name) => split(self.get(name)),
+            _ => vec![self.substitute(&word, false)],
+        }
     }
 
     /// Returns `true` if the variables in `text` could expand to far more than any command line.
@@ -136,13 +167,14 @@ impl Environment {
     pub(super) fn substitute(&self, word: &str, in_shell: bool) -> String {
         // In a unit, `$$` passes one `$` to the shell.
         let word = if in_shell { word.replace("$$", "$") } else { word.to_owned() };
+
         let mut parts = word.split('$');
         let mut text = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
             let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
-            let bare = part.split_at_checked(end).filter(|_| in_shell);
-            match braced.or(bare).filter(|(name, _)| is_name(name)) {
+            let bare = if in_shell { part.split_at_checked(end) } else { None };
+            match braced.or(bare).filter(|(name, _)| is_variable_name(name)) {
                 Some((name, rest)) => text.extend([self.get(name), rest]),
                 None => text.extend(["$", part]),
             }
@@ -151,7 +183,7 @@ impl Environment {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_variable_name(name: &str) -> bool {
     name.starts_with(|c: char| !c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

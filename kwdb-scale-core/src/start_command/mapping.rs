@@ -16,36 +16,50 @@ pub(crate) struct Mapping {
 }
 
 /// Moves the path in a flag's value from one directory to another. Returns `None` if it is not below `from`.
-fn moved(name: &str, value: &str, from: &str, to: &str) -> Option<String> {
+fn rebase_path(name: &str, value: &str, from: &str, to: &str) -> Option<String> {
     let path = if name == "store" { store_field(value, "path")? } else { value };
     let below = Path::new(path).strip_prefix(from).ok()?.to_str()?;
-    Some(value.replacen(path, format!("{}/{below}", to.trim_end_matches('/')).trim_end_matches('/'), 1))
+    let new_path = format!("{}/{below}", to.trim_end_matches('/'));
+    Some(value.replacen(path, new_path.trim_end_matches('/'), 1))
 }
 
 impl Mapping {
     /// Returns the value of a flag as the machine sees it. A value that is neither mounted nor published is unchanged.
     pub(crate) fn outside(&self, name: &str, value: &str) -> String {
-        let published = || {
-            let address = Some(Address::new(value)).filter(|_| LISTENERS.contains(&name))?;
-            let (port, _) = self.ports.iter().find(|(_, inside)| Some(*inside) == address.port())?;
-            Some(join_address(&with_port(&address).0, *port).to_string())
-        };
-        let mounted = self.mounts.iter().find_map(|(outside, inside)| moved(name, value, inside, outside));
-        mounted.or_else(published).unwrap_or_else(|| value.to_owned())
+        let mounted =
+            self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, inside, outside));
+        mounted.or_else(|| self.published_address(name, value)).unwrap_or_else(|| value.to_owned())
+    }
+
+    /// Returns the address of a listener with the machine's port, if the container publishes it.
+    fn published_address(&self, name: &str, value: &str) -> Option<String> {
+        if !LISTENERS.contains(&name) {
+            return None;
+        }
+
+        let address = Address::new(value);
+        let (port, _) = self.ports.iter().find(|(_, inside)| Some(*inside) == address.port())?;
+        let (host, _) = with_port(&address);
+        Some(join_address(&host, *port).to_string())
     }
 
     /// Returns the value of a flag as the container sees it, or `None` if it names no mounted path.
     pub(crate) fn inside(&self, name: &str, value: &str) -> Option<String> {
-        self.mounts.iter().find_map(|(outside, inside)| moved(name, value, outside, inside))
+        self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, outside, inside))
     }
 
     /// Returns a start command as the machine sees it.
     pub(crate) fn command(&self, words: &[String]) -> Vec<String> {
         let arguments = Arguments::parse(words);
-        let flags =
-            arguments.flags.iter().map(|(name, value)| format!("--{name}={}", self.outside(name, value)));
-        let variables = words.iter().filter(|word| arguments.has_variables && word.starts_with(['$', '`']));
-        let mode = arguments.mode.as_ref().map(|mode| mode.as_str().to_owned());
-        words.first().cloned().into_iter().chain(mode).chain(flags).chain(variables.cloned()).collect()
+
+        let mut command = Vec::from_iter(words.first().cloned());
+        command.extend(arguments.mode.as_ref().map(|mode| mode.as_str().to_owned()));
+        for (name, value) in &arguments.flags {
+            command.push(format!("--{name}={}", self.outside(name, value)));
+        }
+        if arguments.has_variables {
+            command.extend(words.iter().filter(|word| word.starts_with(['$', '`'])).cloned());
+        }
+        command
     }
 }

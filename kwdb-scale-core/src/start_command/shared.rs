@@ -53,6 +53,7 @@ impl SharedFlags {
         if arguments.mode.is_none() {
             return Err("the command is not kwbase start");
         }
+
         let has_variable = |name| arguments.get(name).is_some_and(|value| value.contains(['$', '`']));
         if arguments.has_variables
             || ["max-offset", "cluster-name", "disable-cluster-name-verification"]
@@ -61,12 +62,14 @@ impl SharedFlags {
         {
             return Err("the command has a variable whose value is unknown");
         }
-        let max_offset = arguments.get("max-offset").map_or(Some(Self::default().max_offset), go_duration);
-        let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+
+        let max_offset =
+            arguments.get("max-offset").map_or(Some(Self::default().max_offset), parse_go_duration);
         let cluster_name = arguments.get("cluster-name");
-        if !cluster_name.is_none_or(|name| !name.is_empty() && is_name(name)) {
+        if cluster_name.is_some_and(|name| !is_valid_cluster_name(name)) {
             return Err("the value of --cluster-name is not a valid name");
         }
+
         Ok(Self {
             max_offset: max_offset.ok_or("the value of --max-offset is not a duration such as 500ms")?,
             cluster_name: cluster_name.map(str::to_owned),
@@ -79,10 +82,12 @@ impl SharedFlags {
     pub(crate) fn command(&self) -> Vec<String> {
         let mut words = vec!["kwbase".to_owned(), "start".to_owned(), self.max_offset_flag()];
         words.extend(self.cluster_name_flag());
-        words.extend(
-            self.disable_cluster_name_verification.then(|| "--disable-cluster-name-verification".to_owned()),
-        );
-        words.extend(self.use_raft_store.then(|| "--use-raft-store".to_owned()));
+        if self.disable_cluster_name_verification {
+            words.push("--disable-cluster-name-verification".to_owned());
+        }
+        if self.use_raft_store {
+            words.push("--use-raft-store".to_owned());
+        }
         words
     }
 
@@ -109,12 +114,17 @@ impl SharedFlags {
     }
 }
 
+fn is_valid_cluster_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
+}
+
 /// Parses a duration that is not negative, like Go's `time.ParseDuration`.
-fn go_duration(text: &str) -> Option<SignedDuration> {
+fn parse_go_duration(text: &str) -> Option<SignedDuration> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
         return Some(SignedDuration::ZERO);
     }
+
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut nanos = 0.0;
     loop {

@@ -61,7 +61,8 @@ fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() 
     let third = |text: &str, unit: &str, file| {
         Compose::parse(text).command(&Environment::of_file(unit), file)[2].clone()
     };
-    let (file, escaped) = (Some("KAIWUDB_START_ARG=\"--cache=1\""), INSTALLERS.replace(" $KAI", " $$KAI"));
+    let file = Some("KAIWUDB_START_ARG=\"--cache=1\"");
+    let escaped = INSTALLERS.replace(" $KAI", " $$KAI");
     assert_eq!(third(INSTALLERS, "", file), "--certs-dir=/kaiwudb/certs");
     assert_eq!(third(INSTALLERS, "KAIWUDB_START_ARG=--cache=2", file), "--cache=2");
     assert_eq!(third(&escaped, "KAIWUDB_START_ARG=--cache=2", file), "--cache=1");
