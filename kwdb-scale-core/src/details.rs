@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
-use crate::port_error::PortErrorKind;
 use crate::rows::{Query, Rows, SizeRow, StartFlagsRow, StreamRow};
 use crate::topology::{Address, HostName, Locality, NodeId};
+use crate::util::port_error::PortErrorKind;
 use crate::version::Version;
 
 /// The first release that has streams.

@@ -11,9 +11,9 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
+use crate::observation::zone::ZoneSet;
 use crate::observation::{Node, Observation};
 use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
-use crate::zone::ZoneSet;
 
 /// Returns the number of replicas that the allocator requires for a range whose zone has the replication
 /// factor `zone_factor`. `members` is the number of nodes that are not marked as decommissioning, including

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::quote;
 use crate::topology::{Address, HostName};
+use crate::util::quote;
 
 /// Programs are divided into chunks of this size. Journals count parts, so this and the next number must not change.
 pub(crate) const CHUNK: u64 = 4 << 20;

@@ -100,7 +100,6 @@ pub mod details;
 pub mod execute;
 pub mod fact;
 pub mod forecast;
-mod gone;
 pub mod health;
 pub mod hook;
 pub mod host_facts;
@@ -109,19 +108,10 @@ pub mod installation;
 pub mod journal;
 #[doc(hidden)]
 pub mod logout;
-#[cfg(test)]
-mod mutation;
-#[cfg(test)]
-mod mutation_tests;
 pub mod observation;
 pub mod plan;
 pub mod policy;
-mod port_error;
 pub mod ports;
-#[cfg(test)]
-mod programs;
-mod quote;
-mod rate;
 pub mod request;
 pub mod rows;
 pub mod schema;
@@ -129,12 +119,12 @@ pub mod secret;
 pub mod shrinking;
 pub mod start_command;
 pub mod statement;
-mod time;
+#[cfg(test)]
+mod testing;
 pub mod topology;
+mod util;
 pub mod version;
-mod volume;
 pub mod words;
-mod zone;
 
 pub use assess::safety;
 pub use hosts::{certs, deploy, kwbase, owner};

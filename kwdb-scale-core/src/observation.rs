@@ -3,8 +3,11 @@
 //! [`Observation::build`] is the only conversion from rows to facts. SQL, the simulated cluster and recorded
 //! output all use it.
 
+pub(crate) mod gone;
 mod host_map;
 mod means;
+pub(crate) mod volume;
+pub(crate) mod zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,7 @@
 //! Requests for a membership change: the goal, the inventory of hosts, and the options.
 
+mod rate;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
@@ -7,7 +9,7 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
 use crate::hook::Hook;
-pub use crate::rate::{Rate, RateError};
+pub use crate::request::rate::{Rate, RateError};
 use crate::topology::{Address, HostName, NodeId};
 
 /// A request for a membership change.

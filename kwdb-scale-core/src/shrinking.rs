@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::Observation;
+use crate::observation::zone::ZoneSet;
 use crate::rows::RangeKind;
 use crate::topology::{NodeClass, RangeId, StartMode, StoreId};
 use crate::words::about;
-use crate::zone::ZoneSet;
 
 /// A range that has more voters than it will need.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

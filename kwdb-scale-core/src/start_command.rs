@@ -17,8 +17,8 @@ pub(crate) use mapping::{LISTENERS, Mapping};
 pub(crate) use memory::MemoryFlags;
 pub use shared::SharedFlags;
 
-use crate::port_error::{PortError, PortErrorKind};
 use crate::topology::{NodeId, StartMode};
+use crate::util::port_error::{PortError, PortErrorKind};
 
 /// Selects the start command of every node, including removed ones. It only reads, and needs the admin role.
 pub const SQL: &str = "SELECT node_id::STRING AS node_id, args::STRING AS args, env::STRING AS env \

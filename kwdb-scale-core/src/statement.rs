@@ -20,9 +20,9 @@ mod row;
 
 use jiff::Timestamp;
 
-use crate::port_error::{PortError, PortErrorKind};
 use crate::rows::{Answer, Query, Rows, identifier};
 use crate::topology::{Address, RangeId, StoreId};
+use crate::util::port_error::{PortError, PortErrorKind};
 use cell::Table;
 
 /// The error for an answer that cannot be parsed.

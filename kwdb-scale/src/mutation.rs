@@ -1,1 +1,1 @@
-../../kwdb-scale-core/src/mutation.rs
+../../kwdb-scale-core/src/testing/mutation.rs

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::details::{Configuration, Details};
 use crate::fact::Fact;
-use crate::gone::is_down;
 use crate::health::{RangeHealth, range_health};
 use crate::host_facts::HostFacts;
+use crate::observation::gone::is_down;
+use crate::observation::zone::ZoneSet;
 use crate::observation::{HostMap, Node, Observation};
 use crate::policy::Policy;
 use crate::request::Request;
 use crate::topology::{HostName, Locality, NodeClass, NodeId, StartMode, StoreId};
-use crate::zone::ZoneSet;
 
 use super::flow::{Flow, Members, table_factors};
 use super::layout::{Layout, Member};

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use super::layout::{Class, Factors, Layout, Member};
 use crate::health::needed;
 use crate::observation::Node;
+use crate::observation::zone::ZoneSet;
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeId, StoreId};
-use crate::zone::ZoneSet;
 
 /// The kind of data in a range.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

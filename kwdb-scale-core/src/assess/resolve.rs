@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::{Change, Choice, Finding, Remedy, Retry, Severity};
 use crate::fact::Fact;
-use crate::gone::is_down;
+use crate::observation::gone::is_down;
 use crate::observation::{HostMap, Node, Observation};
 use crate::request::{Finish, Goal, Inventory, NodeRef, Request};
 use crate::topology::{Address, HostName, NodeClass, NodeId};

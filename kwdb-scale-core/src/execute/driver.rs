@@ -23,7 +23,7 @@ use super::perform::{perform_act, perform_look};
 use super::recorder::Recorder;
 use crate::journal::{ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
-use crate::time::later;
+use crate::util::time::later;
 use crate::words::panic_message;
 
 /// Time that a poll waits for the first answer after it starts requests to move ranges. Such a poll follows

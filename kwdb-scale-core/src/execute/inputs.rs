@@ -20,8 +20,8 @@ use crate::plan::gateways;
 use crate::policy::Policy;
 use crate::ports::{PortErrorKind, Ports, StopNode};
 use crate::request::{Finish, Request};
-use crate::time::later;
 use crate::topology::NodeId;
+use crate::util::time::later;
 
 /// Deadline for each command in the dry run of a stop.
 const DRY_RUN_COMMAND_DEADLINE: Duration = Duration::from_secs(30);

@@ -2,8 +2,8 @@
 //! module.
 
 use crate::fact::Fact;
-use crate::gone::is_down;
 use crate::hook::{Hook, HookNode};
+use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation};
 use crate::request::Inventory;
 use crate::topology::{Address, HostName, NodeId};

@@ -21,8 +21,8 @@ use crate::ports::{
     PortError, PortErrorKind, Ports, ProcessState, Readiness, StartNode, StartOutcome, StopNode,
 };
 use crate::rows::{Answer, Query};
-use crate::time::later;
 use crate::topology::{Address, HostName, NodeId};
+use crate::util::time::later;
 
 /// Deadline for a decommission status request, which scans the meta ranges.
 const STATUS_DEADLINE: Duration = Duration::from_secs(30);

@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::machine::JournalState;
 use crate::journal::{JournalRecord, Record};
 use crate::ports::{Clock, Journal, PortError};
-use crate::time::later;
+use crate::util::time::later;
 
 /// The queue of records that are not durable yet. Clones share it.
 #[derive(Clone)]

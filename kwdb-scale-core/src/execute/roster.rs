@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fact::Fact;
-use crate::gone::is_down;
 use crate::journal::{Cancel, Ledger};
 use crate::observation::Observation;
+use crate::observation::gone::is_down;
 use crate::plan::{Plan, Step};
 use crate::topology::{Gateway, NodeClass, NodeId};
 

@@ -16,8 +16,8 @@ use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
-use crate::time::later;
 use crate::topology::{Address, NodeId};
+use crate::util::time::later;
 
 /// Time for which a gateway is avoided after it fails to answer. Doubles with each further failure, up to
 /// [`LONGEST_REST`].

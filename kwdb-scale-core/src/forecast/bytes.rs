@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::measured::Measured;
 use crate::assess::{Disks, is_never_measured};
 use crate::fact::Fact;
+use crate::observation::volume::{Logical, Volume};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeId, StoreId};
-use crate::volume::{Logical, Volume};
 
 /// The data that each observed node holds. It is computed once, because that takes a scan of all ranges.
 pub(super) struct Holdings(BTreeMap<NodeId, Holding>);

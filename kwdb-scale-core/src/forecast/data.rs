@@ -8,11 +8,11 @@ use crate::assess::{
 };
 use crate::fact::Fact;
 use crate::health::needed;
+use crate::observation::zone::ZoneSet;
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId, StartMode, StoreId};
-use crate::zone::ZoneSet;
 
 /// The replicas that move in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -32,13 +32,13 @@ use super::data::{Move, Moves};
 use super::measured::{Measured, drops_replicas, sampling_time};
 use crate::assess::balances_series;
 use crate::fact::Fact;
-use crate::gone::known_to_all;
+use crate::observation::gone::known_to_all;
+use crate::observation::volume::mixed_speed;
 use crate::observation::{Means, Observation};
 use crate::plan::{Plan, Step};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
 use crate::version::Capabilities;
-use crate::volume::mixed_speed;
 use crate::words::in_words;
 
 /// Seconds for which a store's scanner waits before each replica (`KWBASE_SCAN_MAX_IDLE_TIME`).

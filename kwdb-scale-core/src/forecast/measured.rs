@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::{Act, ActResult, JournalRecord, Record};
 use crate::observation::Observation;
+use crate::observation::volume::sample_query;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::request::Pace;
 use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, Rows, SizeRow};
 use crate::topology::ClusterId;
-use crate::volume::sample_query;
 
 /// Measurements of a cluster that improve a forecast.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]

@@ -4,9 +4,9 @@ use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
 use super::{HostFacts, NodeProcess};
-use crate::quote::quote;
 use crate::start_command::MemoryFlags;
 use crate::topology::{Address, PORT, is_any, with_port};
+use crate::util::quote::quote;
 
 /// The store of a node without `--store`, relative to its working directory (`defaultStorePath`, server/config.go).
 #[doc(hidden)]

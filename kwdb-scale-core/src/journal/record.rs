@@ -9,9 +9,9 @@ use super::StreamGap;
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{OldDirectory, Plan};
-use crate::port_error::PortErrorKind;
 use crate::request::Certificates;
 use crate::topology::{Address, HostName, NodeId, StartMode};
+use crate::util::port_error::PortErrorKind;
 
 /// An action that changes the cluster or a host. It is recorded before it is performed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

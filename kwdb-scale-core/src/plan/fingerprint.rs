@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::assess::{Finding, Severity};
 use crate::fact::Fact;
+use crate::observation::zone::{ConstraintGroup, Zone, ZoneSet};
 use crate::observation::{Node, Observation};
 use crate::policy::{TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::topology::{Address, NodeClass, NodeId, StoreId};
-use crate::zone::{ConstraintGroup, Zone, ZoneSet};
 
 /// The settings that a plan relies on.
 const RELEVANT_SETTINGS: [&str; 2] = [TS_REBALANCE, TS_DEAD_REBALANCE];

@@ -11,9 +11,9 @@ use crate::assess::{
 };
 use crate::details::Details;
 use crate::fact::Fact;
-use crate::gone::started_at;
 use crate::hook::Hook;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
+use crate::observation::gone::started_at;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step};
 use crate::policy::{Policy, RATE_SETTINGS, TS_DEAD_REBALANCE, TS_REBALANCE};

@@ -21,8 +21,8 @@ pub use crate::host_facts::{
     AuthorityFacts, AuthorityKeyFile, HostFacts, PortState, ProcessState, StoreContent, StoreFacts,
 };
 pub use crate::observation::Means;
-pub use crate::port_error::{PortError, PortErrorKind};
 pub use crate::topology::Gateway;
+pub use crate::util::port_error::{PortError, PortErrorKind};
 pub use async_trait::async_trait;
 pub use certificates::{CertificateControl, CertificateFacts, CertificateState, CertifyHost};
 pub use clock::Clock;

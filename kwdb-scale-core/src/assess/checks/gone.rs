@@ -6,8 +6,8 @@ use super::subjects::name;
 use super::{Problem, some};
 use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
-use crate::gone::{is_down, seen_alive, unaware};
 use crate::observation::Node;
+use crate::observation::gone::{is_down, seen_alive, unaware};
 use crate::policy::{MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::topology::{NodeClass, NodeId, ids};
 

@@ -4,7 +4,7 @@ use super::subjects::name;
 use super::{Problem, gone};
 use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
-use crate::gone::is_down;
+use crate::observation::gone::is_down;
 use crate::policy::is_default;
 use crate::topology::{NodeClass, ids};
 

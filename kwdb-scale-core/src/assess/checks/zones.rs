@@ -11,11 +11,11 @@ use crate::health::{needed, tolerates};
 use crate::host_facts::Placement;
 use crate::observation::Means;
 use crate::observation::Node;
+use crate::observation::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 use crate::rows::{RangeKind, RangeRow};
 use crate::shrinking::time_to_shrink;
 use crate::topology::{HostName, Locality, NodeClass};
 use crate::version::Version;
-use crate::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 
 pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {

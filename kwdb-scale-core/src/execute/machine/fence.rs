@@ -10,7 +10,7 @@ use super::io::JournalState;
 use crate::execute::state::{Stage, State};
 use crate::journal::{Act, StopReason, Stopped};
 use crate::ports::{FromStore, PortError, PortErrorKind};
-use crate::time::later;
+use crate::util::time::later;
 
 /// Time for which an operation waits for an expired lease to be renewed.
 const GRACE: SignedDuration = SignedDuration::from_secs(15);

@@ -11,13 +11,13 @@ use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::steps::names::name;
 use crate::fact::Fact;
-use crate::gone::is_down;
 use crate::journal::{End, StopReason};
+use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation};
 use crate::plan::Step;
 use crate::rows::Query;
-use crate::time::later;
 use crate::topology::{NodeClass, NodeId};
+use crate::util::time::later;
 
 /// An outage of the shared store that the run is waiting out.
 #[derive(Debug)]

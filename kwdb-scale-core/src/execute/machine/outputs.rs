@@ -10,7 +10,7 @@ use super::{HookState, Machine, Turn, outage};
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::state::Stage;
 use crate::journal::Act;
-use crate::time::later;
+use crate::util::time::later;
 
 impl Machine {
     pub(in crate::execute) fn next_output(&mut self, at: Timestamp) -> Output {

@@ -12,7 +12,7 @@ use crate::execute::event::{Effect, Event, Order, Progress};
 use crate::execute::summary;
 use crate::journal::{ActResult, Stopped};
 use crate::ports::{PortError, PortErrorKind};
-use crate::time::later;
+use crate::util::time::later;
 
 impl Machine {
     pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {

@@ -23,8 +23,8 @@ use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::rows::Query;
-use crate::time::later;
 use crate::topology::NodeId;
+use crate::util::time::later;
 
 /// One change of the state, at one time, with the queue for its effects.
 pub(super) struct Transition<'a> {

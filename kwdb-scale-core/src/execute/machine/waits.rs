@@ -7,7 +7,7 @@ use crate::execute::steps::{interrupted, limits};
 use crate::execute::work::{Removal, Work};
 use crate::journal::{StopReason, Stopped};
 use crate::plan::Step;
-use crate::time::later;
+use crate::util::time::later;
 
 /// Interval between polls when the leaving nodes are almost empty.
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);

@@ -16,8 +16,8 @@ use crate::observation::{Observation, Store};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
 use crate::rows::{MoveRow, Query, Rows};
-use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
+use crate::util::time::later;
 
 /// Maximum number of ranges in a list. Each costs the server a request or two.
 pub(in crate::execute) const MAX_LISTED: u32 = 256;

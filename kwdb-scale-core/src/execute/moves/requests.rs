@@ -22,8 +22,8 @@ use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::ports::{Enqueued, Gateway, PortErrorKind, Ports};
 use crate::rows::{Query, Rows};
-use crate::time::later;
 use crate::topology::{Address, NodeId, RangeId};
+use crate::util::time::later;
 
 /// The deadline of a request, not counting the copies that it is expected to wait for. KWDB's own queue allows the same.
 pub(in crate::execute) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::execute::event::Looked;
+use crate::observation::volume::{Logical, Volume};
 use crate::rows::{Query, Rows};
 use crate::topology::NodeId;
-use crate::volume::{Logical, Volume};
 
 /// The size of the replicas that are left. Measures each time-series database once, and one in a poll.
 #[derive(Clone, Debug, Default, PartialEq)]

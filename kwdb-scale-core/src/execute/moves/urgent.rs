@@ -13,8 +13,8 @@ use crate::execute::event::Look;
 use crate::fact::Fact;
 use crate::ports::Gateway;
 use crate::rows::{Query, RangeKind, Rows};
-use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
+use crate::util::time::later;
 
 /// Maximum number of unanswered requests.
 const AT_ONCE: usize = 8;

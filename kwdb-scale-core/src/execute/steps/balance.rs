@@ -22,8 +22,8 @@ use crate::execute::work::Balancing;
 use crate::fact::Fact;
 use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::Query;
-use crate::time::later;
 use crate::topology::{NodeClass, NodeId, StoreId};
+use crate::util::time::later;
 
 /// Nodes publish their counts every ten seconds, so samples that are closer together would be identical.
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);

@@ -9,8 +9,8 @@ use crate::execute::state::Down;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult};
 use crate::ports::ProcessState;
-use crate::time::later;
 use crate::topology::NodeId;
+use crate::util::time::later;
 
 /// Minimum time from a node's exit until its liveness expires. V3.2.1 renews the record every 7.5 s for 15 s,
 /// and older releases every 4.5 s for 9 s.

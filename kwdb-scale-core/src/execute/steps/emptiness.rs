@@ -16,12 +16,12 @@ use crate::execute::moves::nudge::{self, MAX_LISTED};
 use crate::execute::state::{State, scan_pause};
 use crate::execute::work::Removal;
 use crate::journal::StopReason;
+use crate::observation::volume::{Logical, mixed_speed};
 use crate::plan::Plan;
 use crate::policy::RECOVERY_RATE;
 use crate::rows::Query;
-use crate::time::later;
 use crate::topology::{NodeId, StoreId};
-use crate::volume::{Logical, mixed_speed};
+use crate::util::time::later;
 
 /// The replica counts of one poll.
 pub(super) struct Counts {

@@ -25,17 +25,17 @@ use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;
 use crate::execute::work::{Gate, Moves, Removal};
 use crate::fact::Fact;
-use crate::gone::{dead_for_all, seen_alive, unaware};
 use crate::health::{needed, range_health};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::observation::Node;
+use crate::observation::gone::{dead_for_all, seen_alive, unaware};
+use crate::observation::zone::ZoneSet;
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::ports::ProcessState;
 use crate::request::Pace;
 use crate::rows::{Query, RangeKind, RangeRow};
-use crate::time::later;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
-use crate::zone::ZoneSet;
+use crate::util::time::later;
 
 /// Time to wait after a failed mark command, in case the liveness table shows that the mark was set anyway.
 const MARK_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);

@@ -33,8 +33,8 @@ use crate::observation::Node;
 use crate::plan::Step;
 use crate::rows::{Query, RangeRow};
 use crate::shrinking::{Shrinking, shrinking_from, time_to_shrink};
-use crate::time::later;
 use crate::topology::{NodeId, RangeId};
+use crate::util::time::later;
 
 /// Time after the start of the step during which ranges are counted more often. Ranges that we send to the
 /// replicate queues have dropped their replicas by then.

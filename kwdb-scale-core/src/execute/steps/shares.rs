@@ -5,10 +5,10 @@
 use super::names::short_name;
 use super::verdict::Ctx;
 use crate::execute::moves::nudge::listed_moves;
+use crate::observation::volume::sample_query;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::NodeClass;
 use crate::version::Capabilities;
-use crate::volume::sample_query;
 
 /// Returns the query that [`describe`] needs, if the operation has grown a cluster that has time-series data.
 pub(super) fn query(ctx: &Ctx<'_>) -> Option<Query> {

@@ -25,13 +25,13 @@ use crate::execute::moves::receivers::Speed;
 use crate::execute::state::{State, scan_pause};
 use crate::execute::work::{Balancing, Rounds};
 use crate::fact::Fact;
+use crate::observation::volume::shuffled;
 use crate::observation::{Node, Observation};
 use crate::plan::Plan;
 use crate::policy::TS_REBALANCE;
 use crate::request::Pace;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
-use crate::volume::shuffled;
 
 /// Maximum number of ranges in the first round, and in a round after one that moved no replica.
 const TRIAL_RANGES: usize = 16;

@@ -21,8 +21,8 @@ use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
 use crate::ports::ProcessState;
 use crate::rows::Query;
-use crate::time::later;
 use crate::topology::{HostName, NodeId, StoreId};
+use crate::util::time::later;
 
 /// Maximum age of the final replica count. An older one is repeated before the stop.
 const CONFIRMATION_LASTS: SignedDuration = SignedDuration::from_secs(60);

@@ -22,8 +22,8 @@ use crate::plan::Step;
 use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
 use crate::request::NodeRef;
 use crate::rows::Query;
-use crate::time::later;
 use crate::topology::NodeId;
+use crate::util::time::later;
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`.
 pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {

@@ -132,7 +132,7 @@ impl Machine {
         let text = "#!/bin/sh\n[ \"$1\" != version ] || { echo 'KaiwuDB Version: V3.2.1'; exit 0; }\nhere=${0%/*}\ndir=${3#--certs-dir=}\necho \"$@\" >> \"$here/log\"\n[ ! -e \"$here/slow\" ] || { rm \"$here/slow\"; sleep 2; }\n[ ! -e \"$here/broken\" ] || exit 1\n\
              [ \"$2\" = create-node ] && name=node || name=client.root\n\
              cp \"$here/$name.crt\" \"$here/$name.key\" \"$dir/\"\n";
-        crate::programs::write_program(&program, text).unwrap();
+        crate::testing::programs::write_program(&program, text).unwrap();
         let certs_dir = root.join("etc/my certs").display().to_string();
         let mut host = KwbaseHost::new("n5", Security::Certs { certs_dir });
         host.program = program.display().to_string();
@@ -256,7 +256,7 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
     machine.host.env.insert("PATH".to_owned(), path);
     for (knows, expected) in [("true", "-f -f"), ("false", "-f all -f all")] {
         let text = format!("#!/bin/sh\necho \"${{1:-all}}\" >>\"$0.log\"\n[ $# = 0 ] || {knows}\n");
-        crate::programs::write_program(&bin.join("sync"), &text).unwrap();
+        crate::testing::programs::write_program(&bin.join("sync"), &text).unwrap();
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
         machine.there().stage(&set, "").await.unwrap();
         machine.there().commit(false, true).await.unwrap();

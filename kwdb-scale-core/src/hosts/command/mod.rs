@@ -9,7 +9,7 @@ mod validate;
 
 /// Quotes arguments for a POSIX shell.
 pub mod quote {
-    pub use crate::quote::{line, quote};
+    pub use crate::util::quote::{line, quote};
 }
 
 pub use host::{HostError, KwbaseHost, Security, StoreSpec};

@@ -888,7 +888,7 @@ mod tests {
         for (path, text) in
             [("bin/sudo", sudo), ("bin/systemctl", ""), ("bin/journalctl", ""), ("deploy.sh", deploy)]
         {
-            crate::programs::write_program(&at(path), &format!("#!/bin/sh\n{text}\n")).unwrap();
+            crate::testing::programs::write_program(&at(path), &format!("#!/bin/sh\n{text}\n")).unwrap();
         }
         change(dir.path());
         let home = dir.path().to_str().unwrap();

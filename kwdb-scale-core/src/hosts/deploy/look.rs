@@ -679,7 +679,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sudo = dir.path().join("sudo");
         let text = "#!/bin/sh\n[ \"$*\" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]\n";
-        crate::programs::write_program(&sudo, text).unwrap();
+        crate::testing::programs::write_program(&sudo, text).unwrap();
         let host = DeployHost { root: "/nonexistent".to_owned(), ..DeployHost::new("n4", "/opt/k") };
         let argv = inspection_script(&host, &kwbase(Security::Insecure)).alone();
         let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());

@@ -525,12 +525,12 @@ fn mutated_units_and_environment_files_cause_no_panic() {
     };
 
     assert_eq!(copy_reply(&reply), Ok(()));
-    crate::mutation::survives(&[&reply], |text| drop(copy_reply(text)));
+    crate::testing::mutation::survives(&[&reply], |text| drop(copy_reply(text)));
 }
 
 #[test]
 fn mutated_compose_files_cause_no_panic() {
-    crate::mutation::survives(&[compose::tests::INSTALLERS], |text| {
+    crate::testing::mutation::survives(&[compose::tests::INSTALLERS], |text| {
         compose::Compose::parse(text).settings();
         let _ = copy_container(text, |_| {});
     });

@@ -45,7 +45,7 @@ impl Scratch {
     fn file(&self, name: &str, text: &str, mode: u32) -> String {
         let path = self.path(name);
         fs::create_dir_all(Path::new(&path).parent().unwrap()).unwrap();
-        crate::programs::write_program(Path::new(&path), text).unwrap();
+        crate::testing::programs::write_program(Path::new(&path), text).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         path
     }

@@ -175,7 +175,7 @@ fn mutated_replies_cause_no_panic() {
     let trip = RoundTrip { sent: jiff::Timestamp::UNIX_EPOCH, answered: jiff::Timestamp::UNIX_EPOCH };
     let question = Question { certs_dir: Some("/certs".into()), ..question() };
 
-    crate::mutation::survives(&[INSTALLED, &running], |text| {
+    crate::testing::mutation::survives(&[INSTALLED, &running], |text| {
         read(&question, &text.replace('|', "\0"), text, Some(trip));
     });
 }

@@ -548,5 +548,4 @@ fn join<'a>(constraints: impl IntoIterator<Item = &'a Constraint>, separator: &s
 }
 
 #[cfg(test)]
-#[path = "zone_tests.rs"]
 mod tests;

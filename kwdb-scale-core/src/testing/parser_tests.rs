@@ -2,15 +2,15 @@
 
 use crate::host_facts::StartLine;
 use crate::journal::{self, JournalRecord, Ledger, Record, StopReason};
-use crate::mutation::survives;
+use crate::observation::zone::ZoneSet;
 use crate::plan::{self, Plan};
 use crate::rows::ZoneRow;
 use crate::start_command::{Arguments, Environment, SharedFlags, split};
-use crate::zone::ZoneSet;
+use crate::testing::mutation::survives;
 
 const JOURNALS: [&str; 2] = [
-    include_str!("../tests/data/journals/paused.jsonl"),
-    include_str!("../tests/data/journals/clear-data.jsonl"),
+    include_str!("../../tests/data/journals/paused.jsonl"),
+    include_str!("../../tests/data/journals/clear-data.jsonl"),
 ];
 
 #[test]
@@ -52,7 +52,7 @@ fn mutated_start_commands_cause_no_panic() {
 
 #[test]
 fn mutated_zone_configurations_cause_no_panic() {
-    let mut observed = csv::Reader::from_reader(&include_bytes!("../tests/data/observed/zones.csv")[..]);
+    let mut observed = csv::Reader::from_reader(&include_bytes!("../../tests/data/observed/zones.csv")[..]);
     let rows = Vec::from_iter(observed.records().map(Result::unwrap));
 
     survives(&Vec::from_iter(rows.iter().map(|row| &row[9])), |text| {

@@ -140,8 +140,8 @@ mod tests {
     use crate::topology::Address;
 
     /// Answers of KWDB V3.2.1 for sensor rows with a `VARCHAR`, and for a row that had just been written.
-    const STORED: &str = include_str!("statement/recorded/blocks.tsv");
-    const IN_MEMORY: &str = include_str!("statement/recorded/blocks-in-memory.tsv");
+    const STORED: &str = include_str!("../statement/recorded/blocks.tsv");
+    const IN_MEMORY: &str = include_str!("../statement/recorded/blocks-in-memory.tsv");
     /// What the ranges on node 2 reported at the time of `STORED`, and the size of its blocks.
     const LOGICAL: f64 = 32_262_000.0;
     const BLOCKS: u64 = 1_099_049;

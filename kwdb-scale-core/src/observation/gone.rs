@@ -6,8 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::fact::Fact;
 use crate::observation::{Node, Observation, View};
 use crate::policy::TIME_UNTIL_DEAD;
-use crate::time::later;
 use crate::topology::{NodeClass, NodeId};
+use crate::util::time::later;
 
 /// Maximum time for which a liveness record stays valid after the last heartbeat (9 s, or 15 s since V3.2.1).
 const LIVENESS_LIFETIME: SignedDuration = SignedDuration::from_secs(15);

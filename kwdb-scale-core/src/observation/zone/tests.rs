@@ -5,7 +5,7 @@ use crate::topology::{RangeId, StoreId};
 /// Returns rows of `kwdb_internal.zones` recorded from KWDB V3.2.1. They include list, map and combined
 /// constraints on partitions, quoted names, and inherited replication factors.
 fn observed_zones() -> Vec<ZoneRow> {
-    let text = include_str!("../tests/data/observed/zones.csv");
+    let text = include_str!("../../../tests/data/observed/zones.csv");
     csv::Reader::from_reader(text.as_bytes())
         .records()
         .map(|record| {
@@ -28,7 +28,7 @@ fn observed_zones() -> Vec<ZoneRow> {
 }
 
 fn observed_ranges() -> Vec<RangeRow> {
-    let text = include_str!("../tests/data/observed/ranges.csv");
+    let text = include_str!("../../../tests/data/observed/ranges.csv");
     csv::Reader::from_reader(text.as_bytes())
         .records()
         .map(|record| {

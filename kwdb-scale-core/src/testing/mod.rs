@@ -1,0 +1,5 @@
+//! Support for the unit tests.
+
+pub(crate) mod mutation;
+mod parser_tests;
+pub(crate) mod programs;

@@ -1,0 +1,5 @@
+//! Small tools that every stage uses.
+
+pub(crate) mod port_error;
+pub(crate) mod quote;
+pub(crate) mod time;
