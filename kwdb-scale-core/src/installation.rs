@@ -68,7 +68,7 @@ pub(crate) struct Obstacle {
 }
 
 /// Returns the shell command that gives a directory and its contents to a user.
-pub(crate) fn give_to(user: &str, directory: &str) -> String {
+pub(crate) fn chown_command(user: &str, directory: &str) -> String {
     // The slash follows a link.
     quote::line(["chown", "-R", &format!("{user}:"), &format!("{}/", directory.trim_end_matches('/'))])
 }
@@ -218,7 +218,7 @@ impl Installation {
     }
 
     /// Returns the bytes that are left to copy when an action begins, and the bytes in all. `None` if the action copies nothing.
-    pub(crate) fn left_at(&self, action: InstallAction) -> Option<(u64, u64)> {
+    pub(crate) fn bytes_left_at(&self, action: InstallAction) -> Option<(u64, u64)> {
         match action {
             InstallAction::Programs { part, .. } => {
                 let bytes_after = |chunks| self.chunks().skip(chunks).map(|chunk| chunk.len()).sum();
@@ -227,7 +227,7 @@ impl Installation {
             }
             InstallAction::Image { part, of } => {
                 let bytes = self.image_bytes()?;
-                let copied = share(bytes, part.saturating_sub(1), of);
+                let copied = bytes_in_parts(bytes, part.saturating_sub(1), of);
                 Some((bytes - copied, bytes))
             }
             _ => None,
@@ -298,7 +298,7 @@ fn describe_container(container: &NewContainer) -> [String; 2] {
 }
 
 /// Returns the bytes in the first `parts` of `of` equal parts.
-pub(crate) fn share(bytes: u64, parts: usize, of: usize) -> u64 {
+pub(crate) fn bytes_in_parts(bytes: u64, parts: usize, of: usize) -> u64 {
     u64::try_from(u128::from(bytes) * parts.min(of) as u128 / of.max(1) as u128).unwrap_or(bytes)
 }
 

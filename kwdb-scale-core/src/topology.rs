@@ -256,7 +256,7 @@ pub(crate) fn with_port(address: &Address) -> (String, u16) {
 }
 
 /// Returns `true` if `host` is empty or a wildcard such as `0.0.0.0`, which other machines cannot connect to.
-pub(crate) fn is_any(host: &str) -> bool {
+pub(crate) fn is_wildcard_host(host: &str) -> bool {
     host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
 }
 
@@ -303,7 +303,7 @@ impl fmt::Display for Gateway {
 }
 
 /// Formats node ids as `node 4` or `nodes 4, 5`.
-pub(crate) fn ids(nodes: &[NodeId]) -> String {
+pub(crate) fn format_node_ids(nodes: &[NodeId]) -> String {
     let list: Vec<String> = nodes.iter().map(|n| n.0.to_string()).collect();
     match list.as_slice() {
         [one] => format!("node {one}"),

@@ -116,7 +116,7 @@ impl ClusterBuilder {
     }
 
     /// Returns a builder with the same directory, credentials and transport, and an empty configuration.
-    pub(crate) fn with_hosts_alone(&self) -> Self {
+    pub(crate) fn with_host_access_only(&self) -> Self {
         Self {
             directory: self.directory.clone(),
             credentials: self.credentials.clone(),
@@ -285,7 +285,7 @@ impl ClusterBuilder {
             // The caller's ports may replace all access to hosts. This transport knows no host.
             self.transport.get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
         }
-        let access = Access::of(resolved, self.credentials, self.transport, fallback_seeds).await?;
+        let access = Access::build(resolved, self.credentials, self.transport, fallback_seeds).await?;
         Ok(Cluster::new(access, journals, self.extras))
     }
 
@@ -295,7 +295,7 @@ impl ClusterBuilder {
     /// Returns [`Error::Spec`] if the configuration is invalid, and [`Error::Port`] if `ssh` is missing or rejects its own configuration.
     pub async fn build_transport(self) -> Result<Arc<dyn HostTransport>, Error> {
         let resolved = self.resolve()?;
-        match Hosts::of(&resolved, self.transport).await {
+        match Hosts::build(&resolved, self.transport).await {
             Ok(hosts) => Ok(Arc::new(hosts)),
             Err(e) => Err(Error::port(resolved.name(), e)),
         }
@@ -331,7 +331,7 @@ impl ClusterBuilder {
         if self.directory.is_none() && !is_absolute {
             let what = "no journal directory is set, and a service cannot rely on its working directory; \
                         call ClusterBuilder::directory, or set journal in [cluster] to an absolute path";
-            return Err(Error::Spec(SpecError::of(file, what)));
+            return Err(Error::Spec(SpecError::new(file, what)));
         }
 
         let directory = self.directory.as_deref().unwrap_or(Path::new("."));
@@ -339,7 +339,7 @@ impl ClusterBuilder {
         let resolved = Resolved::with_credentials(&self.spec, &directory, file, self.credentials.is_some());
         resolved.map_err(|wrong| match &self.source {
             Some(source) => Error::Spec(source.error(wrong)),
-            None => Error::Spec(SpecError::of(None, wrong.what)),
+            None => Error::Spec(SpecError::new(None, wrong.what)),
         })
     }
 }
@@ -354,5 +354,5 @@ fn reject_misspelled_check(name: &str) -> Result<(), Error> {
     let built_in = catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
     let Some(near) = spec::closest_name(name, built_in) else { return Ok(()) };
     let what = format!("ClusterBuilder::refuse: there is no check {name}; did you mean {near}?");
-    Err(Error::Spec(SpecError::of(None, what)))
+    Err(Error::Spec(SpecError::new(None, what)))
 }

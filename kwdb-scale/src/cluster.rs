@@ -112,7 +112,7 @@ impl Cluster {
     ///
     /// Actions through these ports use the command line on hosts, and are not journalled.
     pub fn ports(&self) -> Ports {
-        self.customize_ports(self.0.access.reading())
+        self.customize_ports(self.0.access.observing_ports())
     }
 
     /// Returns the shared store, if there is one and it has not turned out to be [another cluster's](Self::check_store).
@@ -165,12 +165,12 @@ impl Cluster {
     }
 
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
-    pub(crate) async fn acting(
+    pub(crate) async fn acting_ports(
         &self,
         gateways: &[Gateway],
         journal: Arc<dyn Journal>,
     ) -> Result<Ports, Error> {
-        Ok(self.customize_ports(self.0.access.acting(gateways, journal).await?))
+        Ok(self.customize_ports(self.0.access.acting_ports(gateways, journal).await?))
     }
 
     /// Observes the cluster. With a request, also reads the facts that its checks need.
@@ -190,7 +190,7 @@ impl Cluster {
         let gateways = gateways(&observation, request, &leaving);
         // If there is no gateway, the checks report why.
         if !gateways.is_empty() {
-            observation.means = self.acting(&gateways, no_journal()).await?.control.means();
+            observation.means = self.acting_ports(&gateways, no_journal()).await?.control.means();
         }
         Ok(observation)
     }

@@ -28,7 +28,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// Returns `None` if a figure is unknown. `own` is the store's own file system. It caps KWDB's figures if
     /// those include a second file system.
-    pub(crate) fn of(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
+    pub(crate) fn from_store(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
         let size = row.capacity?.min(own.map_or(u64::MAX, |space| space.size));
         let free = row.available?.min(own.map_or(u64::MAX, |space| space.free));
         let disk = match row.used? {
@@ -45,7 +45,7 @@ impl Disk {
     }
 
     /// Returns the sum of two disks.
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             used: self.used.saturating_add(other.used),
             room: self.room.saturating_add(other.room),
@@ -54,7 +54,7 @@ impl Disk {
     }
 
     /// Returns the disk with `more` bytes used.
-    pub(crate) fn with(self, more: u64) -> Self {
+    pub(crate) fn with_added(self, more: u64) -> Self {
         Self { used: self.used.saturating_add(more), ..self }
     }
 }
@@ -107,7 +107,7 @@ impl<'a> Disks<'a> {
         let mut disks = Vec::new();
         for (id, store) in &node.stores {
             let space = file_systems.next().and_then(|system| system.space.known());
-            disks.push((*id, Disk::of(&store.status, space)));
+            disks.push((*id, Disk::from_store(&store.status, space)));
         }
         disks
     }

@@ -24,7 +24,7 @@ pub(crate) enum Data {
 }
 
 impl Data {
-    pub(crate) fn of(range: &RangeRow) -> Self {
+    pub(crate) fn of_range(range: &RangeRow) -> Self {
         match (range.kind, range.database.as_deref()) {
             (RangeKind::TimeSeries, _) => Self::Series,
             (_, None | Some("" | "system")) => Self::System,
@@ -107,7 +107,7 @@ impl Flow {
 
             for source in &sources {
                 replicas.entry(*source).or_default().push(Replica {
-                    data: Data::of(range),
+                    data: Data::of_range(range),
                     placed: placed as f64 / sources.len() as f64,
                     forced_takers: (placed == takers).then_some(takers),
                     chances: Arc::clone(chances),
@@ -158,8 +158,8 @@ fn nodes_holding(range: &RangeRow, owners: &BTreeMap<StoreId, NodeId>) -> impl I
 
 /// Counts the ranges of tables by their replication factor, or all ranges if there is no table.
 pub(crate) fn table_factors(ranges: &[RangeRow], zones: &ZoneSet) -> Factors {
-    let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
-    count_factors(ranges.iter().filter(|range| !has_tables || Data::of(range) != Data::System), zones)
+    let has_tables = ranges.iter().any(|range| Data::of_range(range) != Data::System);
+    count_factors(ranges.iter().filter(|range| !has_tables || Data::of_range(range) != Data::System), zones)
 }
 
 /// Counts ranges by their replication factor. A range's current number of replicas is used if its factor is

@@ -25,9 +25,9 @@ use serde::{Deserialize, Serialize};
 use checks::Subject;
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
-    FlagConflict, Input, OldDataOf, PROJECTED, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When, balances_series,
-    enabled_streams, enables_unit, flag_conflicts, ignores_streams, is_foreign, is_installed_by, models,
-    switches_rebalance_off, switches_repair_on,
+    FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
+    balances_series, enabled_streams, enables_unit, flag_conflicts, ignores_streams, is_foreign,
+    is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;

@@ -23,7 +23,7 @@ use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
 use crate::observation::{Node, Observation};
 use crate::policy::SYNC_PERIOD;
 use crate::rows::RangeRow;
-use crate::topology::{Address, HostName, NodeClass, NodeId, StoreId, ids};
+use crate::topology::{Address, HostName, NodeClass, NodeId, StoreId, format_node_ids};
 
 /// Maximum number of ranges listed in one message.
 const MAX_LISTED_RANGES: usize = 10;
@@ -523,7 +523,7 @@ fn other_owner_objection(
     if at_address.is_empty() {
         let message = format!(
             "{path} of host {name} was last used by a node that advertised {address}, not by {}",
-            ids(nodes)
+            format_node_ids(nodes)
         );
         return Some((
             message,

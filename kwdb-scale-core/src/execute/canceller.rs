@@ -74,12 +74,12 @@ impl Canceller {
         self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    pub(super) fn take(&self) -> Option<Cancel> {
+    pub(super) fn take_cancel(&self) -> Option<Cancel> {
         self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Waits until a request is pending, without consuming it.
-    pub(super) async fn asked(&self) {
+    pub(super) async fn wait_for_request(&self) {
         poll_fn(|cx| {
             self.0.waker.register(cx.waker());
             if self.is_asked() { Poll::Ready(()) } else { Poll::Pending }

@@ -19,7 +19,7 @@ use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::machine::{Extension, Input, Machine, Output};
 use super::moves::requests::Running;
-use super::perform::{perform_act, perform_look};
+use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
 use crate::journal::{ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
@@ -150,7 +150,7 @@ impl Driver {
                 let _ = poll_fn(|cx| Poll::Ready(self.hook.poll(cx))).await;
             }
             Output::AwaitHook => {
-                select(pin!(self.canceller.asked()), poll_fn(|cx| self.hook.poll(cx))).await;
+                select(pin!(self.canceller.wait_for_request()), poll_fn(|cx| self.hook.poll(cx))).await;
             }
 
             Output::Listen => self.listen(),
@@ -193,7 +193,7 @@ impl Driver {
             self.report(Input::Pause(when));
         }
 
-        if let Some(how) = self.canceller.take() {
+        if let Some(how) = self.canceller.take_cancel() {
             self.report(Input::Event(Event::Cancel(how)));
         } else if self.canceller.take_shutdown() {
             self.report(Input::Shutdown);
@@ -207,7 +207,7 @@ impl Driver {
     }
 
     async fn extend_lease(&mut self, length: SignedDuration) {
-        let extension = match self.requests.beside(self.lock.extend(length.unsigned_abs())).await {
+        let extension = match self.requests.drive_during(self.lock.extend(length.unsigned_abs())).await {
             Ok(()) => Extension::Granted,
             Err(error) if error.kind() == PortErrorKind::Unsupported => {
                 Extension::Unsupported { held_until: self.lock.held_until() }
@@ -221,7 +221,11 @@ impl Driver {
     /// Sleeps until `until`, a request of the caller, or the answer to a request for a move.
     async fn sleep(&mut self, until: Timestamp) {
         let answered = poll_fn(|cx| self.requests.poll(cx));
-        select(select(pin!(self.canceller.asked()), answered), self.ports.clock.sleep_until(until)).await;
+        select(
+            select(pin!(self.canceller.wait_for_request()), answered),
+            self.ports.clock.sleep_until(until),
+        )
+        .await;
     }
 
     /// Performs a poll, and abandons it if the caller has a request.
@@ -232,11 +236,13 @@ impl Driver {
         }
 
         let polling = poll_and_check(&self.ports, &self.machine, self.caller.as_deref(), look);
-        let mut input = match select(pin!(self.canceller.asked()), pin!(self.requests.beside(polling))).await
-        {
-            Either::Left(_) => return,
-            Either::Right((input, _)) => input,
-        };
+        let mut input =
+            match select(pin!(self.canceller.wait_for_request()), pin!(self.requests.drive_during(polling)))
+                .await
+            {
+                Either::Left(_) => return,
+                Either::Right((input, _)) => input,
+            };
 
         if let Input::Event(Event::Looked(looked)) | Input::Checked(looked, _) = &mut input {
             looked.nudged = self.requests.take_answers();
@@ -245,7 +251,7 @@ impl Driver {
     }
 
     async fn act(&mut self, order: &Order) {
-        let result = self.requests.beside(act_in_time(&self.ports, &self.machine, order)).await;
+        let result = self.requests.drive_during(act_in_time(&self.ports, &self.machine, order)).await;
         let result =
             result.unwrap_or_else(|error| ActResult::Failed { kind: error.kind(), message: error.chain() });
 
@@ -303,13 +309,13 @@ async fn poll_and_check(
     mut look: Look,
 ) -> Input {
     let Some(checks) = look.checks.take() else {
-        return Input::Event(Event::Looked(perform_look(ports, &look).await));
+        return Input::Event(Event::Looked(perform_poll(ports, &look).await));
     };
 
     // The inputs of the checks include these.
     look.hosts.clear();
     look.authority = None;
-    let mut looked = perform_look(ports, &look).await;
+    let mut looked = perform_poll(ports, &look).await;
 
     let mut observation = machine.observation(&looked);
     let policy = &machine.ledger().plan.policy;

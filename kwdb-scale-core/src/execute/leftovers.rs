@@ -40,7 +40,7 @@ pub async fn clean_certificates(
 ) -> BTreeMap<HostName, Remains> {
     let cleanups = ledger.certified.iter().map(|(host, certification)| async move {
         // Only an undo removes the directories that the operation created.
-        let job = CertifyHost { made: None, ..certify::job_of(ledger, now, certification) };
+        let job = CertifyHost { made: None, ..certify::request_from_ledger(ledger, now, certification) };
         (host.clone(), clean_host(certification, &job, control).await)
     });
     futures_util::future::join_all(cleanups).await.into_iter().collect()

@@ -300,7 +300,7 @@ async fn inspect_hosts_and_connections(
 
     for host in others.difference(&joining) {
         if let Some(facts) = hosts.get_mut(host) {
-            *facts = facts.clone().map(HostFacts::brief);
+            *facts = facts.clone().map(HostFacts::with_short_listings);
         }
     }
     (hosts, connections)

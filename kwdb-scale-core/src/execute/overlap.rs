@@ -73,7 +73,7 @@ impl Ledger {
 
     /// A finished operation has restored the values that it found, unless they were to stay.
     fn keeps_setting(&self, name: &str) -> bool {
-        self.saved.contains_key(name) && !(self.is_done() && self.wanted_back().contains_key(name))
+        self.saved.contains_key(name) && !(self.is_done() && self.temporary_settings().contains_key(name))
     }
 
     fn touched_hosts(&self) -> impl Iterator<Item = &HostName> {

@@ -129,7 +129,7 @@ async fn yield_now() {
 }
 
 /// Performs a poll. Queries the gateways concurrently, and runs the queries of each gateway in order.
-pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
+pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     let mut looked = Looked::default();
     for poll in query_gateways(ports, look).await {
         looked.replies.extend(poll.replies);

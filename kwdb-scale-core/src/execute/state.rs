@@ -20,13 +20,13 @@ use crate::topology::{Address, NodeId};
 use crate::util::time::later;
 
 /// Time for which a gateway is avoided after it fails to answer. Doubles with each further failure, up to
-/// [`LONGEST_REST`].
-const GATEWAY_REST: SignedDuration = SignedDuration::from_secs(15);
-const LONGEST_REST: SignedDuration = SignedDuration::from_mins(4);
+/// [`LONGEST_BACKOFF`].
+const FIRST_BACKOFF: SignedDuration = SignedDuration::from_secs(15);
+const LONGEST_BACKOFF: SignedDuration = SignedDuration::from_mins(4);
 
 /// The backoff of a gateway that did not answer.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Rest {
+pub(super) struct Backoff {
     until: Timestamp,
     length: SignedDuration,
 }
@@ -71,7 +71,7 @@ impl Stage {
     fn initial_work(self, ledger: &Ledger) -> Work {
         match self {
             Self::Preflight => Work::Preflight { polls: 0 },
-            Self::Step => Work::of(ledger.plan.steps.get(ledger.cursor)),
+            Self::Step => Work::for_step(ledger.plan.steps.get(ledger.cursor)),
             Self::Undo => Work::Undo(Undoing::default()),
             Self::Recheck => Work::Recheck { polls: 0 },
             Self::Suspend => Work::Suspend,
@@ -85,7 +85,7 @@ impl Stage {
 pub(super) struct Run {
     /// The lines about time-series data with which a scale-out ends.
     pub shares: Vec<String>,
-    pub resting: BTreeMap<Address, Rest>,
+    pub resting: BTreeMap<Address, Backoff>,
     /// Start of the period in which too few members have answered.
     pub blind_since: Option<Timestamp>,
     /// Start of the period in which the cluster has been too unhealthy for the first action.
@@ -209,12 +209,12 @@ impl State {
     }
 
     /// Avoids a gateway that has failed, for twice as long after each further failure.
-    pub(super) fn rest(&mut self, address: Address, at: Timestamp) {
+    pub(super) fn back_off(&mut self, address: Address, at: Timestamp) {
         let length = match self.run.resting.get(&address) {
-            Some(previous) => (previous.length * 2).min(LONGEST_REST),
-            None => GATEWAY_REST,
+            Some(previous) => (previous.length * 2).min(LONGEST_BACKOFF),
+            None => FIRST_BACKOFF,
         };
-        self.run.resting.insert(address, Rest { until: later(at, length), length });
+        self.run.resting.insert(address, Backoff { until: later(at, length), length });
     }
 
     /// Returns the number of members that must agree: two, or one if only one remains.
@@ -227,7 +227,7 @@ impl State {
         self.ledger.cursor == 0 && !self.ledger.attempted && self.run.displaced.is_empty()
     }
 
-    pub(super) fn step_at_hand(&self) -> Option<&Step> {
+    pub(super) fn current_step(&self) -> Option<&Step> {
         self.ledger.plan.steps.get(self.ledger.cursor)
     }
 

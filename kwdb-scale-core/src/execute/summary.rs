@@ -112,7 +112,7 @@ pub(super) fn with_evidence(state: &State, mut stopped: Stopped) -> End {
 
 /// Describes the certificates that an undo would restore.
 fn describe_certificates(state: &State) -> Vec<String> {
-    let unchanged = match (state.step_at_hand(), &state.work) {
+    let unchanged = match (state.current_step(), &state.work) {
         (Some(Step::Certify { host, .. }), Work::Certify(work)) if work.is_unchanged => Some(host),
         _ => None,
     };

@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 
 use super::event::{Progress, WaitReason};
 use crate::journal::{Act, End, Stopped};
-use crate::topology::{HostName, ids};
+use crate::topology::{HostName, format_node_ids};
 use crate::words::{about, size};
 
 impl fmt::Display for Progress {
@@ -77,10 +77,10 @@ fn describe_action(act: &Act) -> String {
         }
         Act::Install { host, action } => format!("{action} on {host}"),
         Act::Enable { host } => format!("enable the unit on {host}"),
-        Act::Mark { nodes } => format!("mark {}", ids(nodes)),
-        Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", ids(nodes)),
-        Act::Confirm { nodes } => format!("count the replicas on {} again", ids(nodes)),
-        Act::Recommission { nodes } => format!("recommission {}", ids(nodes)),
+        Act::Mark { nodes } => format!("mark {}", format_node_ids(nodes)),
+        Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", format_node_ids(nodes)),
+        Act::Confirm { nodes } => format!("count the replicas on {} again", format_node_ids(nodes)),
+        Act::Recommission { nodes } => format!("recommission {}", format_node_ids(nodes)),
         Act::Drain { node } => format!("drain node {}", node.0),
         Act::Stop { node } => format!("stop node {}", node.0),
     }

@@ -48,7 +48,7 @@ pub(super) enum Work {
 }
 
 impl Work {
-    pub(super) fn of(step: Option<&Step>) -> Self {
+    pub(super) fn for_step(step: Option<&Step>) -> Self {
         match step {
             Some(Step::Certify { .. }) => Self::Certify(Certifying::default()),
             Some(Step::Join { .. }) => Self::Join(Joining::default()),
@@ -64,7 +64,7 @@ impl Work {
     }
 
     /// Discards the facts that were read before the action that has just ended.
-    pub(super) fn acted(&mut self) {
+    pub(super) fn forget_stale_facts(&mut self) {
         match self {
             Self::Certify(work) => *work = Certifying::default(),
             Self::Join(work) => {
@@ -197,7 +197,7 @@ pub(super) struct Moves {
 
 impl Moves {
     /// Adds a query for the lease holders of the ranges in `short`, and of those on `stores`, to a poll.
-    pub(super) fn ask_for_short(
+    pub(super) fn query_lease_holders(
         &self,
         at: Timestamp,
         gateways: &[&Gateway],
@@ -207,7 +207,7 @@ impl Moves {
         if let Some(via) = gateways.first()
             && !self.short.is_empty()
         {
-            self.nudges.ask(at, via, stores, &self.short, look);
+            self.nudges.add_list_queries(at, via, stores, &self.short, look);
         }
     }
 }

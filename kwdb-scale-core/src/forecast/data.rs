@@ -115,7 +115,7 @@ impl ReplicaCounts {
     fn new(plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> Self {
         let leaving_stores: BTreeSet<StoreId> =
             plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
-        let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
+        let has_tables = ranges.iter().any(|range| Data::of_range(range) != Data::System);
         let requests_series = plan.may_request_series();
         let joins = plan.change.add.len();
 
@@ -149,7 +149,7 @@ impl ReplicaCounts {
                 *gained += needed_with(members + 1).saturating_sub(needed_with(members)) as f64;
             }
 
-            if !has_tables || Data::of(range) != Data::System {
+            if !has_tables || Data::of_range(range) != Data::System {
                 let needed_after_joins = needed_with(plan.members_before + joins);
                 data.before += voters as f64;
                 data.after += needed_with(plan.members_after) as f64;
@@ -177,7 +177,7 @@ impl Moves {
         };
 
         let ReplicaCounts { leaving, data, gained_by_join } = ReplicaCounts::new(plan, ranges, &zones);
-        let count = |kind| ranges.iter().filter(|range| Data::of(range) == kind).count() as f64;
+        let count = |kind| ranges.iter().filter(|range| Data::of_range(range) == kind).count() as f64;
         let series = count(Data::Series);
         let mut moves = Self {
             kept: leaving.kept_fraction(),

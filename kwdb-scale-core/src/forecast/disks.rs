@@ -313,7 +313,8 @@ fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
 
 /// Returns a disk's size without reserved blocks, so that its percentage matches that of `df`.
 fn without_reserved_blocks(obs: &Observation, host: &HostName, space: &Space) -> Disk {
-    let reserved = obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved.get(&space.mount));
+    let reserved =
+        obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved_bytes.get(&space.mount));
     Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }
 }
 

@@ -32,7 +32,7 @@ use super::data::{Move, Moves};
 use super::measured::{Measured, drops_replicas, sampling_time};
 use crate::assess::balances_series;
 use crate::fact::Fact;
-use crate::observation::gone::known_to_all;
+use crate::observation::gone::all_aware_from;
 use crate::observation::volume::mixed_speed;
 use crate::observation::{Means, Observation};
 use crate::plan::{Plan, Step};
@@ -235,7 +235,7 @@ fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f6
 
 /// Returns the seconds until every remaining member starts to replace the replicas of the dead nodes.
 fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
-    match (known_to_all(obs, &plan.gone()), &obs.server_time) {
+    match (all_aware_from(obs, &plan.gone()), &obs.server_time) {
         (Fact::Known(None), _) => Fact::Known(0.0),
         (Fact::Known(Some(known)), Fact::Known(now)) => {
             Fact::Known(known.duration_since(*now).as_secs_f64().max(0.0))

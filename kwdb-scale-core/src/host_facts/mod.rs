@@ -381,7 +381,7 @@ impl HostFacts {
     }
 
     /// Truncates the listings of the stores. Only a joining host needs them in full.
-    pub(crate) fn brief(mut self) -> Self {
+    pub(crate) fn with_short_listings(mut self) -> Self {
         for store in &mut self.stores {
             if let Fact::Known(StoreContent::InUse(names)) = &mut store.content {
                 names.truncate(MAX_NAMES_SHOWN);

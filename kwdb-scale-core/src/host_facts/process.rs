@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::{HostFacts, NodeProcess};
 use crate::start_command::MemoryFlags;
-use crate::topology::{Address, PORT, is_any, with_port};
+use crate::topology::{Address, PORT, is_wildcard_host, with_port};
 use crate::util::quote::quote;
 
 /// The store of a node without `--store`, relative to its working directory (`defaultStorePath`, server/config.go).
@@ -99,7 +99,7 @@ impl HostFacts {
 
     fn advertises(&self, process: &NodeProcess, address: &Address) -> bool {
         match self.surroundings(process).advertised {
-            Some(advertised) if !is_any(advertised.host()) => advertised == *address,
+            Some(advertised) if !is_wildcard_host(advertised.host()) => advertised == *address,
             // The node advertises the name of its machine, so only the port tells it from others there.
             _ => process.listen_addr.as_ref().and_then(Address::port).unwrap_or(PORT) == with_port(address).1,
         }

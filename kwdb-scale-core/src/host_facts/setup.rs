@@ -40,7 +40,7 @@ pub(crate) struct Setup {
     /// The reasons why such a unit would fail at its first start.
     pub(crate) obstacles: Vec<Obstacle>,
     /// The bytes of each file system that are neither used nor available, by mount point.
-    pub(crate) reserved: BTreeMap<String, u64>,
+    pub(crate) reserved_bytes: BTreeMap<String, u64>,
     /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not mounted.
     pub(crate) unmounted: BTreeSet<String>,
     /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.

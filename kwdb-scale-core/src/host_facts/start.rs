@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{same_path, text};
 use crate::start_command::Arguments;
-use crate::topology::{Address, Locality, StartMode, is_any, with_port};
+use crate::topology::{Address, Locality, StartMode, is_wildcard_host, with_port};
 
 /// The mechanism that starts and stops the process of a node.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -154,7 +154,7 @@ pub struct Placement {
 
 impl Placement {
     /// Returns `None` if the command is empty.
-    pub(crate) fn of(words: &[String]) -> Option<Self> {
+    pub(crate) fn from_command(words: &[String]) -> Option<Self> {
         let arguments = Arguments::parse(words);
         let locality = arguments.get("locality").map(text).map(Locality::from).unwrap_or_default();
         (!words.is_empty()).then(|| Self { locality, attributes: arguments.attributes() })
@@ -165,13 +165,13 @@ impl Described {
     /// Returns `true` if an address cannot lead to another node: it is the node's own, or a wildcard.
     fn is_own_or_wildcard(&self, address: &Address) -> bool {
         let own = [&self.address, &self.listen_addr];
-        is_any(&with_port(address).0) || own.into_iter().flatten().any(|own| own == address)
+        is_wildcard_host(&with_port(address).0) || own.into_iter().flatten().any(|own| own == address)
     }
 }
 
 impl StartLine {
     /// Returns the parts of a command that are compared with the host's configuration, or `None` if the command is empty.
-    pub(crate) fn of(words: &[String]) -> Option<Self> {
+    pub(crate) fn from_command(words: &[String]) -> Option<Self> {
         let arguments = Arguments::parse(words);
         let join = arguments.all("join").flat_map(|list| list.split(',')).filter(|at| !at.is_empty());
         (!words.is_empty()).then(|| Self {

@@ -33,7 +33,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Returns the value of the first item with this tag.
-    pub(crate) fn one(&self, tag: char) -> Option<&'a str> {
+    pub(crate) fn first(&self, tag: char) -> Option<&'a str> {
         self.all(tag).next()
     }
 }

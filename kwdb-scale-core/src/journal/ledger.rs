@@ -356,13 +356,13 @@ impl Ledger {
     /// Returns the settings that this operation may have changed and has yet to restore. A setting that the
     /// request switches off permanently is not included.
     pub fn restorable(&self) -> BTreeMap<String, SavedSetting> {
-        let mut settings = self.wanted_back();
+        let mut settings = self.temporary_settings();
         settings.retain(|name, _| !self.restored.contains(name));
         settings
     }
 
     /// Like [`restorable`](Self::restorable), but includes the settings that are already restored.
-    pub(crate) fn wanted_back(&self) -> BTreeMap<String, SavedSetting> {
+    pub(crate) fn temporary_settings(&self) -> BTreeMap<String, SavedSetting> {
         self.saved
             .iter()
             .filter(|(name, _)| self.is_changed_temporarily(name))

@@ -137,7 +137,7 @@ pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp
 
 /// Returns the time from which all [unaware] members consider the stores of the dead nodes dead, or `None` if
 /// no member is unaware.
-pub(crate) fn known_to_all(obs: &Observation, gone: &[NodeId]) -> Fact<Option<Timestamp>> {
+pub(crate) fn all_aware_from(obs: &Observation, gone: &[NodeId]) -> Fact<Option<Timestamp>> {
     latest_time(unaware(obs, gone))
 }
 

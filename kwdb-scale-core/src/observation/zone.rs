@@ -89,13 +89,14 @@ impl Constraint {
     }
 
     /// Returns `true` if `locality` contains this constraint's `key=value` tier.
-    pub(crate) fn names(&self, locality: &Locality) -> bool {
+    pub(crate) fn refers_to(&self, locality: &Locality) -> bool {
         locality.has(&self.key, &self.value)
     }
 
     /// Returns `true` if a store satisfies it, or `None` if that depends on unknown attributes.
     fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> Option<bool> {
-        let has = if self.key.is_empty() { attributes?.contains(&self.value) } else { self.names(locality) };
+        let has =
+            if self.key.is_empty() { attributes?.contains(&self.value) } else { self.refers_to(locality) };
         Some(has == (self.kind == ConstraintKind::Required))
     }
 }
@@ -178,7 +179,7 @@ impl Zone {
     }
 
     /// Returns the constraints that remain after removing those that refer to one of `localities`.
-    pub(crate) fn kept(&self, localities: &[&Locality]) -> Vec<ConstraintGroup> {
+    pub(crate) fn constraints_without(&self, localities: &[&Locality]) -> Vec<ConstraintGroup> {
         self.constraints.known().map(|groups| without_localities(groups, localities)).unwrap_or_default()
     }
 
@@ -519,7 +520,7 @@ fn without_localities(groups: &[ConstraintGroup], localities: &[&Locality]) -> V
     let mut kept = Vec::new();
     for group in groups {
         let mut constraints = group.constraints.clone();
-        constraints.retain(|constraint| !localities.iter().any(|locality| constraint.names(locality)));
+        constraints.retain(|constraint| !localities.iter().any(|locality| constraint.refers_to(locality)));
 
         let is_changed = constraints.len() < group.constraints.len();
         if constraints.is_empty() || (is_changed && group.count.is_some()) {

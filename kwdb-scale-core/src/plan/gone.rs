@@ -1,7 +1,7 @@
 //! Plans that remove dead nodes whose machines will not come back.
 
 use super::{Leaving, Plan, Step};
-use crate::topology::{Address, NodeId, ids};
+use crate::topology::{Address, NodeId, format_node_ids};
 
 impl Plan {
     /// Returns the dead nodes that this plan removes because their machines will not come back. Empty for every other plan.
@@ -46,7 +46,7 @@ impl Plan {
         format!(
             "never start {} again on its old store ({}): if {place} ever boots again, disable the unit \
              or container of its node before connecting it to the network",
-            ids(&[leaving.node]),
+            format_node_ids(&[leaving.node]),
             stores.join(", ")
         )
     }

@@ -191,7 +191,7 @@ fn count_members_after(observation: &Observation, change: &Change) -> usize {
 
 /// Returns the step that clears a removed node's data on `host`, if the request allows that and there is any.
 fn clear_data_step(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
-    let Some(found) = OldDataOf::on(&HostMap::new(obs, &request.inventory), request, host) else {
+    let Some(found) = OldDataOf::to_clear(&HostMap::new(obs, &request.inventory), request, host) else {
         return Ok(None);
     };
     if found.nodes.is_empty() {

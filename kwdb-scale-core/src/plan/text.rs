@@ -7,7 +7,7 @@ use super::{OldDirectory, Plan, Step};
 use crate::assess::{Finding, OperationKind};
 use crate::certificate::brief;
 use crate::request::{Certificates, Finish, NodeRef, Pace};
-use crate::topology::{Address, HostName, NodeClass, NodeId, ids};
+use crate::topology::{Address, HostName, NodeClass, NodeId, format_node_ids};
 
 /// Prints the plan's purpose, steps and findings. Notes that apply to every change of its kind are only
 /// counted, unless the format is `{:#}`.
@@ -240,7 +240,12 @@ impl fmt::Display for StepLine<'_> {
         match self.step {
             Step::SetSetting { name, value } => write!(f, "set {name} = {value}"),
             Step::ClearData { host, nodes, directories, .. } => {
-                write!(f, "check again that {} {} removed, then on {host}", ids(nodes), is_or_are(nodes))?;
+                write!(
+                    f,
+                    "check again that {} {} removed, then on {host}",
+                    format_node_ids(nodes),
+                    is_or_are(nodes)
+                )?;
                 for (i, dir) in directories.iter().enumerate() {
                     let and = if i == 0 { "" } else { "," };
                     match &dir.aside {

@@ -126,7 +126,7 @@ impl Compose {
 
         let mut environment = match file {
             _ if self.items("env_file").is_empty() => Environment::default(),
-            Some(file) => Environment::of_file(file),
+            Some(file) => Environment::from_file(file),
             None => return words,
         };
         environment.assign(self.assignments());

@@ -81,7 +81,7 @@ pub(crate) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
     /// Returns the variables of one environment file.
-    pub(crate) fn of_file(text: &str) -> Self {
+    pub(crate) fn from_file(text: &str) -> Self {
         let mut environment = Self::default();
         environment.read_file(text);
         environment
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     fn expanded(file: &str, command: &str) -> String {
-        Environment::of_file(file).expand(split(command)).join("|")
+        Environment::from_file(file).expand(split(command)).join("|")
     }
 
     #[test]

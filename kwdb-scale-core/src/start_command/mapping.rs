@@ -25,7 +25,7 @@ fn rebase_path(name: &str, value: &str, from: &str, to: &str) -> Option<String> 
 
 impl Mapping {
     /// Returns the value of a flag as the machine sees it. A value that is neither mounted nor published is unchanged.
-    pub(crate) fn outside(&self, name: &str, value: &str) -> String {
+    pub(crate) fn on_machine(&self, name: &str, value: &str) -> String {
         let mounted =
             self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, inside, outside));
         mounted.or_else(|| self.published_address(name, value)).unwrap_or_else(|| value.to_owned())
@@ -44,7 +44,7 @@ impl Mapping {
     }
 
     /// Returns the value of a flag as the container sees it, or `None` if it names no mounted path.
-    pub(crate) fn inside(&self, name: &str, value: &str) -> Option<String> {
+    pub(crate) fn in_container(&self, name: &str, value: &str) -> Option<String> {
         self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, outside, inside))
     }
 
@@ -55,7 +55,7 @@ impl Mapping {
         let mut command = Vec::from_iter(words.first().cloned());
         command.extend(arguments.mode.as_ref().map(|mode| mode.as_str().to_owned()));
         for (name, value) in &arguments.flags {
-            command.push(format!("--{name}={}", self.outside(name, value)));
+            command.push(format!("--{name}={}", self.on_machine(name, value)));
         }
         if arguments.has_variables {
             command.extend(words.iter().filter(|word| word.starts_with(['$', '`'])).cloned());

@@ -46,10 +46,10 @@ impl SharedFlags {
     /// assert_eq!(flags.known(), Some(&SharedFlags::default()));
     /// ```
     pub fn parse<S: AsRef<str>>(command: &[S]) -> Fact<Self> {
-        Self::of(&Arguments::parse(command)).map_or_else(Fact::unknown, Fact::Known)
+        Self::from_arguments(&Arguments::parse(command)).map_or_else(Fact::unknown, Fact::Known)
     }
 
-    pub(crate) fn of(arguments: &Arguments) -> Result<Self, &'static str> {
+    pub(crate) fn from_arguments(arguments: &Arguments) -> Result<Self, &'static str> {
         if arguments.mode.is_none() {
             return Err("the command is not kwbase start");
         }

@@ -43,9 +43,9 @@ fn mutated_start_commands_cause_no_panic() {
                    --listen-addr=[::1]:26257 --advertise-addr=\"db1\" --locality=region=a,zone=${B} -j a:1,b # end";
 
     survives(&[command], |text| {
-        let words = Environment::of_file("A=--insecure\nB=b").expand(split(text));
+        let words = Environment::from_file("A=--insecure\nB=b").expand(split(text));
         SharedFlags::parse(&words);
-        StartLine::of(&words);
+        StartLine::from_command(&words);
         Arguments::parse(&words).attributes();
     });
 }

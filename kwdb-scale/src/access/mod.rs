@@ -66,7 +66,7 @@ pub(crate) fn no_journal() -> Arc<dyn Journal> {
 impl Access {
     /// Reads the files that the configuration names, and the `ssh_config`. Does not connect. `last_members`
     /// lists the SQL addresses of the last operation's members.
-    pub(crate) async fn of(
+    pub(crate) async fn build(
         resolved: Resolved,
         credentials: Option<Secure>,
         custom: Option<Arc<dyn HostTransport>>,
@@ -81,14 +81,14 @@ impl Access {
         // Nothing has connected yet, so any error here comes from the configuration or a file that it names.
         let spec_error = |what: String| Error::Spec(resolved.error(what));
         let sql = build_sql_source(&resolved, credentials.as_ref(), last_members).map_err(spec_error)?;
-        let transport = Hosts::of(&resolved, custom).await.map_err(|e| spec_error(e.chain()))?;
+        let transport = Hosts::build(&resolved, custom).await.map_err(|e| spec_error(e.chain()))?;
         let commands = build_commands(&resolved, Arc::new(transport), &sql).map_err(spec_error)?;
 
         Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved })))
     }
 
     /// Returns the ports for observing the cluster. They have no journal.
-    pub(crate) fn reading(&self) -> Ports {
+    pub(crate) fn observing_ports(&self) -> Ports {
         match self {
             Self::Real(real) => real.command_line_ports(no_journal()),
             #[cfg(feature = "sim")]
@@ -98,7 +98,7 @@ impl Access {
 
     /// Returns the ports for changing the cluster. `gateways` are remaining members, which are probed to
     /// decide between the admin RPC and the command line.
-    pub(crate) async fn acting(
+    pub(crate) async fn acting_ports(
         &self,
         gateways: &[Gateway],
         journal: Arc<dyn Journal>,
@@ -167,7 +167,10 @@ impl Access {
     }
 
     /// Fails if certificates for these hosts could not be made, or would replace those of another host.
-    pub(crate) fn may_certify<'a>(&self, hosts: impl IntoIterator<Item = &'a HostName>) -> Result<(), Error> {
+    pub(crate) fn check_can_certify<'a>(
+        &self,
+        hosts: impl IntoIterator<Item = &'a HostName>,
+    ) -> Result<(), Error> {
         match self {
             Self::Real(real) => real.check_can_certify(hosts),
             #[cfg(feature = "sim")]
@@ -269,7 +272,7 @@ impl Real {
         }
 
         for host in hosts {
-            if let Some(other) = self.resolved.shares_certificates(host) {
+            if let Some(other) = self.resolved.host_sharing_certificates(host) {
                 return Err(Error::Spec(self.resolved.error(format!(
                     "hosts {host} and {other} share a certificate directory on one machine, so certificates \
                      for {host} would replace those of {other}; give {host} a certs_dir of its own, or do \

@@ -30,7 +30,7 @@ impl Hosts {
     /// # Errors
     /// Fails if `ssh -G` cannot be run or rejects its configuration, or if a host needs a transport that is
     /// not available.
-    pub(crate) async fn of(
+    pub(crate) async fn build(
         resolved: &Resolved,
         custom: Option<Arc<dyn HostTransport>>,
     ) -> Result<Self, PortError> {

@@ -60,7 +60,7 @@ impl ClusterBuilder {
     /// Returns the errors of [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
     pub async fn draft(self) -> Result<Draft, Error> {
         let spec = self.spec().clone();
-        let inspector = self.with_hosts_alone();
+        let inspector = self.with_host_access_only();
         let cluster = self.build().await?;
         let mut observation = cluster.observe().await?;
         let commands = match cluster.0.access.real() {
@@ -72,7 +72,7 @@ impl ClusterBuilder {
 
         // What the nodes report is enough to reach their hosts.
         let first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
-        observation.hosts = inspect_hosts(inspector.with_hosts_alone().with_spec(first.clone())).await;
+        observation.hosts = inspect_hosts(inspector.with_host_access_only().with_spec(first.clone())).await;
 
         // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on its
         // machine.

@@ -63,7 +63,7 @@ fn draft(nodes: &[(u32, &str)], commands: &[StartCommand], is_here: bool) -> Dra
     let draft = Draft::of(ClusterSpec::insecure("orders", []), &observed(nodes), commands, |_| is_here);
     let text = draft.to_string();
     assert_eq!(toml::from_str::<ClusterSpec>(&text).unwrap(), draft.spec, "{text}");
-    Resolved::of(&draft.spec, Path::new("/"), None).unwrap_or_else(|e| panic!("{e:?}\n{text}"));
+    Resolved::from_spec(&draft.spec, Path::new("/"), None).unwrap_or_else(|e| panic!("{e:?}\n{text}"));
     draft
 }
 

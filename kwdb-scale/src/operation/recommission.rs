@@ -57,7 +57,7 @@ impl Cluster {
             return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
         };
 
-        let acting = self.acting(std::slice::from_ref(&gateway), no_journal()).await?;
+        let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
         let deadline = self.policy().act_deadline.unsigned_abs();
         let result = acting.control.recommission(&gateway, nodes, deadline).await;
         result.map_err(|e| Error::port("recommission failed", e))?;

@@ -192,7 +192,7 @@ impl Cluster {
         // Other operations may have changed the members since the plan was made.
         let observation = self.observe_briefly().await;
         let members = current_gateways(ledger, observation.as_ref());
-        let ports = self.acting(&members, journal).await?;
+        let ports = self.acting_ports(&members, journal).await?;
 
         let held = Ports { lock, ..ports.clone() };
         let by = history::sanitize_name(by);

@@ -69,7 +69,7 @@ impl Cluster {
         let id = history::new_journal_id(&plan, began, &by, &older);
         let journal = self.open_journal(&id).await?;
 
-        let ports = Ports { lock: lock.clone(), ..self.acting(&plan.gateways, journal).await? };
+        let ports = Ports { lock: lock.clone(), ..self.acting_ports(&plan.gateways, journal).await? };
         let clock = ports.clock.clone();
         let means = ports.control.means();
         let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
@@ -130,7 +130,7 @@ impl Cluster {
             Step::Certify { host, .. } => Some(host),
             _ => None,
         });
-        self.0.access.may_certify(certified)?;
+        self.0.access.check_can_certify(certified)?;
         self.check_again(&plan.request, &plan.findings, compares_configuration).await?;
 
         // Read the journals under the lock, because a running operation's journal looks like an interrupted

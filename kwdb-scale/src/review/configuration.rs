@@ -56,14 +56,14 @@ impl Cluster {
         for host in &spec.hosts {
             config.hosts.insert(host.name.clone(), configured_host(host, spec, observation));
         }
-        if spec.names_seeds {
+        if spec.has_explicit_seeds {
             config.seeds.clone_from(&spec.seeds);
         }
 
         let inventory = self.inventory();
         // DNS is needed only to match explicit seeds, or hosts without a known node, with the nodes'
         // addresses.
-        if spec.names_seeds || HostMap::new(observation, &inventory).free_hosts().next().is_some() {
+        if spec.has_explicit_seeds || HostMap::new(observation, &inventory).free_hosts().next().is_some() {
             config.resolved = resolve_all_names(&inventory, observation, &config.seeds).await;
         }
         config
@@ -80,7 +80,7 @@ fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation
     configured.ts_stores.clone_from(&host.ts_store);
     configured.locality.clone_from(&host.locality);
 
-    if spec.names_owner.contains(&host.name) && !host.owner.is_service() {
+    if spec.hosts_with_explicit_owner.contains(&host.name) && !host.owner.is_service() {
         configured.start_command = Some(start_command(host, observation));
     }
     configured

@@ -65,7 +65,7 @@ impl Cluster {
         let ports = if leaving.is_empty() || gateways.is_empty() || request.operation.is_gone() {
             self.ports()
         } else {
-            self.acting(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
+            self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
         };
 
         // Checks ask how a removed node ended only to decide whether its data may be deleted.

@@ -138,7 +138,7 @@ impl Cluster {
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
 
         if !request.options.certificates.is_present() {
-            self.0.access.may_certify(request.operation.joining())?;
+            self.0.access.check_can_certify(request.operation.joining())?;
         }
         Ok(request)
     }

@@ -72,7 +72,7 @@ impl Cluster {
         let members = observation.of_class(NodeClass::Member);
         let gateways: Vec<Gateway> =
             members.filter_map(|node| observation.gateway_of(node, &inventory)).collect();
-        let ports = match self.acting(&gateways, no_journal()).await {
+        let ports = match self.acting_ports(&gateways, no_journal()).await {
             Ok(ports) => ports,
             Err(Error::Port { error, .. }) if is_denial(&error) => {
                 return Err(ReadFailure::NoSource(error.chain()));

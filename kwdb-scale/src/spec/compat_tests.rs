@@ -41,7 +41,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
 /// Returns the resolved configuration as JSON, with the file's directory replaced by `DIR`.
 fn resolved_json(path: &Path) -> Value {
     let (spec, source) = read(path).unwrap();
-    let config = Resolved::of(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
+    let config = Resolved::from_spec(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
     let sql = &config.sql;
     let reach = config.reach.iter().map(|(host, reach)| {
         let reach = match reach {

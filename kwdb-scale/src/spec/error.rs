@@ -22,12 +22,12 @@ pub(crate) enum Place {
 
 /// A validation error and its place in the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Wrong {
+pub(crate) struct ValidationError {
     pub(crate) place: Place,
     pub(crate) what: String,
 }
 
-impl Wrong {
+impl ValidationError {
     pub(crate) fn at(place: Place) -> impl FnOnce(String) -> Self {
         |what| Self { place, what }
     }
@@ -52,7 +52,7 @@ impl SpecError {
         Self { file: Some(file.to_owned()), line: None, what, cause: Some(error) }
     }
 
-    pub(crate) fn of(file: Option<&Path>, what: impl Into<String>) -> Self {
+    pub(crate) fn new(file: Option<&Path>, what: impl Into<String>) -> Self {
         Self { file: file.map(Path::to_owned), line: None, what: what.into(), cause: None }
     }
 

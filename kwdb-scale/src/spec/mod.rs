@@ -25,7 +25,7 @@ use toml::Spanned;
 
 pub use certificates::CertificatesSpec;
 pub use error::SpecError;
-pub(crate) use error::{Place, Wrong};
+pub(crate) use error::{Place, ValidationError};
 pub use hooks::HooksSpec;
 pub use host::{HostSpec, Method, OwnerKind, Sudo, Transport};
 pub(crate) use paths::local_directory;
@@ -188,7 +188,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// Adds the file name and the line number to a validation error.
-    pub(crate) fn error(&self, wrong: Wrong) -> SpecError {
+    pub(crate) fn error(&self, wrong: ValidationError) -> SpecError {
         self.error_at(self.spans.offset_of(&wrong.place), wrong.what)
     }
 
@@ -240,7 +240,7 @@ impl ClusterSpec {
     pub fn read(file: impl AsRef<Path>) -> Result<Self, SpecError> {
         let (spec, source) = read(file.as_ref())?;
         let base = directory_of(&source.file);
-        Resolved::of(&spec, &base, Some(&source.file)).map_err(|wrong| source.error(wrong))?;
+        Resolved::from_spec(&spec, &base, Some(&source.file)).map_err(|wrong| source.error(wrong))?;
         Ok(spec)
     }
 }

@@ -9,7 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use super::plain::{explain_unknown_key, one_line_message};
-use super::{Place, Wrong};
+use super::{Place, ValidationError};
 
 /// The longest duration that is accepted. Anything longer is a mistake, and the limit keeps sums of durations
 /// from overflowing.
@@ -22,13 +22,13 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 }
 
 /// Validates a policy that was built in code.
-pub(super) fn check(policy: &Policy) -> Result<(), Wrong> {
+pub(super) fn check(policy: &Policy) -> Result<(), ValidationError> {
     let table = toml::Table::try_from(policy).map_err(|e| error_at_key("", e))?;
     from_table(&table.into_iter().collect()).map(drop)
 }
 
 /// Validates the table, and returns the default policy with the table's values applied.
-pub(super) fn from_table(table: &BTreeMap<String, toml::Value>) -> Result<Policy, Wrong> {
+pub(super) fn from_table(table: &BTreeMap<String, toml::Value>) -> Result<Policy, ValidationError> {
     let known = known_keys();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
     for (key, value) in table {
@@ -53,8 +53,8 @@ pub(super) fn from_table(table: &BTreeMap<String, toml::Value>) -> Result<Policy
     Ok(policy)
 }
 
-fn error_at_key(key: &str, what: impl Display) -> Wrong {
-    Wrong { place: Place::Policy(key.to_owned()), what: format!("[policy]: {what}") }
+fn error_at_key(key: &str, what: impl Display) -> ValidationError {
+    ValidationError { place: Place::Policy(key.to_owned()), what: format!("[policy]: {what}") }
 }
 
 fn known_keys() -> Vec<String> {

@@ -16,7 +16,7 @@ use super::hooks::Commands;
 use super::password::password;
 use super::paths::local_directory;
 use super::sql::Sql;
-use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpec, Wrong, policy};
+use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpec, ValidationError, policy};
 
 /// The transport of a host, with its settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -39,9 +39,9 @@ pub(crate) struct Resolved {
     pub(crate) label: String,
     pub(crate) seeds: Vec<Address>,
     /// `true` if `seeds` is configured, and `false` if it defaults to the hosts' addresses.
-    pub(crate) names_seeds: bool,
+    pub(crate) has_explicit_seeds: bool,
     /// The hosts that have an explicit `owner`.
-    pub(crate) names_owner: Vec<HostName>,
+    pub(crate) hosts_with_explicit_owner: Vec<HostName>,
     pub(crate) secure: bool,
     /// Directory with `ca.crt` and client certificates.
     pub(crate) certs: Option<PathBuf>,
@@ -72,56 +72,67 @@ struct ResolvedHosts {
 
 impl Resolved {
     /// Validates a configuration. Relative paths are resolved against `base`. Does not connect.
-    pub(crate) fn of(spec: &ClusterSpec, base: &Path, file: Option<&Path>) -> Result<Self, Wrong> {
+    pub(crate) fn from_spec(
+        spec: &ClusterSpec,
+        base: &Path,
+        file: Option<&Path>,
+    ) -> Result<Self, ValidationError> {
         Self::with_credentials(spec, base, file, false)
     }
 
-    /// Like [`of`](Self::of). If `has_credentials` is `true`, the caller supplies credentials in memory, so
+    /// Like [`from_spec`](Self::from_spec). If `has_credentials` is `true`, the caller supplies credentials in memory, so
     /// the configuration need not name any.
     pub(crate) fn with_credentials(
         spec: &ClusterSpec,
         base: &Path,
         file: Option<&Path>,
         has_credentials: bool,
-    ) -> Result<Self, Wrong> {
+    ) -> Result<Self, ValidationError> {
         let access = &spec.cluster;
-        let certs = certs_directory(access, base, has_credentials).map_err(Wrong::at(Place::Cluster))?;
+        let certs =
+            certs_directory(access, base, has_credentials).map_err(ValidationError::at(Place::Cluster))?;
         let certs_on_hosts = match (&certs, access.secure) {
             (Some(dir), _) => Some(dir.clone()),
             (None, true) => Some(PathBuf::from(deploy::CERTS_DIR)),
             (None, false) => None,
         };
         let hosts = ResolvedHosts::resolve(spec, base, certs_on_hosts.as_deref())?;
-        let seeds = resolve_seeds(access, &hosts).map_err(Wrong::at(Place::Cluster))?;
-        check_control_host(access, &hosts).map_err(Wrong::at(Place::Cluster))?;
+        let seeds = resolve_seeds(access, &hosts).map_err(ValidationError::at(Place::Cluster))?;
+        check_control_host(access, &hosts).map_err(ValidationError::at(Place::Cluster))?;
 
-        let ssh_config = ssh_config_path(&spec.ssh, base).map_err(Wrong::at(Place::Ssh))?;
-        let sudo_password = read_sudo_password(&spec.ssh, base, &hosts).map_err(Wrong::at(Place::Ssh))?;
+        let ssh_config = ssh_config_path(&spec.ssh, base).map_err(ValidationError::at(Place::Ssh))?;
+        let sudo_password =
+            read_sudo_password(&spec.ssh, base, &hosts).map_err(ValidationError::at(Place::Ssh))?;
         let certificates = spec
             .certificates
             .as_ref()
             .map(|certificates| certificates.resolve(base, access.secure, certs.as_deref(), &hosts.kwbase))
             .transpose()
-            .map_err(Wrong::at(Place::Certificates))?;
-        let sql = spec.sql.resolve(base, access.secure, has_credentials).map_err(Wrong::at(Place::Sql))?;
+            .map_err(ValidationError::at(Place::Certificates))?;
+        let sql = spec
+            .sql
+            .resolve(base, access.secure, has_credentials)
+            .map_err(ValidationError::at(Place::Sql))?;
         policy::check(&spec.policy)?;
 
-        let journal = journal_directory(access, file.is_some()).map_err(Wrong::at(Place::Cluster))?;
+        let journal =
+            journal_directory(access, file.is_some()).map_err(ValidationError::at(Place::Cluster))?;
         let nodes = seeds.iter().cloned().chain(hosts.kwbase.iter().filter_map(KwbaseHost::sql_address));
         let store = spec
             .store
             .as_ref()
             .map(|store| store.resolve(base, nodes))
             .transpose()
-            .map_err(Wrong::at(Place::Store))?;
-        let hooks = spec.hooks.resolve(base, password_variables(spec)).map_err(Wrong::at(Place::Hooks))?;
+            .map_err(ValidationError::at(Place::Store))?;
+        let hooks =
+            spec.hooks.resolve(base, password_variables(spec)).map_err(ValidationError::at(Place::Hooks))?;
 
         Ok(Self {
             file: file.map(Path::to_owned),
             label: access.label.as_deref().unwrap_or("cluster").replace(char::is_control, " "),
             seeds,
-            names_seeds: access.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
-            names_owner: hosts_with_explicit_owner(spec),
+            has_explicit_seeds: access.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
+            hosts_with_explicit_owner: hosts_with_explicit_owner(spec),
             secure: access.secure,
             certs,
             control_host: access.control_host.clone(),
@@ -142,7 +153,7 @@ impl Resolved {
 
     /// Creates an error about this configuration or a file that it names.
     pub(crate) fn error(&self, what: impl Into<String>) -> SpecError {
-        SpecError::of(self.file.as_deref(), what)
+        SpecError::new(self.file.as_deref(), what)
     }
 
     /// Returns the name of this configuration, for messages.
@@ -155,7 +166,7 @@ impl Resolved {
 
     /// Returns another host that uses the same certificate directory on the same machine. New certificates
     /// for one would overwrite the other's.
-    pub(crate) fn shares_certificates(&self, name: &HostName) -> Option<&HostName> {
+    pub(crate) fn host_sharing_certificates(&self, name: &HostName) -> Option<&HostName> {
         let own = self.hosts.iter().find(|host| host.name == *name)?;
         let location = self.certificate_location(own)?;
 
@@ -311,16 +322,16 @@ fn read_sudo_password(ssh: &SshSpec, base: &Path, hosts: &ResolvedHosts) -> Resu
 
 impl ResolvedHosts {
     /// Validates every `[[host]]`, with `[defaults]` applied.
-    fn resolve(spec: &ClusterSpec, base: &Path, certs: Option<&Path>) -> Result<Self, Wrong> {
+    fn resolve(spec: &ClusterSpec, base: &Path, certs: Option<&Path>) -> Result<Self, ValidationError> {
         if spec.defaults.name.is_some() {
             let what = "[defaults]: name is for a [[host]]; leave it out";
-            return Err(Wrong { place: Place::Defaults, what: what.to_owned() });
+            return Err(ValidationError { place: Place::Defaults, what: what.to_owned() });
         }
 
         let mut hosts = Self::default();
         for (index, host) in spec.host.iter().enumerate() {
             let host = host.with_defaults(&spec.defaults);
-            hosts.add(&host, base, certs).map_err(Wrong::at(Place::Host(index)))?;
+            hosts.add(&host, base, certs).map_err(ValidationError::at(Place::Host(index)))?;
         }
         Ok(hosts)
     }

@@ -13,10 +13,10 @@ const SECURE: &str = "[cluster]\nsecure = true\ncerts = \"c\"\n[[host]]\nname = 
 fn detects_hosts_that_share_a_certificate_directory() {
     let more = "[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n";
     let config = parse(&format!("{SECURE}{more}")).unwrap();
-    assert_eq!(config.shares_certificates(&HostName::new("n2")), Some(&HostName::new("n1")));
+    assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), Some(&HostName::new("n1")));
     for own in ["certs_dir = \"/c2\"\n", "transport = \"ssh\"\n"] {
         let config = parse(&format!("{SECURE}{more}{own}")).unwrap();
-        assert_eq!(config.shares_certificates(&HostName::new("n2")), None, "{own}");
+        assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), None, "{own}");
     }
     let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
     // The configured location of the CA's key is verified by the checks, not assumed.
@@ -31,7 +31,8 @@ fn detects_hosts_that_share_a_certificate_directory() {
 fn parse(text: &str) -> Result<Resolved, String> {
     let (spec, source) =
         super::parse(Path::new("/c/cluster.toml"), text.to_owned()).map_err(|e| e.to_string())?;
-    Resolved::of(&spec, Path::new("/c"), Some(&source.file)).map_err(|wrong| source.error(wrong).to_string())
+    Resolved::from_spec(&spec, Path::new("/c"), Some(&source.file))
+        .map_err(|wrong| source.error(wrong).to_string())
 }
 
 #[test]
@@ -214,7 +215,7 @@ fn configuration_round_trips_through_toml_and_json() {
     let error = serde_json::from_str::<ClusterSpec>(&json.replace("samples", "smaples")).unwrap_err();
     assert!(error.to_string().contains("smaples"), "{error}");
     spec.policy.samples = 0;
-    let wrong = Resolved::of(&spec, Path::new("/"), None).unwrap_err();
+    let wrong = Resolved::from_spec(&spec, Path::new("/"), None).unwrap_err();
     assert!(wrong.what.contains("samples"), "{wrong:?}");
 }
 
@@ -248,7 +249,7 @@ fn example_file_in_the_docs_is_a_valid_production_configuration() {
     }
     let path = package.join("../docs/cluster.toml");
     let (spec, source) = read(&path).unwrap();
-    let config = Resolved::of(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
+    let config = Resolved::from_spec(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
     assert!(config.certificates.is_some() && config.hosts.len() >= 4);
     for host in &config.hosts {
         assert!(matches!(config.reach[&host.name], Reach::Ssh { .. }), "{}", host.name);
@@ -266,7 +267,7 @@ fn host_without_a_name_is_reported_with_its_line() {
 #[test]
 fn journal_directory_includes_the_label_if_there_is_no_file() {
     let spec = |label: &str| ClusterSpec::insecure(label, [HostSpec::local("n1", "10.0.0.1:26257")]);
-    let journal = |spec: &ClusterSpec| Resolved::of(spec, Path::new("/s"), None).map(|r| r.journal);
+    let journal = |spec: &ClusterSpec| Resolved::from_spec(spec, Path::new("/s"), None).map(|r| r.journal);
     assert_eq!(journal(&spec("north")).unwrap(), Path::new("/s/kwscale-journal/north"));
     assert_eq!(journal(&spec("../x y")).unwrap(), Path::new("/s/kwscale-journal/---x-y"));
     assert!(journal(&spec("")).unwrap_err().what.contains("give the cluster a label"));

@@ -357,7 +357,7 @@ fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), F
         return ui.print_json(&Report { schema, refused, change, findings, commands, forecast });
     }
 
-    let names = Names::of(observation, &request.inventory);
+    let names = Names::from_observation(observation, &request.inventory);
     // A request that names invalid nodes or hosts has no change to summarize.
     let title = match change.kind {
         OperationKind::Nothing if refused => "the request names no possible change".to_owned(),

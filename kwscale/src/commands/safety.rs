@@ -46,7 +46,8 @@ fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Fai
     if ui.json() {
         ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", yes: answer.is_yes(), answer })?;
     } else {
-        let names = ui.stdout_size().map(|_| Names::of(answer.observation(), &cluster.inventory()));
+        let names =
+            ui.stdout_size().map(|_| Names::from_observation(answer.observation(), &cluster.inventory()));
         ui.show(screen::answer(answer, &names.unwrap_or_default()));
     }
     Ok(if answer.is_yes() { Exit::Done } else { Exit::Refused })

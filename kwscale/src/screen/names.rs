@@ -19,7 +19,7 @@ impl Names {
 
     /// Maps the observed nodes to hosts. Skips removed nodes, because another node may now have their
     /// address.
-    pub(crate) fn of(observation: &Observation, inventory: &Inventory) -> Self {
+    pub(crate) fn from_observation(observation: &Observation, inventory: &Inventory) -> Self {
         let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let map = HostMap::new(observation, inventory);
         Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())

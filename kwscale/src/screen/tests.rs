@@ -189,7 +189,7 @@ fn refusals_match_snapshots() {
 #[test]
 fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
-    let names = Names::of(&observation, &a_plan("lab/plan-scale-in.json").request.inventory);
+    let names = Names::from_observation(&observation, &a_plan("lab/plan-scale-in.json").request.inventory);
     let after = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
     let of = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     for (name, given) in [

@@ -19,7 +19,7 @@ use crate::topology::{HostName, StoreId};
 /// Disk usage from which a store receives no replicas at all (`maxFractionUsedThreshold`).
 const FULL: f64 = 0.95;
 /// Disk usage from which a store receives no replicas by rebalancing (`rebalanceToMaxFractionUsedThreshold`).
-pub(crate) const PROJECTED: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
+pub(crate) const REBALANCE_LIMIT: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
 /// Returns the stores of the remaining members.
@@ -108,7 +108,7 @@ struct Receiver {
 fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     let machine = cx.host_facts(host)?.machine.as_deref()?;
     let is_freed = cx.request.options.old_data == OldData::Delete
-        && OldDataOf::on(&cx.hosts, cx.request, host).is_some();
+        && OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some();
 
     let mut mounts = BTreeMap::new();
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
@@ -116,7 +116,7 @@ fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
         let room = if is_freed { space.size } else { space.free };
         mounts.insert(&space.mount, Disk { used: 0, room, size: space.size });
     }
-    mounts.into_values().reduce(Disk::and).filter(|disk| disk.room > 0)
+    mounts.into_values().reduce(Disk::plus).filter(|disk| disk.room > 0)
 }
 
 /// Checks that the data of the leaving nodes fits on the other nodes. KWDB places no replica on a full store,
@@ -134,7 +134,7 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
             "about {} must move, but the nodes that can take it ({}) have room for {} until they are {} \
              full",
             format_bytes(inflow.total()),
-            super::some(names, cx.policy.list_ranges).join(", "),
+            super::truncated_list(names, cx.policy.list_ranges).join(", "),
             format_bytes(total_room),
             percent(FULL)
         );
@@ -149,7 +149,7 @@ fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
     for node in &cx.staying {
         let Some(share) = inflow.onto(&Member::Node(node.id)) else { continue };
         let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
-        let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::and));
+        let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::plus));
         receivers.push(Receiver { name: node.id.to_string(), disk, share });
     }
 
@@ -171,7 +171,7 @@ fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
     // The check `disk-full` reports stores that are already full.
     let disk = disk.filter(|disk| disk.fraction() < FULL)?;
     let now = percent(disk.fraction());
-    let afterwards = disk.with(share.expected?).fraction();
+    let afterwards = disk.with_added(share.expected?).fraction();
 
     let room = room_until_full(disk);
     if share.forced > room {
@@ -185,7 +185,7 @@ fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
         return Some(space_problem(cx, message).warn_if(cx.is_gone()));
     }
 
-    if afterwards > PROJECTED {
+    if afterwards > REBALANCE_LIMIT {
         let message = format!(
             "{name} is {now} full and would be about {} full with its share of the moved data",
             percent(afterwards)
@@ -216,12 +216,12 @@ pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
     for host in &cx.change.add {
         if let Some(disk) = new_host_disk(cx, host)
             && let Some(share) = cx.bytes_on_new_host(host, &cx.staying, bytes)
-            && disk.with(share).fraction() > PROJECTED
+            && disk.with_added(share).fraction() > REBALANCE_LIMIT
         {
             let message = format!(
                 "host {host} gets about {} because of its locality, but its stores have room for {}",
                 format_bytes(share),
-                format_bytes((disk.room as f64 * PROJECTED) as u64)
+                format_bytes((disk.room as f64 * REBALANCE_LIMIT) as u64)
             );
             let cure = "add disk space there, or add more hosts with that locality";
             found.push(Problem::new(message).cure(cure));

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 
 use super::authority::{CA, conflicting_ca, existing_ca_certificates};
-use super::subjects::{Joining, machines};
+use super::subjects::{Joining, joining_machines};
 use super::{Problem, authority, script};
 use crate::assess::{Choice, Context, Retry};
 use crate::certificate::{Certificate, brief, purpose_fault};
 use crate::fact::Fact;
 use crate::host_facts::{CertificateDirectory, HostFacts, Leftover};
-use crate::installation::give_to;
+use crate::installation::chown_command;
 use crate::topology::HostName;
 
 /// A certificate that expires within this time causes a warning.
@@ -36,7 +36,7 @@ fn hosts_keeping_certificates<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     if authority::creates_certificates(cx) {
         return Vec::new();
     }
-    machines(cx)
+    joining_machines(cx)
         .into_iter()
         .filter(|new| new.facts.secure && !script::makes_certificates(cx, new.host))
         .collect()
@@ -54,7 +54,7 @@ fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         if new.facts.secure
             && let Some(dir) = new.facts.certificates()
             && let Some(why) = &dir.fault
@@ -125,7 +125,7 @@ fn unreadable_key_problem(new: Joining<'_>) -> Option<Problem> {
         key.mode,
         new.machine.unit_name()
     );
-    let cure = format!("run as root on host {}: {}", new.host, give_to(user, &dir.path));
+    let cure = format!("run as root on host {}: {}", new.host, chown_command(user, &dir.path));
     Some(Problem::new(message).evidence([evidence]).cure(cure).retry(retry_when_changed(new.host)))
 }
 
@@ -347,7 +347,7 @@ pub(super) fn find_world_readable_keys(cx: &Context<'_>) -> Vec<Problem> {
     }
     vec![
         Problem::new("the private key of a CA is readable by every user of its host")
-            .evidence(super::some(lines, cx.policy.list_ranges))
+            .evidence(super::truncated_list(lines, cx.policy.list_ranges))
             .cure("chmod 600 it; anyone who has it can join the cluster and log in as root"),
     ]
 }
@@ -404,8 +404,9 @@ pub(super) fn report_replaced(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     // Skip hosts whose certificate path is not a directory. The plan does not replace that.
-    let replaceable =
-        machines(cx).into_iter().filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
+    let replaceable = joining_machines(cx)
+        .into_iter()
+        .filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
     damage_by_host(replaceable.map(|new| (new.host, new.facts)))
         .map(|(host, lines)| {
             Problem::new(format!("the certificates of host {host} are damaged, and will be replaced"))

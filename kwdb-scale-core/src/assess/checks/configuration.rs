@@ -117,7 +117,7 @@ fn container_mapping(cx: &Context<'_>, host: &HostName) -> Option<Mapping> {
 fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
     // A relative path cannot be compared.
     let differs = |runs: &str, configured: &str| {
-        runs.starts_with('/') && Path::new(&mapping.outside("ts-store", runs)) != Path::new(configured)
+        runs.starts_with('/') && Path::new(&mapping.on_machine("ts-store", runs)) != Path::new(configured)
     };
     match (&row.ts_store, host.ts_stores.first()) {
         (Some(runs), Some(configured)) if !differs(runs, configured) => None,

@@ -8,7 +8,7 @@ use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::Observation;
 use crate::start_command::SharedFlags;
-use crate::topology::{NodeClass, NodeId, ids};
+use crate::topology::{NodeClass, NodeId, format_node_ids};
 use crate::version::Version;
 
 const RAFT_STORE_SINCE: Version = Version::new(3, 0, 1);
@@ -153,7 +153,7 @@ fn differing_members<'a>(
     let (nodes, flags): (Vec<NodeId>, Vec<&SharedFlags>) =
         members.iter().filter(|(_, f)| differs(f)).copied().unzip();
     let verb = if nodes.len() == 1 { "runs" } else { "run" };
-    Some((format!("{} {verb} with", ids(&nodes)), flags.first()?))
+    Some((format!("{} {verb} with", format_node_ids(&nodes)), flags.first()?))
 }
 
 pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::name;
-use super::{Problem, some};
+use super::{Problem, truncated_list};
 use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
 use crate::observation::Node;
 use crate::observation::gone::{is_down, seen_alive, unaware};
 use crate::policy::{MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
-use crate::topology::{NodeClass, NodeId, ids};
+use crate::topology::{NodeClass, NodeId, format_node_ids};
 
 /// Returns the dead nodes, including those that are already marked if the request removes lost machines or
 /// takes over their mark. They must be removed together.
@@ -65,7 +65,7 @@ fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
         ("a new host", "it", "its machine is gone")
     };
     let or = if may_shrink { format!(", or scale {it} in,") } else { String::new() };
-    format!("replace {} with {by}{or} and state that {gone}", ids(&dead))
+    format!("replace {} with {by}{or} and state that {gone}", format_node_ids(&dead))
 }
 
 /// Finds nodes that the caller declared gone, but that are still running or not known to be down.
@@ -133,7 +133,7 @@ pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
 
     vec![
         Problem::new(format!("members that did not report which nodes are alive: {}", silent.len()))
-            .evidence(some(silent, cx.policy.list_ranges))
+            .evidence(truncated_list(silent, cx.policy.list_ranges))
             .cure("make them reachable by SQL, so that each can confirm that the dead nodes are down"),
     ]
 }
@@ -159,7 +159,7 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     if let Some(latest) = late.values().max() {
-        let nodes = ids(&Vec::from_iter(late.keys().copied()));
+        let nodes = format_node_ids(&Vec::from_iter(late.keys().copied()));
         let until = latest.strftime("%Y-%m-%d %H:%M:%SZ");
         let waits = if cx.change.add.is_empty() {
             "nothing is marked before that"

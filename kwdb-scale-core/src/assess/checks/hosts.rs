@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::subjects::{comma_separated, is_installed_by, joining, machines, reinspect_cure};
+use super::subjects::{comma_separated, is_installed_by, joining, joining_machines, reinspect_cure};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
-use crate::topology::{HostName, NodeClass, is_any};
+use crate::topology::{HostName, NodeClass, is_wildcard_host};
 
 pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -165,7 +165,7 @@ pub(super) fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
         let sql = entry.sql_address.as_ref().map(|sql| (sql, " for SQL", "advertise_sql_addr"));
 
         for (address, what, field) in rpc.into_iter().chain(sql) {
-            if is_any(address.host()) {
+            if is_wildcard_host(address.host()) {
                 let message = format!(
                     "host {host} would advertise {address}{what}, which other nodes cannot connect to"
                 );
@@ -192,7 +192,7 @@ pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
         let address = &entry.address;
         let message = if address.port().is_none() {
             format!("the address of host {host}, {address}, has no port")
-        } else if is_any(address.host()) {
+        } else if is_wildcard_host(address.host()) {
             // The check `host-advertised` refuses this.
             continue;
         } else if address.is_loopback()
@@ -212,7 +212,7 @@ pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // A node that deploy.sh starts listens on all addresses.
-    for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
+    for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Fact::Known(networks) = &new.machine.addresses else { continue };
         let foreign = new.machine.cannot_bind();
         if foreign.is_empty() {
@@ -225,7 +225,8 @@ pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
             comma_separated(foreign)
         );
         let own = networks.iter().filter(|network| !network.ip.is_loopback());
-        let evidence = super::some(own.map(|network| format!("it has {network}")), cx.policy.list_ranges);
+        let evidence =
+            super::truncated_list(own.map(|network| format!("it has {network}")), cx.policy.list_ranges);
         let cure = "correct the address (behind NAT, advertise the public address and listen at the \
                     private one), or check that commands reach the right machine";
         let retry = Retry::WhenFactChanges(format!("addresses of host {host}"));

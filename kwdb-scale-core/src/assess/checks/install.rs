@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Problem;
 use super::service::{mounts_segments, running_unit};
-use super::subjects::{is_installed_by, machines};
+use super::subjects::{is_installed_by, joining_machines};
 use crate::assess::{Change, Context};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Machine, Owner, StoreFacts, System};
@@ -147,7 +147,7 @@ fn known_facts<'a>(obs: &'a Observation, host: &HostName) -> Option<&'a HostFact
 /// Checks that each host to be installed has a model, and that nothing is known to prevent the copy.
 pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         if !is_installed_by(cx.request, new.facts) {
             continue;
         }
@@ -168,7 +168,7 @@ pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
 /// Finds the ways in which a copy will differ from its model, or from the other members.
 pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         let Some(Ok(installation)) = &new.facts.setup.installation else { continue };
         let host = new.host;
         let model_name = &installation.model;
@@ -190,7 +190,7 @@ pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
         if !lines.is_empty() {
             let message =
                 format!("host {host} becomes a copy of {model_name}, but the members are not all alike");
-            let problem = Problem::new(message).evidence(super::some(lines, cx.policy.list_ranges));
+            let problem = Problem::new(message).evidence(super::truncated_list(lines, cx.policy.list_ranges));
             problems.push(problem.cure("choose the member to copy with --install=HOST"));
         }
 
@@ -239,7 +239,7 @@ fn is_plain_directory(store: &StoreFacts) -> bool {
 /// Finds what would make the first start of an installed node fail.
 pub(super) fn find_start_obstacles(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         let host = new.host;
         for obstacle in &new.facts.setup.obstacles {
             let message = format!("the node on host {host} could not start: {}", obstacle.what);

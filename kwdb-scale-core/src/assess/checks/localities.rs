@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Problem, some};
+use super::{Problem, truncated_list};
 use crate::assess::layout::{common_tiers, majority_tiers};
 use crate::assess::{Context, Layout, Member};
 use crate::fact::Fact;
@@ -39,7 +39,10 @@ pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
     // A long list is truncated, so put the zones that change first.
     zones.sort_by_key(|(_, (before, after))| before == after);
     let list = zones.iter().map(|(zone, (before, after))| format!("{zone} {before} → {after}"));
-    vec![Problem::new(format!("members of each zone: {}", some(list, cx.policy.list_ranges).join(", ")))]
+    vec![Problem::new(format!(
+        "members of each zone: {}",
+        truncated_list(list, cx.policy.list_ranges).join(", ")
+    ))]
 }
 
 /// Returns `true` if the first `tiers` tiers give several zones, one of which has several members.

@@ -2,7 +2,7 @@
 //! modules `certificates` and `network`.
 
 use super::Problem;
-use super::subjects::{Joining, comma_separated, lacks_unit, machines};
+use super::subjects::{Joining, comma_separated, joining_machines, lacks_unit};
 use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
@@ -57,7 +57,7 @@ pub(super) fn member_machines<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Ma
 pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // For deploy.sh hosts, the inspection already compares the installation with the configuration.
-    for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
+    for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Some(installed) = new.own_installation() else { continue };
         let (is, runs) = match (installed.method, new.machine.inside) {
             (InstallMethod::Container, false) if new.machine.program != compose::PROGRAM => {
@@ -77,7 +77,7 @@ pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         let host = new.host;
         if let Fact::Unknown(why) = &new.machine.installed
             && new.machine.program == PROGRAM
@@ -120,7 +120,7 @@ pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         let mut lines = describe_node_processes(new);
         lines.extend(describe_running_unit(new));
         lines.extend(describe_running_container(new));
@@ -206,7 +206,7 @@ fn describe_running_container(new: Joining<'_>) -> Option<String> {
 
 pub(super) fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         if let Some(fault) = &new.machine.output_fault {
             let message = format!("the output of the start on host {} cannot be written: {fault}", new.host);
             let cure = "create the directory for the login, or give the host another output_file";
@@ -255,7 +255,7 @@ pub(super) fn format_bytes(bytes: u64) -> String {
 
 pub(super) fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         for file_system in new.machine.file_systems.iter().filter(|f| f.purpose != DirectoryUse::External) {
             let Fact::Known(space) = &file_system.space else { continue };
             if space.free < MIN_STORE_BYTES {
@@ -286,7 +286,7 @@ pub(super) fn find_small_disks(cx: &Context<'_>) -> Vec<Problem> {
     let wanted = u128::from(median) * u128::from(cx.policy.min_disk_percent) / 100;
 
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         for file_system in new.machine.file_systems.iter().filter(|f| f.purpose == DirectoryUse::Store) {
             let Fact::Known(space) = &file_system.space else { continue };
             if u128::from(space.size) < wanted {
@@ -330,7 +330,7 @@ fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
 /// (observed on V3.2.1).
 pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for new in machines(cx).into_iter().filter(|new| !new.facts.by_service) {
+    for new in joining_machines(cx).into_iter().filter(|new| !new.facts.by_service) {
         let least = open_files_needed(&new, FILES_REQUIRED);
         let Some(hard) = open_files_limit_below(&new, least) else { continue };
 
@@ -351,7 +351,9 @@ pub(super) fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts often have the same limits, so report those together.
     let mut groups: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
     // Skip deploy.sh hosts: the installed service sets all three limits at every start.
-    for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none() && !lacks_unit(new.facts)) {
+    for new in
+        joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none() && !lacks_unit(new.facts))
+    {
         let lines = describe_low_limits(&new);
         if lines.is_empty() {
             continue;
@@ -428,7 +430,7 @@ fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
         .collect();
 
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         let Fact::Known(own) = &new.machine.clock else { continue };
         // The operator's clock does not matter to the cluster. Use it only if no member's clock is known.
         let operator = [("the operator's machine".to_owned(), ClockOffset::OPERATOR)];
@@ -498,7 +500,7 @@ pub(super) fn find_leftovers(cx: &Context<'_>) -> Vec<Problem> {
 
     vec![
         Problem::new("hosts have leftover files that may contain private keys, including a CA's")
-            .evidence(super::some(lines, cx.policy.list_ranges))
+            .evidence(super::truncated_list(lines, cx.policy.list_ranges))
             .cure(
                 "keep the CA's key in at least two safe places, and remove these files when no operation \
                  is running",
@@ -521,7 +523,7 @@ pub(super) fn report_unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
         if !lines.is_empty() {
             found.push(
                 Problem::new(format!("some facts about host {host} could not be read"))
-                    .evidence(super::some(lines, cx.policy.list_ranges)),
+                    .evidence(super::truncated_list(lines, cx.policy.list_ranges)),
             );
         }
     }

@@ -11,7 +11,7 @@ use crate::topology::{HostName, NodeId};
 
 /// Returns the leaving nodes that are stopped on their own host, by the owner of their process (such as a
 /// unit or a container).
-pub(super) fn owned<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, &'a HostName)> {
+pub(super) fn stopped_by_service<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, &'a HostName)> {
     cx.leaving.iter().filter_map(|node| {
         let host = cx.hosts.host_of(node)?;
         let by_service_manager = cx.host_facts(host).is_some_and(|facts| facts.by_service);
@@ -57,7 +57,7 @@ fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
     }
 
     if cx.request.options.finish == Finish::Stop && !cx.is_gone() {
-        for (node, host) in owned(cx) {
+        for (node, host) in stopped_by_service(cx) {
             lines.push(format!("node {} is stopped through its service manager on host {host}", node.id.0));
         }
     }
@@ -100,7 +100,7 @@ pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let mut found = Vec::new();
-    for (node, host) in owned(cx) {
+    for (node, host) in stopped_by_service(cx) {
         match cx.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => {
                 let cure =

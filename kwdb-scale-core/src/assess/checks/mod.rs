@@ -37,7 +37,7 @@ mod subjects;
 mod take_over;
 mod zones;
 
-pub(crate) use capacity::PROJECTED;
+pub(crate) use capacity::REBALANCE_LIMIT;
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub(crate) use rate::time_budget;
@@ -615,7 +615,7 @@ pub fn catalogue() -> &'static [Check] {
 }
 
 /// Formats the first `most` of `items`, followed by "and N more" if there are others.
-fn some<T: std::fmt::Display>(items: impl IntoIterator<Item = T>, most: u32) -> Vec<String> {
+fn truncated_list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>, most: u32) -> Vec<String> {
     let all: Vec<String> = items.into_iter().map(|i| i.to_string()).collect();
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     let more = all.len().saturating_sub(most);

@@ -2,7 +2,7 @@
 
 use super::Problem;
 use super::machine::member_machines;
-use super::subjects::machines;
+use super::subjects::joining_machines;
 use crate::assess::Context;
 use crate::host_facts::{DirectoryUse, Machine};
 
@@ -25,7 +25,7 @@ pub(super) fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
     let have_own_disks = !members.is_empty() && members.iter().all(Option::is_none);
 
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         let host = new.host;
         let unmounted = &new.facts.setup.unmounted;
         for point in unmounted {

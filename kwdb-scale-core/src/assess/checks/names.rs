@@ -28,7 +28,7 @@ pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
         unknown.iter().all(|(facts, _)| facts.runs_in_container() && facts.setup.mapping.is_none());
 
     let problem = Problem::new("new hosts and members cannot resolve all of each other's names")
-        .evidence(super::some(lines, cx.policy.list_ranges))
+        .evidence(super::truncated_list(lines, cx.policy.list_ranges))
         .cure(
             "add each name to DNS or to /etc/hosts of those hosts; a new node may also advertise its IP \
              address",
@@ -53,7 +53,7 @@ fn unknown_name<'a>(cx: &Context<'a>, connection: &Reach) -> Option<(&'a HostFac
 /// machine's own name to 127.0.1.1.
 pub(super) fn find_loopback_listeners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for new in subjects::machines(cx) {
+    for new in subjects::joining_machines(cx) {
         // A node that deploy.sh starts listens on all addresses.
         if new.facts.script.is_some() || cx.staying.iter().all(|node| may_be_on_loopback(cx, node, new.facts))
         {

@@ -50,7 +50,12 @@ fn connection_problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec
     let message =
         format!("{} of {} connections between new hosts and members failed", failed.len(), tested.len());
     let retry = Retry::WhenFactChanges("ways between new hosts and members".to_owned());
-    vec![Problem::new(message).evidence(super::some(lines, cx.policy.list_ranges)).cure(cure).retry(retry)]
+    vec![
+        Problem::new(message)
+            .evidence(super::truncated_list(lines, cx.policy.list_ranges))
+            .cure(cure)
+            .retry(retry),
+    ]
 }
 
 fn goes_to_machine_of(connection: &Reach, node: &Node) -> bool {

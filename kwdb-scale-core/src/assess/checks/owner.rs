@@ -169,7 +169,7 @@ fn check_owner_exists(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) 
 /// stop.
 pub(super) fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for new in subjects::machines(cx) {
+    for new in subjects::joining_machines(cx) {
         if !subjects::is_installed_by(cx.request, new.facts) {
             problems.extend(check_joining_owner(cx, new.host, new.facts));
         }
@@ -193,7 +193,7 @@ pub(super) fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
 
-    for (node, host) in means::owned(cx) {
+    for (node, host) in means::stopped_by_service(cx) {
         // A node that is down does not need to be stopped, and its unit or container may no longer exist.
         if let Some(Fact::Known(facts)) = cx.obs.hosts.get(host)
             && may_be_alive(node)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::comma_separated;
-use super::{Problem, some};
+use super::{Problem, truncated_list};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::health::{UnderReplicated, live_nodes, lost_stores, page_health, stale_status};
@@ -67,14 +67,15 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     };
 
     let message = format!("ranges without a live quorum: {} of {}", health.unavailable.len(), health.total);
-    let evidence = some(health.unavailable.iter().map(|id| names.describe(*id)), cx.policy.list_ranges);
+    let evidence =
+        truncated_list(health.unavailable.iter().map(|id| names.describe(*id)), cx.policy.list_ranges);
     let retry = Retry::WhenFactChanges("unavailable ranges".to_owned());
     vec![Problem::new(message).evidence(evidence).cure(cure).retry(retry)]
 }
 
 fn describe_under_replicated(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Vec<String> {
     let names = RangeIndex::new(cx);
-    some(
+    truncated_list(
         ranges.iter().map(|u| format!("{}: {} live, needs {}", names.describe(u.range), u.have, u.need)),
         cx.policy.list_ranges,
     )
@@ -148,7 +149,7 @@ pub(super) fn check_stores_known(cx: &Context<'_>) -> Vec<Problem> {
             health.unmapped.len(),
             health.total
         ))
-        .evidence(some(health.unmapped.iter().map(|id| names.describe(*id)), cx.policy.list_ranges))
+        .evidence(truncated_list(health.unmapped.iter().map(|id| names.describe(*id)), cx.policy.list_ranges))
         .cure("wait until every node has written its status (every 10 s)")
         .after_secs(15),
     ]

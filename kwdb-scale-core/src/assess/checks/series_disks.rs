@@ -2,7 +2,9 @@
 //! such data.
 
 use super::Problem;
-use super::capacity::{PROJECTED, PROJECTED_PERMILLE, percent, store_load, stored_bytes, unreplaced_bytes};
+use super::capacity::{
+    PROJECTED_PERMILLE, REBALANCE_LIMIT, percent, store_load, stored_bytes, unreplaced_bytes,
+};
 use super::machine::format_bytes;
 use super::stores::OldDataOf;
 use crate::assess::disks::Disk;
@@ -81,7 +83,7 @@ impl ReceivingDisk {
     /// Returns a problem if the disk has no room for `share` more bytes, which are a share of `what`.
     fn check_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
         let Self { disk, place, source, .. } = self;
-        let missing = disk.with(share).used.saturating_sub(self.limit());
+        let missing = disk.with_added(share).used.saturating_sub(self.limit());
         if missing == 0 {
             return None;
         }
@@ -96,7 +98,7 @@ impl ReceivingDisk {
             format_bytes(disk.used),
             format_bytes(disk.room),
             format_bytes(share),
-            percent(PROJECTED)
+            percent(REBALANCE_LIMIT)
         );
         Some(Problem::new(message).evidence([evidence]))
     }
@@ -183,7 +185,7 @@ fn check_member_room(
 /// not be expected to receive one.
 pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
-    let all = ranges.iter().filter(|range| Data::of(range) == Data::Series).count() as u64;
+    let all = ranges.iter().filter(|range| Data::of_range(range) == Data::Series).count() as u64;
 
     let mut problems = Vec::new();
     for node in &cx.staying {
@@ -196,7 +198,7 @@ pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
                  KWDB's own pace",
                 node.id,
                 target.place,
-                percent(PROJECTED)
+                percent(REBALANCE_LIMIT)
             )));
         }
     }
@@ -221,7 +223,7 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let mut target = ReceivingDisk::new(&series);
     let is_emptied = series.is_own
         && cx.request.options.old_data == OldData::Delete
-        && OldDataOf::on(&cx.hosts, cx.request, host).is_some();
+        && OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some();
     if is_emptied {
         target.disk.used = 0;
     }
@@ -277,7 +279,7 @@ pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     if !lines.is_empty() {
         found.push(
             Problem::new("the usage of some time-series disks is unknown")
-                .evidence(super::some(lines, cx.policy.list_ranges))
+                .evidence(super::truncated_list(lines, cx.policy.list_ranges))
                 .cure("configure the hosts and make them reachable, or check the disks yourself"),
         );
     }

@@ -1,7 +1,7 @@
 //! Checks that a new node survives a logout and a reboot, and that the members can find each other afterwards.
 
 use super::Problem;
-use super::subjects::{Joining, is_installed_by, machines};
+use super::subjects::{Joining, is_installed_by, joining_machines};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit};
@@ -60,7 +60,7 @@ pub(super) fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let mut found = Vec::new();
-    for new in machines(cx) {
+    for new in joining_machines(cx) {
         if new.facts.by_service
             && let Fact::Known(Some(unit)) = &new.machine.unit
             && unit.enabled == "disabled"
@@ -82,7 +82,7 @@ pub(super) fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
     let Some((member, _)) = member_units(&cx.hosts).next() else { return Vec::new() };
 
     let mut found = Vec::new();
-    for Joining { host, facts, .. } in machines(cx) {
+    for Joining { host, facts, .. } in joining_machines(cx) {
         if facts.by_service || is_installed_by(cx.request, facts) {
             continue;
         }
@@ -106,7 +106,7 @@ pub(super) fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns the joining hosts whose node runs neither in a service nor in a container.
 fn hosts_started_by_login<'a>(cx: &Context<'a>) -> impl Iterator<Item = Joining<'a>> {
-    machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside)
+    joining_machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside)
 }
 
 pub(super) fn check_survives_logout(cx: &Context<'_>) -> Vec<Problem> {
@@ -192,7 +192,7 @@ pub(super) fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn find_broken_units(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for Joining { host, facts, machine } in machines(cx) {
+    for Joining { host, facts, machine } in joining_machines(cx) {
         if facts.by_service && facts.setup.lacks_sysctl {
             let unit = machine.unit_name();
             let message =

@@ -1,6 +1,6 @@
 //! Checks on jobs and on the cluster settings of time-series data.
 
-use super::{Problem, known_or, some};
+use super::{Problem, known_or, truncated_list};
 use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
 use crate::observation::{Means, Observation};
@@ -25,7 +25,12 @@ pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
         } else {
             "wait for them to end, or CANCEL JOB <id>"
         };
-        vec![Problem::new(message).evidence(some(running, cx.policy.list_ranges)).cure(cure).after_secs(60)]
+        vec![
+            Problem::new(message)
+                .evidence(truncated_list(running, cx.policy.list_ranges))
+                .cure(cure)
+                .after_secs(60),
+        ]
     });
 
     // A repair must not wait.

@@ -25,7 +25,7 @@ pub(super) fn check_store_empty(cx: &Context<'_>) -> Vec<Problem> {
             found.push(Problem::new(format!("no store directory of host {host} is known")));
         }
 
-        let old = OldDataOf::on(&cx.hosts, cx.request, host);
+        let old = OldDataOf::to_clear(&cx.hosts, cx.request, host);
         if let Some(old) = &old {
             found.extend(clearing_refusals(cx, host, old, cx.request.options.old_data));
         }
@@ -210,7 +210,7 @@ pub(crate) struct OldDataOf<'a> {
 
 impl<'a> OldDataOf<'a> {
     /// Returns the old data on `host`, or `None` if there is none or the request does not clear old data.
-    pub(crate) fn on(hosts: &HostMap<'a>, request: &Request, host: &HostName) -> Option<Self> {
+    pub(crate) fn to_clear(hosts: &HostMap<'a>, request: &Request, host: &HostName) -> Option<Self> {
         if request.options.old_data == OldData::Refuse { None } else { Self::find(hosts, host) }
     }
 
@@ -508,7 +508,7 @@ fn is_clearable_path(path: &str) -> bool {
 pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {
-        let Some(old) = OldDataOf::on(&cx.hosts, cx.request, host) else { continue };
+        let Some(old) = OldDataOf::to_clear(&cx.hosts, cx.request, host) else { continue };
         // Another check refuses this host, so its data will not be cleared.
         if !clearing_refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
             continue;
@@ -516,7 +516,7 @@ pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
 
         let origin = match old.ids().as_slice() {
             [] => "lies".to_owned(),
-            nodes => format!("{} left", crate::topology::ids(nodes)),
+            nodes => format!("{} left", crate::topology::format_node_ids(nodes)),
         };
         let fate = match cx.request.options.old_data {
             OldData::Delete => "is deleted",

@@ -21,7 +21,7 @@ pub(super) struct Joining<'a> {
 }
 
 /// Returns the joining hosts whose machines could be inspected.
-pub(super) fn machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
+pub(super) fn joining_machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     let all = cx.change.add.iter().filter_map(|host| {
         let facts = cx.host_facts(host)?;
         Some(Joining { host, facts, machine: facts.machine.as_deref()? })

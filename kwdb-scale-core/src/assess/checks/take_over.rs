@@ -6,7 +6,7 @@ use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
 use crate::policy::is_default;
-use crate::topology::{NodeClass, ids};
+use crate::topology::{NodeClass, format_node_ids};
 
 pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.operation.takes_over() {
@@ -52,11 +52,11 @@ fn members_down_problem(cx: &Context<'_>) -> Option<Problem> {
     let are = if down.len() == 1 { "is" } else { "are" };
     let message = format!(
         "recommission {} first: {} {are} down, and the mark can make KWDB drop live replicas",
-        ids(&live),
-        ids(&down)
+        format_node_ids(&live),
+        format_node_ids(&down)
     );
     let cure = "recommission now, and plan an ordinary scale-in when all members are up";
-    let retry = Retry::WhenFactChanges(format!("liveness of {}", ids(&down)));
+    let retry = Retry::WhenFactChanges(format!("liveness of {}", format_node_ids(&down)));
     Some(Problem::new(message).cure(cure).remedies([Remedy::Recommission(live)]).retry(retry))
 }
 
@@ -65,7 +65,7 @@ fn members_down_problem(cx: &Context<'_>) -> Option<Problem> {
 pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
     match cx.adopted_and_up().as_slice() {
         [] => cure.to_owned(),
-        marked => format!("recommission {}; to remove nodes afterwards, {cure}", ids(marked)),
+        marked => format!("recommission {}; to remove nodes afterwards, {cure}", format_node_ids(marked)),
     }
 }
 

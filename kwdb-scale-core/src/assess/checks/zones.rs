@@ -312,7 +312,7 @@ fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<
         "new hosts are not counted: if they meet the constraint, scale out first; else "
     };
     // Dropping only the constraints that name the leaving nodes may not suffice.
-    let drop_all = why_unsatisfiable(cx, &zone.kept(&localities), factor).is_some();
+    let drop_all = why_unsatisfiable(cx, &zone.constraints_without(&localities), factor).is_some();
     let cure = zone.constraint_cure(&localities, drop_all);
 
     let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
@@ -384,7 +384,7 @@ pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
 
 fn names_any_locality(groups: Option<&Vec<ConstraintGroup>>, localities: &[&Locality]) -> bool {
     let mut constraints = groups.into_iter().flatten().flat_map(|group| &group.constraints);
-    constraints.any(|constraint| localities.iter().any(|locality| constraint.names(locality)))
+    constraints.any(|constraint| localities.iter().any(|locality| constraint.refers_to(locality)))
 }
 
 pub(super) fn check_lease_preferences(cx: &Context<'_>) -> Vec<Problem> {

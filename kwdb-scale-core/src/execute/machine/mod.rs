@@ -156,7 +156,7 @@ impl Machine {
     /// Returns the number and the name of the current step, for tracing.
     pub(super) fn position(&self) -> (usize, &'static str) {
         let name = match self.state.stage {
-            Stage::Step => self.state.step_at_hand().map_or("end", Step::name),
+            Stage::Step => self.state.current_step().map_or("end", Step::name),
             Stage::Preflight => "preflight",
             Stage::Undo => "undo",
             Stage::Suspend => "pause",

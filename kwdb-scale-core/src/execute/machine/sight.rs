@@ -54,7 +54,7 @@ pub(super) fn update_backoffs(state: &mut State, at: Timestamp, looked: &Looked)
     for gateway in asked_gateways(looked) {
         let is_member = state.members().iter().any(|member| member.sql_address == *gateway);
         if is_member && !has_answered(looked, gateway) {
-            state.rest(gateway.clone(), at);
+            state.back_off(gateway.clone(), at);
         } else {
             state.run.resting.remove(gateway);
         }
@@ -71,7 +71,7 @@ pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String>
         first_errors.entry(&reply.gateway).or_insert_with(|| with_address(error, &reply.gateway));
     }
 
-    let suspect = match state.step_at_hand() {
+    let suspect = match state.current_step() {
         Some(Step::Join { host, .. }) if state.ledger.started.contains(host) => {
             format!("; a node was just started on host {host}, so stop that node first")
         }

@@ -110,7 +110,7 @@ impl Transition<'_> {
     fn begin(&mut self, stage: Stage) {
         self.state.enter(stage, self.at);
 
-        if stage == Stage::Step && self.state.step_at_hand().is_some() {
+        if stage == Stage::Step && self.state.current_step().is_some() {
             let ledger = &self.state.ledger;
             self.notify(Progress::StepStarted {
                 step: ledger.cursor + 1,
@@ -129,14 +129,14 @@ impl Transition<'_> {
 
         state.run.awaits_hook = false;
         if state.stage == Stage::Step
-            && state.step_at_hand().is_none()
+            && state.current_step().is_none()
             && state.run.interrupted_hooks.is_empty()
         {
             return self.finish_plan();
         }
 
-        let mut look = steps::look(state, self.at);
-        look.begun.extend(steps::interrupted::look(state, self.at));
+        let mut look = steps::build_poll(state, self.at);
+        look.begun.extend(steps::interrupted::checks_to_poll(state, self.at));
         look.longest_scan = state.run.longest_scan;
 
         let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
@@ -157,7 +157,7 @@ impl Transition<'_> {
         self.state.pacing.scan_took = looked.scan_took;
         self.state.pacing.wake = None;
         self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
-        if let Some(text) = self.state.run.requests.answered(self.at, looked) {
+        if let Some(text) = self.state.run.requests.record_answers(self.at, looked) {
             self.note(text);
         }
 
@@ -209,7 +209,7 @@ impl Transition<'_> {
             records: &mut records,
         };
         let verdict =
-            steps::interrupted::judge(&mut ctx).unwrap_or_else(|| steps::judge(&mut ctx, &mut work));
+            steps::interrupted::await_ends(&mut ctx).unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
 
         self.state.work = work;
         self.effects.extend(events.into_iter().map(Effect::Notify));
@@ -367,7 +367,7 @@ impl Transition<'_> {
     fn finish_action(&mut self, result: ActResult) {
         let state = &mut *self.state;
         state.pacing.acted_at = Some(self.at);
-        state.work.acted();
+        state.work.forget_stale_facts();
 
         if let ActResult::Failed { kind, .. } = &result {
             state.pacing.tries += 1;
@@ -375,7 +375,7 @@ impl Transition<'_> {
             if kind.is_transient()
                 && let Some(gateway) = state.pacing.acted_via.clone()
             {
-                state.rest(gateway, self.at);
+                state.back_off(gateway, self.at);
             }
         }
 
@@ -416,7 +416,7 @@ impl Transition<'_> {
         let ledger = &self.state.ledger;
         if self.state.stage == Stage::Step
             && self.state.is_repair()
-            && let Some(warning) = ledger.hook(hook, node).and_then(|run| hook::failure(ledger, run))
+            && let Some(warning) = ledger.hook(hook, node).and_then(|run| hook::describe_failure(ledger, run))
         {
             self.note(warning);
         }

@@ -27,7 +27,7 @@ pub(super) fn timed_out(state: &State, waiting_for: &str) -> Stopped {
     let mut stopped = Stopped::new(StopReason::Deadline, message);
 
     if let Work::Join(work) = &state.work
-        && let Some(Step::Join { host, .. }) = state.step_at_hand()
+        && let Some(Step::Join { host, .. }) = state.current_step()
         && !work.started.log.is_empty()
     {
         stopped.evidence.clone_from(&work.started.log);

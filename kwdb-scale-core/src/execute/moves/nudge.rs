@@ -105,7 +105,7 @@ pub(in crate::execute) fn listed_moves(looked: &Looked) -> Option<&[MoveRow]> {
 impl Nudges {
     /// Adds the queries for a new list to a poll, if one is due. The list covers `ranges` and the ranges on
     /// `stores`.
-    pub(in crate::execute) fn ask(
+    pub(in crate::execute) fn add_list_queries(
         &self,
         at: Timestamp,
         via: &Gateway,

@@ -6,7 +6,7 @@
 
 use super::receivers::possible_receivers;
 use super::requests::Sender;
-use crate::assess::{Disk, PROJECTED};
+use crate::assess::{Disk, REBALANCE_LIMIT};
 use crate::fact::Fact;
 use crate::observation::{Observation, Store};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
@@ -53,7 +53,7 @@ fn switches_allow(obs: &Observation, row: &MoveRow) -> bool {
 
 /// Tests the disk of a store. A separate time-series disk is tested by the plan, because KWDB does not report it.
 fn has_room(store: &Store, row: &MoveRow) -> bool {
-    Disk::of(&store.status, None)
+    Disk::from_store(&store.status, None)
         .zip(row.bytes)
-        .is_some_and(|(disk, bytes)| disk.with(bytes).fraction() <= PROJECTED)
+        .is_some_and(|(disk, bytes)| disk.with_added(bytes).fraction() <= REBALANCE_LIMIT)
 }

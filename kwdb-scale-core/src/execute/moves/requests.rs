@@ -63,7 +63,7 @@ pub(in crate::execute) struct Requests {
 
 impl Requests {
     /// Records the answers of a poll. Returns a note if no further request can succeed.
-    pub(in crate::execute) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
+    pub(in crate::execute) fn record_answers(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
         let mut note = None;
         self.resting.retain(|_, until| at < *until);
 
@@ -229,7 +229,7 @@ impl Running {
     }
 
     /// Drives all requests until `future` is done.
-    pub(in crate::execute) async fn beside<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(in crate::execute) async fn drive_during<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|cx| {
             let _ = self.poll(cx);

@@ -28,11 +28,11 @@ pub(in crate::execute) fn deadline(ledger: &Ledger) -> SignedDuration {
 
 /// Builds the port's request for a certificate installation.
 pub(in crate::execute) fn job(state: &State, at: Timestamp, certification: &Certification) -> CertifyHost {
-    job_of(&state.ledger, at, certification)
+    request_from_ledger(&state.ledger, at, certification)
 }
 
 /// Like [`job`], but needs only the ledger.
-pub(in crate::execute) fn job_of(
+pub(in crate::execute) fn request_from_ledger(
     ledger: &Ledger,
     at: Timestamp,
     certification: &Certification,

@@ -43,7 +43,7 @@ const FREQUENT_COUNTS_FOR: SignedDuration = SignedDuration::from_mins(1);
 /// Returns `true` while the operation must keep running, because a node is marked and ranges may still drop
 /// replicas.
 pub(in crate::execute) fn is_needed(state: &State) -> bool {
-    match (state.step_at_hand(), &state.work) {
+    match (state.current_step(), &state.work) {
         (_, Work::Suspend | Work::Continue { .. } | Work::Recheck { .. }) => false,
         (Some(Step::Mark { .. }), _) => {
             let marked = matches!(

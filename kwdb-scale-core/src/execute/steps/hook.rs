@@ -134,7 +134,7 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let verdict = start_or_skip(ctx, hook, node);
     if matches!(verdict, Verdict::Wait(_)) {
         // The repair continues meanwhile, but later hooks must not overtake this one.
-        return matches!(ctx.state.step_at_hand(), Some(Step::Hook { .. }) | None).then_some(verdict);
+        return matches!(ctx.state.current_step(), Some(Step::Hook { .. }) | None).then_some(verdict);
     }
 
     ctx.state.run.interrupted_hooks.remove(0);
@@ -181,7 +181,7 @@ fn has_yet_to_start(state: &State, hook: Hook, node: NodeId) -> bool {
 }
 
 /// Returns a warning if this run of a hook has failed.
-pub(in crate::execute) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
+pub(in crate::execute) fn describe_failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
     let error = run.result.as_ref()?.as_ref().err()?;
     Some(format!(
         "warning: the {} hook for {} failed, so do its work by hand: {error}",
@@ -197,7 +197,7 @@ impl Ledger {
     /// was resumed.
     pub fn failed_hooks(&self) -> Vec<String> {
         let relevant = self.hooks.iter().filter(|run| !is_superseded(self, run) && !was_skipped(self, run));
-        relevant.filter_map(|run| failure(self, run)).collect()
+        relevant.filter_map(|run| describe_failure(self, run)).collect()
     }
 }
 

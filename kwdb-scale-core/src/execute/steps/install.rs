@@ -31,7 +31,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installa
         return Verdict::Done(format!("KWDB is installed on {host}, as a copy of {}", installation.model));
     };
 
-    if let Some((left, of)) = installation.left_at(action) {
+    if let Some((left, of)) = installation.bytes_left_at(action) {
         ctx.notify.push(Progress::Bytes { left, of, eta: None });
     }
     attempt(ctx, host, action)

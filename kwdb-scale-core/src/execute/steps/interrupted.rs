@@ -94,7 +94,7 @@ pub(in crate::execute) fn extra_time(state: &State) -> SignedDuration {
     acts.map(|act| limits::act_deadline(state, act).saturating_add(ACT_MARGIN)).max().unwrap_or_default()
 }
 
-pub(in crate::execute) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
+pub(in crate::execute) fn checks_to_poll(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
     possibly_running_acts(state)
         .into_iter()
         .filter_map(|act| check_request(state, at, &act).map(|begun| (act, begun)))
@@ -103,8 +103,8 @@ pub(in crate::execute) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)
 
 /// Returns a verdict if the step must first wait for an interrupted action, or poll again after one.
 /// Otherwise returns `None`.
-pub(in crate::execute) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let open: Vec<Act> = look(ctx.state, ctx.at).into_iter().map(|(act, _)| act).collect();
+pub(in crate::execute) fn await_ends(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let open: Vec<Act> = checks_to_poll(ctx.state, ctx.at).into_iter().map(|(act, _)| act).collect();
     let mut verdict = None;
     for act in open {
         match await_end(ctx, &act) {

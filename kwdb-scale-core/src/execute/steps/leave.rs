@@ -113,7 +113,7 @@ pub(super) fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp,
         && !work.guard.is_urgent()
         && !work.is_hindered
     {
-        work.removal.moves.nudges.ask(at, via, stores, &[], &mut look);
+        work.removal.moves.nudges.add_list_queries(at, via, stores, &[], &mut look);
         if let Some(query) = work.removal.sizes.next_query() {
             look.add(&via.sql_address, query);
         }

@@ -11,7 +11,7 @@ use crate::plan::Step;
 /// Returns the time limit of the current step.
 pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
-    match state.step_at_hand() {
+    match state.current_step() {
         Some(Step::Join { .. }) => join_deadline(state),
         Some(Step::ClearData { .. }) => policy.join_deadline.saturating_add(policy.start_deadline),
         Some(Step::AwaitBalance) => policy.balance_deadline,

@@ -43,7 +43,7 @@ use super::work::Work;
 use crate::plan::Step;
 use verdict::{Ctx, Verdict};
 
-pub(super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     let mut look = look_for_step(state, at);
     if !state.run.interrupted_hooks.is_empty() {
         hook::add_queries(state, at, &mut look);
@@ -52,7 +52,7 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
 }
 
 fn look_for_step(state: &State, at: Timestamp) -> Look {
-    match (state.step_at_hand(), &state.work) {
+    match (state.current_step(), &state.work) {
         (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(&state.ledger), at),
         (_, Work::Recheck { .. }) => preflight::build_poll(state, recheck::checks(state), at),
         (_, Work::Undo(work)) => undo::build_poll(state, work, at),
@@ -83,7 +83,7 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
     }
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     if ctx.state.stage == Stage::Step
         && let Some(verdict) = hook::repeat_interrupted(ctx)
     {
@@ -124,7 +124,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         // The step and its state do not match, because the caller has changed the public ledger between two
         // events.
         (step, work) => {
-            *work = Work::of(step);
+            *work = Work::for_step(step);
             Verdict::Again
         }
     }

@@ -42,7 +42,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
     }
 
     let ledger = &state.ledger;
-    match state.step_at_hand() {
+    match state.current_step() {
         // Do not pause just after a mark: the next step must first protect the ranges that are dropping
         // replicas.
         Some(Step::Mark { nodes }) => !nodes.iter().any(|node| ledger.marked.contains(node)),
@@ -100,7 +100,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>) -> Verdict {
 
 /// Recommissions the live nodes that are being emptied.
 fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = ctx.state.step_at_hand() else {
+    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = ctx.state.current_step() else {
         return None;
     };
     let views = gateway_views(ctx.looked);

@@ -20,7 +20,7 @@ use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
 
 pub(super) fn build_poll(state: &State, work: &Undoing, at: Timestamp) -> Look {
-    let names: Vec<String> = state.ledger.wanted_back().into_keys().collect();
+    let names: Vec<String> = state.ledger.temporary_settings().into_keys().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
     if !state.ledger.goal.extra_options().hooks.is_empty() {
         first.push(Query::Stores);
@@ -181,7 +181,7 @@ fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BT
 /// they depend on.
 fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
-    for name in ctx.state.ledger.wanted_back().keys().rev() {
+    for name in ctx.state.ledger.temporary_settings().keys().rev() {
         if ctx.state.run.ceded_settings.contains(name) {
             work.settings.insert(0, format!("{name} stays as a newer operation has set it"));
             continue;
@@ -228,7 +228,7 @@ fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<
 /// Records a new node that joined but is no longer running. It is still a member, and needs its store and its
 /// certificates.
 fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let Some(Step::Join { host, address, .. }) = ctx.state.step_at_hand() else { return None };
+    let Some(Step::Join { host, address, .. }) = ctx.state.current_step() else { return None };
     if !ctx.state.ledger.started.contains(host) || ctx.state.ledger.joined.contains_key(host) {
         return None;
     }
@@ -376,7 +376,7 @@ fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
 }
 
 fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
-    let Some(Step::Join { host, .. }) = state.step_at_hand() else { return };
+    let Some(Step::Join { host, .. }) = state.current_step() else { return };
     if !state.ledger.started.contains(host) || state.ledger.joined.contains_key(host) {
         return;
     }
@@ -433,7 +433,7 @@ fn report_hooks(state: &State, lines: &mut Vec<String>) {
 }
 
 fn report_settings(state: &State, lines: &mut Vec<String>) {
-    let back = state.ledger.wanted_back();
+    let back = state.ledger.temporary_settings();
     if let Work::Undo(work) = &state.work {
         lines.extend_from_slice(&work.settings);
     }

@@ -285,7 +285,7 @@ fn describe_pending_action(ctx: &Ctx<'_>) -> String {
         _ => format!("when {} {} back", back.join(", "), verb(&down, "is", "are")),
     };
 
-    match ctx.state.step_at_hand() {
+    match ctx.state.current_step() {
         Some(Step::Drain { node }) => format!(". {} is empty, and is drained {when}", name(ledger, *node)),
         Some(Step::Stop { node }) => format!(". {} is empty, and is stopped {when}", name(ledger, *node)),
         Some(Step::Mark { nodes } | Step::MarkGone { nodes }) => {

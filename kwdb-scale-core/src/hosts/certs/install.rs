@@ -58,7 +58,7 @@ impl DirectoryContents {
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
 
-        let state = match reply.one('J') {
+        let state = match reply.first('J') {
             Some("untouched") => CertificateState::Untouched,
             Some("installed") => CertificateState::Installed,
             Some("half") => CertificateState::Half,
@@ -82,7 +82,7 @@ impl DirectoryContents {
             node: file_in_reply(reply, "node.crt").map(str::to_owned),
             root: file_in_reply(reply, "client.root.crt").map(str::to_owned),
             mismatches: key_mismatches(reply),
-            missing: reply.one('M').map(str::to_owned),
+            missing: reply.first('M').map(str::to_owned),
         })
     }
 

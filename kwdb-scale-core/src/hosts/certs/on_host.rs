@@ -13,7 +13,7 @@ use super::{
 use crate::certificate::Certificate;
 use crate::fact::Fact;
 use crate::hosts::command::{KwbaseHost, error};
-use crate::hosts::probe::read::looks;
+use crate::hosts::probe::read::parse_release_and_key_match;
 use crate::hosts::probe::{COMMON, LOOKS};
 use crate::hosts::reply::Reply;
 use crate::ports::{CommandOutput, HostTransport, PortError, PortErrorKind};
@@ -173,7 +173,7 @@ fn parse_ca_certificate(reply: &Reply<'_>) -> Result<Certificate, String> {
 
 /// Returns the archive in a reply, or the reason why it cannot be used.
 fn decode_archive(reply: &Reply<'_>, ca_fingerprint: &str) -> Result<Archive, String> {
-    let base64: String = reply.one('A').unwrap_or_default().split_whitespace().collect();
+    let base64: String = reply.first('A').unwrap_or_default().split_whitespace().collect();
     let packed = Base64::decode_vec(&base64).map_err(|e| e.to_string())?;
     let archive = Archive::open(&packed).map_err(|e| e.to_string())?;
     if archive.authority().fingerprint != ca_fingerprint {
@@ -202,8 +202,8 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
             PortError::new(PortErrorKind::NotFound, text)
         })?;
         let can_sign = Fact::Known(reply.has("+"));
-        let (build, key) = looks(program, reply.items());
-        let key_mode = reply.one('M').and_then(|mode| u32::from_str_radix(mode, 8).ok());
+        let (build, key) = parse_release_and_key_match(program, reply.items());
+        let key_mode = reply.first('M').and_then(|mode| u32::from_str_radix(mode, 8).ok());
         Ok(IssuingAuthority { certificate, can_sign, key, build: Some(build), key_mode })
     }
 

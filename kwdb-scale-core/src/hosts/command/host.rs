@@ -8,7 +8,9 @@ use super::{BRPC_ADDR, HTTP_PORT, PORT, PROGRAM, PROGRAM_IN_CONTAINER, STORE};
 use crate::host_facts::{Owner, same_path};
 use crate::request::InventoryHost;
 use crate::start_command::{Arguments, store_field};
-use crate::topology::{Address, HostName, Locality, advertised, explicit_host, is_any, join_address};
+use crate::topology::{
+    Address, HostName, Locality, advertised, explicit_host, is_wildcard_host, join_address,
+};
 use crate::version::{Capabilities, Version};
 
 /// The configuration of kwbase on one host. Only `name` and `security` have no default.
@@ -307,7 +309,7 @@ impl KwbaseHost {
     pub fn brpc_address(&self) -> Option<Address> {
         let brpc = self.brpc_addr_or_default();
         let port = brpc.port()?;
-        if is_any(brpc.host()) {
+        if is_wildcard_host(brpc.host()) {
             Some(join_address(self.rpc_address()?.host(), port))
         } else {
             Some(join_address(brpc.host(), port))
@@ -354,7 +356,7 @@ impl KwbaseHost {
     /// Returns the specific IP addresses on which the node will listen, and which the machine must therefore
     /// have. Empty if the node runs in a container and `exec_prefix` does not lead into it, because the
     /// container may have addresses of its own.
-    pub(crate) fn binds(&self) -> Vec<Address> {
+    pub(crate) fn bound_ip_addresses(&self) -> Vec<Address> {
         let has_exec_prefix = !self.exec_prefix.is_empty();
         if !self.owner.has_paths_of_host(has_exec_prefix) {
             return Vec::new();
@@ -367,7 +369,7 @@ impl KwbaseHost {
 
     /// Returns one line for each pair of flags that need the same port, which would make the start fail.
     /// Empty unless the owner is [`Owner::Quit`]. `version` decides if there is a brpc listener.
-    pub(crate) fn clashes(&self, version: Option<Version>) -> Vec<String> {
+    pub(crate) fn port_conflicts(&self, version: Option<Version>) -> Vec<String> {
         if !self.owner.is_quit() {
             return Vec::new();
         }
@@ -455,7 +457,7 @@ impl Listener {
 /// Returns the address at which a listener can be probed from its own machine.
 fn local_probe_address(address: Option<&Address>, default_host: &str, default_port: u16) -> Address {
     let (host, port) = host_and_port_or(address, default_host, default_port);
-    if is_any(&host) { join_address("127.0.0.1", port) } else { join_address(&host, port) }
+    if is_wildcard_host(&host) { join_address("127.0.0.1", port) } else { join_address(&host, port) }
 }
 
 /// Splits an address, and takes each missing part from the defaults.

@@ -43,7 +43,7 @@ pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option
 
     let file = Compose::parse(text);
     let words = expand_start_line(&file, None);
-    let Some(line) = StartLine::of(&words) else {
+    let Some(line) = StartLine::from_command(&words) else {
         return Some(("has no command that can be read".to_owned(), REINSTALL_CURE));
     };
     if line.start_mode.as_ref() != Some(&mode.start_mode) {
@@ -123,7 +123,7 @@ pub(super) fn shared_flags(text: &str, environment: Option<&str>) -> Fact<Shared
 /// docker-compose replaces `$KAIWUDB_START_ARG` from its own environment, in which the installer does not set it. Only
 /// `$$KAIWUDB_START_ARG` reaches the shell, which has the variable from the environment file. Other variables stay unexpanded.
 fn expand_start_line(file: &Compose, environment: Option<&str>) -> Vec<String> {
-    let value = environment.map(|text| Environment::of_file(text).get("KAIWUDB_START_ARG").to_owned());
+    let value = environment.map(|text| Environment::from_file(text).get("KAIWUDB_START_ARG").to_owned());
     let expand = |word: String| match (word.as_str(), &value) {
         ("$KAIWUDB_START_ARG" | "${KAIWUDB_START_ARG}", _) => Vec::new(),
         ("$$KAIWUDB_START_ARG" | "$${KAIWUDB_START_ARG}", Some(value)) => split(value),

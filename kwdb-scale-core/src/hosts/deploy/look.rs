@@ -329,8 +329,8 @@ impl Installation {
             );
         }
 
-        let expanded = self.environment.as_deref().map(|file| Environment::of_file(file).expand(words));
-        let line = expanded.and_then(|words| StartLine::of(&words)).unwrap_or(line);
+        let expanded = self.environment.as_deref().map(|file| Environment::from_file(file).expand(words));
+        let line = expanded.and_then(|words| StartLine::from_command(&words)).unwrap_or(line);
         if line.start_mode.as_ref() != Some(&mode.start_mode) {
             return fault(
                 &format!("does not run kwbase {}, as {MODE_FILE} says", mode.start_mode),
@@ -454,7 +454,7 @@ fn runs_docker_compose(exec_start: &str) -> bool {
 /// Parses the `ExecStart` of a unit, and leaves its variables as they are.
 fn unexpanded_start_line(exec_start: &str) -> Option<StartLine> {
     let no_environment = Err(String::new());
-    StartLine::of(&Launch::of_unit(exec_start, no_environment).words)
+    StartLine::from_command(&Launch::of_unit(exec_start, no_environment).words)
 }
 
 /// Returns the message for a directory that is not writable.

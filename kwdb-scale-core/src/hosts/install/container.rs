@@ -22,7 +22,7 @@ pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Res
         for value in values {
             if publishes && LISTENERS.contains(&name.as_str()) {
                 *value = publish(text, name, model.get(name), value)?;
-            } else if let Some(inside) = mapping.inside(name, value) {
+            } else if let Some(inside) = mapping.in_container(name, value) {
                 *value = inside;
             } else if value.starts_with('/') && model.all(name).all(|theirs| theirs != value) {
                 return Err(format!(

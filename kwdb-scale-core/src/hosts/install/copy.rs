@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::remote::{Account, Remote, lines};
 use crate::hosts::reply::Reply;
-use crate::installation::{CHUNK, Chunk, NewContainer, share};
+use crate::installation::{CHUNK, Chunk, NewContainer, bytes_in_parts};
 use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
 
 /// The number of bytes that one read and one write command move. Starting a command costs as much as moving
@@ -99,8 +99,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             try_join(self.size_on_model(&archive), self.run_on_host(&["begin", &archive], String::new()))
                 .await?;
 
-        let start = share(bytes, part.saturating_sub(1), of);
-        let end = share(bytes, part, of);
+        let start = bytes_in_parts(bytes, part.saturating_sub(1), of);
+        let end = bytes_in_parts(bytes, part, of);
         self.copy_ranges(vec![(&archive, start..end)]).await
     }
 
@@ -135,7 +135,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     async fn size_on_model(&self, path: &str) -> Result<u64, PortError> {
         let reply = self.model.run_model_script(&["size", path]).await?;
         Reply::read(&reply)
-            .one('Z')
+            .first('Z')
             .and_then(|bytes| bytes.parse().ok())
             .ok_or_else(|| self.model.changed_error(path))
     }

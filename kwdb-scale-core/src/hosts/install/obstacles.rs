@@ -7,7 +7,7 @@ use super::recipe::{Recipe, data_directories};
 use super::remote::{Account, Remote, lines};
 use crate::hosts::command::quote;
 use crate::hosts::reply::{Reply, keyed};
-use crate::installation::{Obstacle, PathKind, give_to};
+use crate::installation::{Obstacle, PathKind, chown_command};
 use crate::ports::{HostTransport, PortError};
 use crate::start_command::Arguments;
 use crate::start_command::compose::{CPUS, Compose, FILE, TIME_ZONE_MOUNT};
@@ -71,7 +71,7 @@ pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<O
     // Before a start the caller does not know the group.
     let group = if group.is_empty() { user } else { group };
     let give = |path: &str| {
-        let chown = give_to(user, path);
+        let chown = chown_command(user, path);
         if reply.has("Kno-user") {
             format!("groupadd -rf {group} && useradd -r -s /sbin/nologin -g {group} {user} && {chown}")
         } else {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::flags::Flags;
 use crate::hosts::command::{KwbaseHost, PORT, Security};
 use crate::start_command::Arguments;
-use crate::topology::{Address, is_any, join_address, with_port};
+use crate::topology::{Address, is_wildcard_host, join_address, with_port};
 
 /// The punctuation that needs no quotes in a unit. A container's shell leaves a wildcard alone, since no file is named like a flag.
 const PLAIN: &str = "._-:/,=@+%[]*?";
@@ -31,7 +31,7 @@ pub(super) fn refused_flag(arguments: &Arguments) -> Option<&'static str> {
 /// Returns `true` if an address means the same on every machine.
 pub(super) fn is_local(address: &Address) -> bool {
     let (host, _) = with_port(address);
-    is_any(&host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    is_wildcard_host(&host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Returns the flags that differ from host to host. The configuration decides, and the model fills in addresses that it leaves out.

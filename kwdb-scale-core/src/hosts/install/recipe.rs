@@ -10,7 +10,7 @@ use crate::host_facts::{MODE_FILE, NODE_FILE};
 use crate::hosts::command::{HTTP_PORT, KwbaseHost};
 use crate::installation::PathKind;
 use crate::start_command::{Arguments, compose, file_name};
-use crate::topology::{Address, is_any, join_address, with_port};
+use crate::topology::{Address, is_wildcard_host, join_address, with_port};
 
 const UNITS: &str = "/etc/systemd/system";
 
@@ -259,7 +259,7 @@ fn local_sql_address(arguments: &Arguments, host: &KwbaseHost) -> Option<Address
     let sql = host.sql_address()?;
     let listener = arguments.get("sql-addr").map(Address::new).filter(|at| !at.host().is_empty());
     let listener = listener.or_else(|| arguments.get("listen-addr").map(Address::new));
-    if listener.as_ref().is_some_and(|at| !is_any(at.host())) {
+    if listener.as_ref().is_some_and(|at| !is_wildcard_host(at.host())) {
         return Some(sql);
     }
 

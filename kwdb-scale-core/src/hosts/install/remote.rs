@@ -48,7 +48,7 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
     pub(super) async fn fingerprint(&self, image: &str) -> Result<String, PortError> {
         let reply = self.run_model_script(&["fingerprint", image]).await?;
         let fingerprint =
-            Reply::read(&reply).one('I').filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
+            Reply::read(&reply).first('I').filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
         fingerprint.map(str::to_owned).ok_or_else(|| self.changed_error("the image"))
     }
 

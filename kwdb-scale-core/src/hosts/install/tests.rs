@@ -384,7 +384,7 @@ fn progress_counts_the_bytes_before_each_part() {
         "container": {"tag": "a", "image": "b", "bytes": 100 << 20, "privileged": false, "mounts": []},
     }))
     .unwrap();
-    let left = installation.actions().filter_map(|action| installation.left_at(action));
+    let left = installation.actions().filter_map(|action| installation.bytes_left_at(action));
     assert_eq!(
         Vec::from_iter(left.map(|(left, of)| (left >> 20, of >> 20))),
         [(65, 65), (1, 65), (100, 100), (50, 100)]

@@ -73,8 +73,8 @@ pub(super) fn adapt(
     set_flags(&mut service, &own, &rename)?;
     verify_flags(model, &service, &own, &rename)?;
 
-    if let Ok(ours) = SharedFlags::of(&service.arguments())
-        && let Ok(theirs) = SharedFlags::of(&arguments)
+    if let Ok(ours) = SharedFlags::from_arguments(&service.arguments())
+        && let Ok(theirs) = SharedFlags::from_arguments(&arguments)
         && (ours.max_offset != theirs.max_offset || ours.has_other_name(&theirs))
     {
         return Err(format!(

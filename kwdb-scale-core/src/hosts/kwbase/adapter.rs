@@ -409,12 +409,12 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             Ok(output) => output,
             // The host is reachable, and only the probe failed.
             Err(e) if matches!(e.kind(), PortErrorKind::CommandFailed | PortErrorKind::NotFound) => {
-                return Ok(read::nothing(&question, &e.chain()));
+                return Ok(read::all_unknown(&question, &e.chain()));
             }
             Err(e) => return Err(e),
         };
         if output.truncated {
-            return Ok(read::nothing(&question, "the answer of the host was too long"));
+            return Ok(read::all_unknown(&question, "the answer of the host was too long"));
         }
 
         let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
@@ -521,8 +521,10 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     // `Ok(None)`.
 
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
-        let what =
-            format!("kwbase node decommission or recommission of {}", crate::topology::ids(&begun.nodes));
+        let what = format!(
+            "kwbase node decommission or recommission of {}",
+            crate::topology::format_node_ids(&begun.nodes)
+        );
         self.find_running_command_via(&begun.via, &what, &search::for_mark(begun)).await
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn read_summary(host: &KwbaseHost, output: &CommandOutput) -> Result<
     let before = if done.is_empty() { String::new() } else { format!(" (before that {})", done.join(", ")) };
     let last_error = output.stderr.trim().lines().last().unwrap_or_default();
 
-    if let Some(why) = reply.one('F') {
+    if let Some(why) = reply.first('F') {
         let detail = if last_error.is_empty() { String::new() } else { format!(": {last_error}") };
         let message = format!("host {}: {}{detail}{before}", host.name, why.escape_debug());
         return Err(PortError::new(PortErrorKind::CommandFailed, message));

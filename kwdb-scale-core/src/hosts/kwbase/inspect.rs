@@ -40,7 +40,7 @@ pub(super) fn question(
         prefix: host.prefix(),
         owner: host.owner.clone(),
         described: host.owner.is_service().then(|| owner::expected_start_values(host)),
-        binds: host.binds(),
+        binds: host.bound_ip_addresses(),
         output_dir: output_dir(host),
         certs_dir: match &host.security {
             Security::Insecure => None,
@@ -72,7 +72,7 @@ pub(super) fn command(host: &KwbaseHost, question: &Question) -> CommandLine {
 /// Converts the result of the probe to the facts of the host.
 pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
-    found.machine.clashes = host.clashes(version);
+    found.machine.clashes = host.port_conflicts(version);
     let listening =
         found.machine.ports.as_ref().map(|ports| addresses_in_use(host.listening_addresses(), ports));
 
@@ -88,7 +88,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     // A unit that is yet to be installed gets the configured values.
     let has_own_command = host.owner.is_service() && !found.command.words.is_empty();
     let command = if has_own_command { &found.command.words } else { &configured };
-    let placement = Placement::of(command);
+    let placement = Placement::from_command(command);
 
     // `deploy.sh` starts a node by its unit, whatever the configured owner is.
     let is_scripted = found.also.known().is_some_and(|items| !items.is_empty());

@@ -78,7 +78,7 @@ pub(super) fn read_is_running(
 
 /// Returns whether the owner reports a process, or `None` if it was not asked or did not answer.
 fn owner_has_process(host: &KwbaseHost, reply: &Reply<'_>) -> Option<bool> {
-    match owner::read_process(&host.name, &host.owner, reply.one('O')?) {
+    match owner::read_process(&host.name, &host.owner, reply.first('O')?) {
         Ok(process) => process.pid.map(|pid| pid != 0),
         // There is no such unit or container.
         Err(e) if e.kind() == PortErrorKind::NotFound => Some(false),

@@ -343,7 +343,7 @@ mod tests {
             } else {
                 Launch::of_unit(command, Err(String::new()))
             };
-            check_start_line(host, &StartMode::MultiReplica, StartLine::of(&launch.words).as_ref())
+            check_start_line(host, &StartMode::MultiReplica, StartLine::from_command(&launch.words).as_ref())
         };
         let check = |command: &str| fits(&host, command);
         for exec in [

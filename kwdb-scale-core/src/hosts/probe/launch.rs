@@ -35,7 +35,7 @@ impl Launch {
 
     /// Returns the parts of the command that are compared with the configuration, with the paths that kwbase will use.
     pub(crate) fn start_line(&self) -> Option<StartLine> {
-        let mut line = StartLine::of(&self.words)?;
+        let mut line = StartLine::from_command(&self.words)?;
         if self.directory.is_none() || line.has_variables {
             return Some(line);
         }
@@ -60,7 +60,7 @@ impl Launch {
         }
 
         let arguments = Arguments::parse(&self.words);
-        match SharedFlags::of(&arguments) {
+        match SharedFlags::from_arguments(&arguments) {
             Err(why) => Fact::unknown(why),
             Ok(flags) if arguments.runs(program) => Fact::Known(flags),
             Ok(_) => Fact::unknown("the command runs a program other than kwbase, which may add flags"),
@@ -230,7 +230,7 @@ fn unit_environment(facts: &Facts<'_>) -> Result<Environment, String> {
 
     // The manager quotes values as `NAME=$'a b'`.
     let manager = facts.one("manager-environment").unwrap_or_default().replace("=$'", "='");
-    let mut environment = Environment::of_file(&manager);
+    let mut environment = Environment::from_file(&manager);
     environment.assign(split(facts.unit("Environment").unwrap_or_default()));
     for file in facts.all("environment-file") {
         environment.read_file(file);

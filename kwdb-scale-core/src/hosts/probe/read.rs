@@ -52,7 +52,7 @@ pub(crate) struct Report {
 }
 
 /// Returns a result in which every fact is unknown for the same reason.
-pub(crate) fn nothing(question: &Question, why: &str) -> Report {
+pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
     read_items(question, &[], &[], None, why)
 }
 
@@ -61,10 +61,10 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
     let (extra_items, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
     let Some(exit_code) = items.last().and_then(|last| last.strip_prefix('Z')) else {
-        return nothing(question, CUT_OFF);
+        return all_unknown(question, CUT_OFF);
     };
     if !stdout.ends_with('\0') {
-        return nothing(question, CUT_OFF);
+        return all_unknown(question, CUT_OFF);
     }
 
     // The outer part comes first, and begins with the clock. The inner part ends with `E`; if that is
@@ -165,7 +165,7 @@ fn read_items(
         },
         machine,
         setup: Setup {
-            reserved: reserved_bytes_by_mount(&outer),
+            reserved_bytes: reserved_bytes_by_mount(&outer),
             unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),
             processes: surroundings,
             exports: Some(export_directories(question, &inner, missing)),
@@ -356,7 +356,10 @@ fn listening_sockets(items: &[&str], missing: &str) -> Fact<Vec<Listener>> {
 
 /// Parses the items of `probe::LOOKS`: the program's release, and the comparison of the key with the
 /// certificate if there is a key.
-pub(crate) fn looks(program: &str, items: &[&str]) -> (Fact<String>, Option<Fact<KeyMatch>>) {
+pub(crate) fn parse_release_and_key_match(
+    program: &str,
+    items: &[&str],
+) -> (Fact<String>, Option<Fact<KeyMatch>>) {
     let facts = Facts::from_items(items);
     (kwbase_release(program, &facts, SILENT), facts.one("pair").map(pair))
 }

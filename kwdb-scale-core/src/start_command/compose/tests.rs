@@ -59,7 +59,7 @@ fn paths_and_ports_are_those_of_the_machine() {
 #[test]
 fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() {
     let third = |text: &str, unit: &str, file| {
-        Compose::parse(text).command(&Environment::of_file(unit), file)[2].clone()
+        Compose::parse(text).command(&Environment::from_file(unit), file)[2].clone()
     };
     let file = Some("KAIWUDB_START_ARG=\"--cache=1\"");
     let escaped = INSTALLERS.replace(" $KAI", " $$KAI");
