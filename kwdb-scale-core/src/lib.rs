@@ -91,6 +91,7 @@
 //! A mock panics on any call without an expectation, even if the trait has a default for that method. For example, a mock of
 //! [`HostTransport`](ports::HostTransport) must expect [`connect`](ports::HostTransport::connect) before it runs a command.
 
+#![deny(clippy::match_bool)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod assess;

@@ -65,6 +65,8 @@
 //! [`OperationLock`]: kwdb_scale_core::ports::OperationLock
 //! [`Clock`]: kwdb_scale_core::ports::Clock
 
+#![deny(clippy::match_bool)]
+
 mod clock;
 mod detached;
 mod error;

@@ -72,6 +72,8 @@
 //! | `NotFound`, `Config` | an unreadable file or an invalid configuration, detected before connecting |
 //! | `Other` | any other server failure; the message includes the server's text |
 
+#![deny(clippy::match_bool)]
+
 mod client;
 mod config;
 mod connection;

@@ -76,6 +76,8 @@
 //!
 //! See `docs/performance.md` in the repository. The response to `Ranges` grows with the data, by about 140 bytes per range.
 
+#![deny(clippy::match_bool)]
+
 mod config;
 mod connection;
 mod error;

@@ -94,6 +94,8 @@
 //!
 //! [`HostTransport`]: kwdb_scale_core::ports::HostTransport
 
+#![deny(clippy::match_bool)]
+
 mod agent;
 mod client;
 mod config;

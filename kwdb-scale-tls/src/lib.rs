@@ -11,6 +11,8 @@
 //! assert!(error.to_string().starts_with("CA certificate '/no/such/directory/ca.crt' cannot be read"));
 //! ```
 
+#![deny(clippy::match_bool)]
+
 mod config;
 mod credentials;
 mod error;

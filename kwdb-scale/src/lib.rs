@@ -126,6 +126,7 @@
 //! | `rpc` | yes | decommissioning, replica counts, draining and stopping over KWDB's admin RPC, which is faster than `kwbase` on hosts |
 //! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the `sim` module |
 
+#![deny(clippy::match_bool)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod access;

@@ -1,5 +1,7 @@
 //! `kwscale`: see what a KWDB cluster is made of, and change its membership safely.
 
+#![deny(clippy::match_bool)]
+
 mod actions;
 mod advice;
 mod choices;
