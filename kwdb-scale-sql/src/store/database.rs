@@ -284,9 +284,11 @@ impl Database {
             // The classes are: connection, rollback, resources, and shutdown or timeout.
             (_, "08" | "40" | "53" | "57") => (PortErrorKind::ShuttingDown, ""),
             (_, "28") => (PortErrorKind::Authentication, "; check the role, its password and pg_hba.conf"),
-            (&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME, _) => {
-                (PortErrorKind::Authentication, "; make the role the owner of the database")
-            }
+            (&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME, _) => (
+                PortErrorKind::Authentication,
+                "; use the role that owns the kwscale_ tables or, if there are none yet, make this role the \
+                 owner of the database",
+            ),
             (&SqlState::INVALID_CATALOG_NAME, _) => {
                 (PortErrorKind::NotFound, "; create it, owned by the role")
             }
