@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kwdb_scale_core::execute::Progress;
 use kwdb_scale_core::ports::{PortError, SharedStore};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -17,6 +18,8 @@ const BETWEEN_SNAPSHOTS: usize = 250;
 const MOST_PENDING_LINES: usize = 4 * BETWEEN_SNAPSHOTS;
 /// Pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Number of pauses for which a follower waits for the first event of a holder.
+const FIRST_EVENT_POLLS: usize = 3;
 
 /// Writes an operation's events to the store until the channel closes. Events that the store does not take
 /// are written later, except for the oldest.
@@ -119,16 +122,37 @@ impl Reader {
 
     pub(crate) async fn follow(mut self, patience: Duration) -> Result<Option<Events>, PortError> {
         self.patience = patience;
+        self.await_first_event().await?;
         Ok(replay::follow(self.read_if_running().await?, self))
     }
+
+    /// Gives a new holder of the lock time to write, so that its operation is not taken for none.
+    async fn await_first_event(&self) -> Result<(), PortError> {
+        for _ in 0..FIRST_EVENT_POLLS {
+            if self.store.is_running().await? || self.store.holder().await?.is_none() {
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+fn outage_warning(error: &PortError) -> Event {
+    let text = format!("warning: no progress can be shown until the store answers ({})", error.chain());
+    Event::Progress { at: Timestamp::now(), progress: Progress::Note { text } }
 }
 
 impl Source for Reader {
     async fn poll(&mut self) -> (Vec<Event>, bool) {
-        let Ok((events, is_running)) = self.try_poll().await else {
-            sleep(RETRY_PAUSE).await;
-            let outage = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-            return (Vec::new(), outage < self.patience);
+        let (events, is_running) = match self.try_poll().await {
+            Ok(polled) => polled,
+            Err(error) => {
+                sleep(RETRY_PAUSE).await;
+                let warning = self.failing_since.is_none().then(|| outage_warning(&error));
+                let outage = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+                return (Vec::from_iter(warning), outage < self.patience);
+            }
         };
 
         if self.failing_since.take().is_some() {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale::core::ports::OperationLock as _;
+use kwdb_scale::core::ports::{OperationLock as _, SharedStore as _};
 use kwdb_scale::sim::{MemJournals, MemStore, TableSpec, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Operation, Pace, StopReason};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Event, NodeId, Operation, Pace, StopReason};
 use kwdb_scale_sim::model::MembershipStatus;
 
 use crate::large::PATIENCE;
@@ -69,6 +69,29 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
     site.second.suspend_running(history.get(&operation.id()).unwrap()).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert!(!site.is_marked());
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
+    let site = Site::new().await;
+    let operation = site.waiting_scale_in().await;
+    let first_line = Event::Snapshot(operation.snapshot()).to_json().to_string();
+    operation.wait().await.unwrap();
+
+    let _lock = site.store.acquire("a slow writer").await.unwrap();
+    let write_late = async {
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        site.store.append_events(&[first_line]).await.unwrap();
+    };
+    let (followed, ()) = tokio::join!(site.second.follow(), write_late);
+    let mut events = followed.unwrap().expect("the holder runs an operation");
+
+    site.store.fail_during(site.next_seconds(3600));
+    let mut warnings = 0;
+    while let Some(event) = events.next().await {
+        warnings += event.to_json().to_string().matches("until the store answers").count();
+    }
+    assert_eq!(warnings, 1);
 }
 
 #[tokio::test(start_paused = true)]
