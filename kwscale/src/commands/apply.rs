@@ -593,9 +593,11 @@ async fn run_and_report(
         && !stopped.reason.is_final()
         && !operation.ledger().is_outdated
     {
+        let when =
+            if stopped.reason == StopReason::Journal { "once the journal can be written," } else { "now" };
         ui.say(format_args!(
             "warning: the pause at {} will not happen, so data can keep moving after that time\n  pause \
-             now with {}",
+             {when} with {}",
             clock(until),
             command_in(global, given, "pause")
         ));

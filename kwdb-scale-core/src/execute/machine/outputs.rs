@@ -45,7 +45,8 @@ impl Machine {
     /// Watches the members while effects are held.
     fn stand_by(&mut self, at: Timestamp) -> Option<Output> {
         let outage = self.outage.as_mut()?;
-        let waiting_for = "the store to return".to_owned();
+        let purpose = if self.state.ending.is_pausing() { ", for the pause that is due" } else { "" };
+        let waiting_for = format!("the store to return{purpose}");
         if at < outage.next_poll {
             return Some(Output::Effect(Effect::Sleep { until: outage.next_poll, waiting_for }));
         }
