@@ -207,7 +207,7 @@ pub(crate) fn run_checks(
 /// Runs one check. If it fails only because members are down, the cure is to start them.
 fn run_check(check: &Check, cx: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
     let mut found = check.run(cx);
-    if !found.is_empty() && passes_with_all_members(check, cx) {
+    if !found.is_empty() && passes_once_dead_members_return(check, cx) {
         for (finding, remedies) in &mut found {
             remedies.clear();
             finding.cure = Some("start the members that are down".to_owned());
@@ -219,7 +219,7 @@ fn run_check(check: &Check, cx: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
 
 /// Returns `true` if a check on the number of remaining members would pass once the members that are down
 /// return.
-fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
+fn passes_once_dead_members_return(check: &Check, cx: &Context<'_>) -> bool {
     let mut down =
         cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)).peekable();
     // If some machines are lost, the other dead nodes may be lost too, so do not suggest restarting them.

@@ -398,7 +398,7 @@ fn is_authority_key(name: &str) -> bool {
 }
 
 /// Reports damaged certificates on joining hosts that the plan will replace.
-pub(super) fn report_replaced(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_damaged_to_replace(cx: &Context<'_>) -> Vec<Problem> {
     if !authority::creates_certificates(cx) {
         return Vec::new();
     }

@@ -175,7 +175,7 @@ pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-pub(super) fn warn_unreported(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
 
     let mut found = Vec::new();

@@ -181,7 +181,7 @@ fn uninspected_host_problems<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostN
 
 /// Warns about hosts of dead nodes that may hold the only copy of the CA's key. It does not refuse, because
 /// the node of a lost machine must stay removable.
-pub(super) fn warn_key_on_dead_hosts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_key_may_be_lost_with_dead_host(cx: &Context<'_>) -> Vec<Problem> {
     let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
     uninspected_host_problems(cx, true).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
 }

@@ -24,7 +24,7 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
-pub(super) fn check_others_inspected(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let gone = |host: &HostName| cx.is_gone() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !gone(host));
     others
@@ -35,7 +35,7 @@ pub(super) fn check_others_inspected(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn check_version(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     let cluster_builds: Vec<&String> = cx.present_nodes().filter_map(|node| node.build.known()).collect();
 
     let mut found = Vec::new();

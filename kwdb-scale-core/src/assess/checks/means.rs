@@ -20,7 +20,7 @@ pub(super) fn stopped_by_service<'a>(cx: &'a Context<'_>) -> impl Iterator<Item 
 }
 
 /// Reports, for the plan, how nodes are queried, marked and stopped, if that is known.
-pub(super) fn report(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_how_nodes_are_controlled(cx: &Context<'_>) -> Vec<Problem> {
     let Some(means) = &cx.obs.means else { return Vec::new() };
 
     let message = if cx.leaving.is_empty() {

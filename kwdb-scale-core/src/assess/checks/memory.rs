@@ -21,7 +21,7 @@ pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
         let cure = format!(
             "correct cache and max_sql_memory of host {host}, or the command of its unit if it has one"
         );
-        for what in find_misfits(facts, &members) {
+        for what in describe_unfit_sizes(facts, &members) {
             problems.push(Problem::new(format!("the node on host {host} would {what}")).cure(&cure));
         }
     }
@@ -34,7 +34,7 @@ fn running_flags<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, Mem
     Some((&facts.host, facts.surroundings(process).memory_flags))
 }
 
-fn find_misfits(facts: &HostFacts, members: &Members<'_>) -> Vec<String> {
+fn describe_unfit_sizes(facts: &HostFacts, members: &Members<'_>) -> Vec<String> {
     let Some(mut flags) = facts.setup.memory_flags.clone() else { return Vec::new() };
     if let Some(Ok(installation)) = &facts.setup.installation
         && let Some((_, model)) = members.iter().find(|(host, _)| **host == installation.model)
@@ -78,7 +78,7 @@ mod tests {
         let mut facts = HostFacts::new("n4", false);
         facts.setup.memory = Some(4 << 30);
         facts.setup.memory_flags = Some(new);
-        find_misfits(&facts, &[(&"n1".into(), member)]).join("; ")
+        describe_unfit_sizes(&facts, &[(&"n1".into(), member)]).join("; ")
     }
 
     #[test]

@@ -386,7 +386,7 @@ static CATALOGUE: &[Check] = table! {
     // New hosts.
     "host-facts", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::check_joining_inspected,
         "every new host could be inspected", "unknown is never a pass";
-    "hosts-of-members", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], hosts::check_others_inspected,
+    "hosts-of-members", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], hosts::check_non_joining_inspected,
         "every host of a member and the `control_host` could be inspected", "unknown is never a pass";
     "install", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], install::check_installable,
         "with `--install`: a member [can be copied](install.md) to each bare host", "what KWDB's installers leave on a host";
@@ -398,11 +398,11 @@ static CATALOGUE: &[Check] = table! {
         "the store of a new host is absent or empty", PAGE;
     "old-data", [WARN NO WARN NO], [Cluster Hosts Journals], [Plan Start], stores::report_old_data,
         "what a removed node left on a new host and the plan clears", PAGE;
-    "host-version", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::check_version,
+    "host-version", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::check_joining_version,
         "a new host has the cluster's release", "mixed releases are refused";
     "host-flags", [REFUSE NO REFUSE NO], [Cluster Hosts Queries], [Plan Start Installed], flags::check_flags_agree,
         "a new node starts with the members' `--max-offset` and `--cluster-name`", "Ping (rpc/heartbeat.go), runHeartbeat (rpc/context.go)";
-    "host-flags-unreported", [WARN NO WARN NO], [Cluster Hosts Queries], [Plan Start], flags::warn_unreported,
+    "host-flags-unreported", [WARN NO WARN NO], [Cluster Hosts Queries], [Plan Start], flags::warn_unreported_flags,
         "the caller's own ports report the start flags", "unknown is never a pass";
     "host-raft-store", [WARN NO WARN NO], [Cluster Hosts Queries], [Plan Start Installed], flags::check_raft_store,
         "a new node starts with `--use-raft-store` if and only if the members do", "UseRaftStore (server/server.go)";
@@ -434,7 +434,7 @@ static CATALOGUE: &[Check] = table! {
         "no data disk of a new host is in `/etc/fstab` but not mounted; a warning if only the new store is on the root file system", "a later mount hides the store";
     "host-certificates", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], certificates::check_usable,
         "a new host has a valid node certificate of the cluster's CA for its addresses, and a private key that only the node's user can read", "certificate_loader.go (keys up to 0700)";
-    "host-certificates-replaced", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], certificates::report_replaced,
+    "host-certificates-replaced", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], certificates::report_damaged_to_replace,
         "damaged certificates of a new host that are replaced", "certificates that are asked for replace what is there";
     "members-startable", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], stores::check_startable,
         "no member lacks `kwbase.start_mode`, without which KWDB does not start it again", "CheckClusterStartMode (server.go); left out at the address of a removed node (gossip.go)";
@@ -450,7 +450,7 @@ static CATALOGUE: &[Check] = table! {
         "the hosts of new nodes and members can resolve each other's names; only a warning with `--gone`, or for containers of your own", "such a node joins, and gets no range (observed)";
     "host-loopback", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], names::find_loopback_listeners,
         "a new node does not listen on loopback, by name or number, unless the members do; only a warning with `--gone`", "Debian resolves a machine's own name to 127.0.1.1";
-    "host-reach-untested", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::warn_untested,
+    "host-reach-untested", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::warn_untested_connections,
         "the connections from a new host could be tested", "unknown is never a pass";
     "host-reach-brpc", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], network::check_brpc,
         "new hosts and members reach each other on the brpc port; only a warning if the connection is refused, or with `--gone`", "--brpc-addr; its addresses are the inventory's";
@@ -484,7 +484,7 @@ static CATALOGUE: &[Check] = table! {
         "no leaving host holds exports, in `extern` of a store or in `--external-io-dir`", "nodelocal:// files exist on one node only (cli/start.go)";
     "ca-key-last", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start], holders::check_last_holder_stays,
         "no leaving host may hold the only copy of the CA's private key, or of the installer's `NODE` file", "only the initial deployment node has them (KWDB deployment pages)";
-    "ca-key-unseen", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], holders::warn_key_on_dead_hosts,
+    "ca-key-unseen", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], holders::warn_key_may_be_lost_with_dead_host,
         "no dead node's host, which cannot be inspected, may hold the only copy of the CA's private key", "unknown is never a pass; a dead machine may be gone for good";
     "ca-key-open", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], certificates::find_world_readable_keys,
         "not every user of a host can read the CA's private key", "KWDB page tells to chmod it for the transfer";
@@ -513,7 +513,7 @@ static CATALOGUE: &[Check] = table! {
         "the process of a live leaving node is found on its host, and uses the configured stores", "unknown is never a pass";
     "process-owner-unreported", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], owner::find_unreported_owners,
         "the caller's own ports report the unit or container of a leaving node", "unknown is never a pass";
-    "means", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], means::report,
+    "means", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], means::report_how_nodes_are_controlled,
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";
     // Disks.
     "disk-full", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], capacity::find_full_stores,
@@ -533,11 +533,11 @@ static CATALOGUE: &[Check] = table! {
     // Time-series settings.
     "settings-known", [WARN WARN WARN NO], [Cluster], [Plan Start], settings::check_known,
         "the cluster settings could be read", "unknown is never a pass";
-    "settings-writable", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], settings::check_writable,
+    "settings-writable", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], settings::check_cluster_not_read_only,
         "the cluster is not read-only if the plan changes a setting", "checkPlanNodeType (sql/conn_executor_exec.go)";
     "rate-lowered", [NO REFUSE REFUSE NO], [Cluster], [Plan Start], rate::check_repair_not_slowed,
         "the rate of copies is not lowered for a repair", "a repair never waits";
-    "rate-restored", [INFO INFO INFO NO], [Cluster Queries], [Plan Start], rate::report_restored,
+    "rate-restored", [INFO INFO INFO NO], [Cluster Queries], [Plan Start], rate::report_values_to_restore,
         "with `--rate`: the values that are restored at the end", "the current settings";
     "rate-not-default", [WARN WARN WARN NO], [Cluster Queries], [Plan Start], rate::warn_not_default,
         "with `--rate`: those values are KWDB's defaults", "an operation on another machine may have raised them";
@@ -545,9 +545,9 @@ static CATALOGUE: &[Check] = table! {
         "the settings do not have the values of a [pause](much-data.md)", "its journal may be lost, or on another machine";
     "ts-rebalance-off", [WARN NO WARN NO], [Cluster], [Plan Start], settings::check_ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
-    "ts-duplicates", [WARN WARN WARN NO], [Cluster], [Plan Start], series::warn_duplicates,
+    "ts-duplicates", [WARN WARN WARN NO], [Cluster], [Plan Start], series::warn_moves_may_double_rows,
         "`ts.dedup.rule` does not keep duplicates", "a move beside a writer doubles rows (replica_raftstorage.go)";
-    "ts-space", [WARN NO WARN NO], [Cluster], [Plan Start], series::warn_kept_files,
+    "ts-space", [WARN NO WARN NO], [Cluster], [Plan Start], series::warn_scale_out_frees_no_space,
         "the [disk space](time-series.md#disk-space) of time-series ranges that move to a new node returns only with a vacuum", "observed on V3.2.1";
     "ts-release", [WARN WARN WARN NO], [Cluster], [Plan Start], series::warn_old_release,
         "a cluster with time-series data runs V3.2.0 or newer", "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)";
@@ -580,21 +580,21 @@ static CATALOGUE: &[Check] = table! {
     "locality-tiers", [WARN NO WARN NO], [Cluster Configuration Hosts], [Plan Start Status], configuration::check_locality_tiers,
         "a new host has the same locality tiers as most members, in the same order", "DiversityScore (roachpb/metadata.go)";
     // The notes in KWDB's manual.
-    "note-queries", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_queries, "queries may be incomplete meanwhile, by release", PAGE;
-    "note-ts-ddl", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_ts_ddl, "DDL of time-series indexes may time out meanwhile", PAGE;
-    "note-disk", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_disk, "disk usage may rise meanwhile", PAGE;
+    "note-queries", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_incomplete_queries, "queries may be incomplete meanwhile, by release", PAGE;
+    "note-ts-ddl", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_index_ddl_timeouts, "DDL of time-series indexes may time out meanwhile", PAGE;
+    "note-disk", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_disk_usage_rises, "disk usage may rise meanwhile", PAGE;
     "note-off-peak", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_off_peak, "scale during off-peak hours", PAGE;
-    "note-alter", [INFO NO INFO NO], [Cluster], [Plan Start], notes::note_alter, "avoid frequent ALTER during redistribution", PAGE;
-    "note-redistribution", [INFO NO INFO NO], [Cluster], [Plan Start], notes::note_redistribution,
+    "note-alter", [INFO NO INFO NO], [Cluster], [Plan Start], notes::note_alter_prolongs_moves, "avoid frequent ALTER during redistribution", PAGE;
+    "note-redistribution", [INFO NO INFO NO], [Cluster], [Plan Start], notes::note_redistribution_switch,
         "what the redistribution setting stops and what it does not", PAGE;
     "note-single-replica", [INFO NO NO NO], [Cluster], [Plan Start], notes::note_single_replica,
         "existing data of a single-replica cluster stays where it is", PAGE;
-    "note-clients", [NO INFO INFO NO], [Cluster], [Plan Start], notes::note_clients, "clients must leave a node before it stops", PAGE;
+    "note-clients", [NO INFO INFO NO], [Cluster], [Plan Start], notes::note_clients_must_leave, "clients must leave a node before it stops", PAGE;
     "drained-schedules", [NO WARN WARN NO], [Cluster], [Plan Start], notes::warn_blocked_schedules,
         "no node is drained and then left running", "such a node fires SQL schedules and cannot run them (observed)";
     "note-rebalance", [NO INFO INFO NO], [Cluster], [Plan Start], notes::note_rebalance,
         "`CONFIGURE ZONE USING REBALANCE` is refused for a while after a removal", "observed on V3.2.1";
-    "note-rejoin", [NO INFO INFO NO], [Cluster], [Plan Start], notes::note_rejoin, "a removed node comes back only as a new one", PAGE;
+    "note-rejoin", [NO INFO INFO NO], [Cluster], [Plan Start], notes::note_how_to_rejoin, "a removed node comes back only as a new one", PAGE;
 };
 
 /// Returns `true` if a check is about the cluster's health. Others refuse until the request, a host or the configuration changes.

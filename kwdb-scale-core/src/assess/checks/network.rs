@@ -68,7 +68,7 @@ pub(super) fn check_reachable(cx: &Context<'_>) -> Vec<Problem> {
     connection_problems(cx, |connection| connection.service != Service::Brpc)
 }
 
-pub(super) fn warn_untested(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_untested_connections(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in super::subjects::joining(cx) {
         let mut outgoing = cx.obs.reach.iter().filter(|connection| connection.from == *host);

@@ -11,7 +11,7 @@ fn note(text: impl Into<String>) -> Vec<Problem> {
     vec![Problem::new(text)]
 }
 
-pub(super) fn note_queries(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_incomplete_queries(cx: &Context<'_>) -> Vec<Problem> {
     if Capabilities::of(cx.obs.version().known().copied()).queries_may_be_incomplete {
         note("queries may be temporarily incomplete during the operation; afterwards the data is complete")
     } else {
@@ -19,14 +19,14 @@ pub(super) fn note_queries(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-pub(super) fn note_ts_ddl(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_index_ddl_timeouts(_: &Context<'_>) -> Vec<Problem> {
     note(
         "CREATE INDEX and DROP INDEX on time-series tables may return timeout errors during the \
          operation: retry them afterwards",
     )
 }
 
-pub(super) fn note_disk(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_disk_usage_rises(_: &Context<'_>) -> Vec<Problem> {
     note("disk usage may temporarily rise while data moves")
 }
 
@@ -34,14 +34,14 @@ pub(super) fn note_off_peak(_: &Context<'_>) -> Vec<Problem> {
     note("scale during off-peak hours to keep the effect on business small")
 }
 
-pub(super) fn note_alter(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_alter_prolongs_moves(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
     note("avoid frequent ALTER statements during redistribution: they may prolong it")
 }
 
-pub(super) fn note_redistribution(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_redistribution_switch(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
@@ -70,7 +70,7 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
-pub(super) fn note_clients(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_gone() {
         return Vec::new();
     }
@@ -176,7 +176,7 @@ pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     ))
 }
 
-pub(super) fn note_rejoin(_: &Context<'_>) -> Vec<Problem> {
+pub(super) fn note_how_to_rejoin(_: &Context<'_>) -> Vec<Problem> {
     note("to add a decommissioned node back, clear its data directory first and join it as a new node")
 }
 

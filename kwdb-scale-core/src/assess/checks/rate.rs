@@ -41,7 +41,7 @@ fn list_settings(values: &[(&str, &str)]) -> String {
     values.iter().map(|(name, value)| format!("{name} = {value}")).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn report_restored(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report_values_to_restore(cx: &Context<'_>) -> Vec<Problem> {
     let values = restored_values(cx);
     if values.is_empty() {
         return Vec::new();

@@ -8,7 +8,7 @@ use crate::version::Capabilities;
 
 /// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
 /// snapshot, and from the log (replica_raftstorage.go).
-pub(super) fn warn_duplicates(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(rule)) = cx.obs.setting(DEDUP_RULE) else { return Vec::new() };
     if !rule.starts_with("keep") || !cx.moves_series() {
         return Vec::new();
@@ -52,7 +52,7 @@ pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Warns that a scale-out frees no space by itself. The hourly vacuum skips the newest partition, and those that
 /// changed in the last 24 hours (ts_version.cpp, ts_vgroup.cpp).
-pub(super) fn warn_kept_files(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_scale_out_frees_no_space(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
     if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {
         return Vec::new();

@@ -77,7 +77,7 @@ fn setting_value<'a>(observation: &'a Observation, name: &str) -> Result<Option<
 
 /// Refuses a plan that changes a setting of a read-only cluster. Such a cluster still moves replicas, but
 /// rejects changes to its settings.
-pub(super) fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
     if cx.obs.setting(READ_ONLY) != Fact::Known(Some("true")) {
         return Vec::new();
     }

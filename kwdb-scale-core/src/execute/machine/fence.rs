@@ -38,7 +38,7 @@ impl Urgency {
     }
 
     /// Returns how long the work waits for a record, or `None` if it waits until the append has returned.
-    pub(super) fn patience(self) -> Option<SignedDuration> {
+    pub(super) fn max_wait_for_record(self) -> Option<SignedDuration> {
         (self != Self::Normal).then_some(GUARD_DELAY)
     }
 
@@ -71,8 +71,8 @@ impl Failure {
         self.error.tag::<FromStore>().is_some() && self.error.kind() == PortErrorKind::Denied
     }
 
-    pub(super) fn is_outage(&self) -> bool {
-        is_outage(&self.error)
+    pub(super) fn is_store_outage(&self) -> bool {
+        is_store_outage(&self.error)
     }
 
     pub(super) fn describe(&self) -> String {
@@ -90,14 +90,14 @@ impl Failure {
         };
 
         let mut next = vec![next.to_owned()];
-        if self.is_outage() {
+        if self.is_store_outage() {
             next.extend(self.error.tag::<FromStore>().map(|store| store.way_out.to_owned()));
         }
         Stopped { next, ..Stopped::new(StopReason::Journal, message) }
     }
 }
 
-fn is_outage(error: &PortError) -> bool {
+fn is_store_outage(error: &PortError) -> bool {
     error.tag::<FromStore>().is_some() && error.kind().is_transient()
 }
 
@@ -108,39 +108,39 @@ pub(super) struct Fence {
     lapses: u32,
     expired_since: Option<Timestamp>,
     /// The lease was expired at some time since the last poll began.
-    is_stale: bool,
+    is_poll_stale: bool,
 }
 
 impl Fence {
-    pub(super) fn is_durable(&self) -> bool {
+    pub(super) fn are_records_durable(&self) -> bool {
         matches!(self.journal, JournalState::Durable)
     }
 
-    pub(super) fn is_stale(&self) -> bool {
-        self.is_stale
+    pub(super) fn is_poll_stale(&self) -> bool {
+        self.is_poll_stale
     }
 
-    pub(super) fn is_expired(&self) -> bool {
+    pub(super) fn is_lease_expired(&self) -> bool {
         self.expired_since.is_some()
     }
 
     pub(super) fn begin_poll(&mut self) {
-        self.is_stale = self.is_expired();
+        self.is_poll_stale = self.is_lease_expired();
     }
 
     /// Keeps the facts that were read so far from leading to an action or a request.
     pub(super) fn distrust_poll(&mut self) {
-        self.is_stale = true;
+        self.is_poll_stale = true;
     }
 
     /// Denies an expired lease its time of grace, because the port has retried for long enough.
-    pub(super) fn end_grace(&mut self) {
+    pub(super) fn end_lease_grace(&mut self) {
         self.expired_since = Some(Timestamp::MIN);
     }
 
     /// Returns `true` if an append has failed, and the journal is one that allows repeating it.
     pub(super) fn may_repeat_append(&self) -> bool {
-        matches!(&self.journal, JournalState::Failed(error) if is_outage(error))
+        matches!(&self.journal, JournalState::Failed(error) if is_store_outage(error))
     }
 
     pub(super) fn check_journal(&self, urgency: Urgency) -> Result<(), Failure> {
@@ -161,7 +161,7 @@ impl Fence {
     ) -> Result<(), Failure> {
         let error = match lapses {
             Ok(lapses) => {
-                self.is_stale |= lapses != self.lapses;
+                self.is_poll_stale |= lapses != self.lapses;
                 self.lapses = lapses;
                 self.expired_since = None;
                 return Ok(());
@@ -169,7 +169,7 @@ impl Fence {
             Err(error) => error,
         };
 
-        self.is_stale = true;
+        self.is_poll_stale = true;
         let since = *self.expired_since.get_or_insert(at);
         let may_wait = urgency != Urgency::Normal || at < later(since, GRACE);
         if error.kind().is_transient() && may_wait { Ok(()) } else { Err(Failure::of_lock(error)) }

@@ -20,7 +20,7 @@ impl Machine {
         }
 
         match input {
-            Input::Event(Event::Woke) if self.is_held() => self.poll_members_now(at),
+            Input::Event(Event::Woke) if self.do_effects_await_store() => self.poll_members_now(at),
             Input::Event(event @ (Event::Start | Event::Woke)) => {
                 self.sleep = None;
                 self.answer = Some(event);
@@ -35,7 +35,7 @@ impl Machine {
             Input::MadeWay(notes) => self.begin_repair(at, notes),
 
             Input::Event(Event::Cancel(Cancel::Leave)) | Input::Shutdown if self.outage.is_some() => {
-                self.stop_waiting("it was asked to stop while the store was down".to_owned());
+                self.give_up_on_store("it was asked to stop while the store was down".to_owned());
             }
             Input::Event(request @ Event::Cancel(_)) => self.interrupt(at).handle(request),
             Input::Shutdown if self.state.ending.halt.is_some() => {}
@@ -57,15 +57,15 @@ impl Machine {
     }
 
     fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
-        looked.can_nudge &= !self.fence.is_stale();
+        looked.can_nudge &= !self.fence.is_poll_stale();
         self.nudged.append(&mut looked.nudged);
         self.state.run.checked = None;
 
         if self.outage.is_some()
-            && let Some(change) = outage::find_change(&self.state, &self.observation(&looked))
+            && let Some(change) = outage::find_death_or_foreign_mark(&self.state, &self.observation(&looked))
         {
-            self.stop_waiting(format!("{change}, so the operation no longer waits for the store"));
-        } else if self.is_held() {
+            self.give_up_on_store(format!("{change}, so the operation no longer waits for the store"));
+        } else if self.do_effects_await_store() {
             sight::update_backoffs(&mut self.state, at, &looked);
         } else {
             self.answer = Some(Event::Looked(looked));
@@ -73,7 +73,7 @@ impl Machine {
     }
 
     fn accept_outcome(&mut self, result: ActResult) {
-        if self.fence.is_durable() || matches!(result, ActResult::Failed { .. }) {
+        if self.fence.are_records_durable() || matches!(result, ActResult::Failed { .. }) {
             self.answer = Some(Event::Acted(result));
             return;
         }
@@ -82,7 +82,10 @@ impl Machine {
         let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
                        recommissioned; the journal could not record that, so the operation can only be undone";
         let next = "undo the operation when the journal can be written again, then make a new plan";
-        self.abort(Stopped { next: vec![next.to_owned()], ..Stopped::new(StopReason::Journal, message) });
+        self.end_without_record(Stopped {
+            next: vec![next.to_owned()],
+            ..Stopped::new(StopReason::Journal, message)
+        });
 
         // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the caller
         // is not advised to resume.
@@ -124,8 +127,8 @@ impl Machine {
     /// Ends the run, and records that unless the journal lacks an earlier record.
     fn stop_after_panic(&mut self, at: Timestamp, message: &str) {
         let unreleased = mem::take(&mut self.effects);
-        let has_gap =
-            !self.fence.is_durable() || unreleased.iter().any(|effect| matches!(effect, Effect::Record(_)));
+        let has_gap = !self.fence.are_records_durable()
+            || unreleased.iter().any(|effect| matches!(effect, Effect::Record(_)));
 
         self.state.ledger.ended = None;
         self.transition(at).stop(Stopped::new(StopReason::Panicked, format!("a port panicked: {message}")));

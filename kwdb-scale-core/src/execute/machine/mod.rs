@@ -175,7 +175,7 @@ impl Machine {
     }
 
     /// Returns `true` if the queued effects must wait for the end of an outage.
-    fn is_held(&self) -> bool {
+    fn do_effects_await_store(&self) -> bool {
         let needs_store =
             self.effects.iter().any(|effect| matches!(effect, Effect::Record(_) | Effect::Act(_)));
         self.outage.is_some() && (needs_store || self.state.has_ended())

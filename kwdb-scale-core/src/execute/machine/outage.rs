@@ -35,11 +35,11 @@ pub(super) fn may_wait(state: &State, failure: &Failure) -> bool {
         Some(End::Stopped(stopped)) if stopped.reason != StopReason::Suspended => true,
         _ => state.ending.halt.is_some(),
     };
-    failure.is_outage() && state.ledger.admitted && !delays_repair && !is_stopping
+    failure.is_store_outage() && state.ledger.admitted && !delays_repair && !is_stopping
 }
 
-/// Adds the queries that [`find_change`] needs to a poll.
-pub(super) fn watch_members(state: &State, at: Timestamp, look: &mut Look) {
+/// Adds the queries that [`find_death_or_foreign_mark`] needs to a poll.
+pub(super) fn add_liveness_queries(state: &State, at: Timestamp, look: &mut Look) {
     for gateway in state.gateways(at) {
         look.add(&gateway.sql_address, Query::Liveness);
     }
@@ -48,7 +48,7 @@ pub(super) fn watch_members(state: &State, at: Timestamp, look: &mut Look) {
 /// Describes a member that has died, or a mark that someone else has changed.
 ///
 /// This compares with the ledger and not with an earlier poll, because an outage is noticed late.
-pub(super) fn find_change(state: &State, obs: &Observation) -> Option<String> {
+pub(super) fn find_death_or_foreign_mark(state: &State, obs: &Observation) -> Option<String> {
     obs.nodes.values().find_map(|node| {
         let is_ours = state.ledger.marked.contains(&node.id);
         let change = match node.decommissioning {
@@ -76,7 +76,7 @@ fn has_died(state: &State, obs: &Observation, node: &Node) -> bool {
 }
 
 /// Keeps an outage from counting against the deadlines of the current step.
-pub(super) fn excuse_delay(state: &mut State, outage: &Outage, at: Timestamp) {
+pub(super) fn extend_step_deadlines(state: &mut State, outage: &Outage, at: Timestamp) {
     let pacing = &mut state.pacing;
     if let Some(entered) = &mut pacing.entered {
         *entered = later(*entered, at.duration_since(outage.since)).min(at);

@@ -23,27 +23,31 @@ impl Machine {
 
         let output = match mem::take(&mut self.turn) {
             Turn::Sync | Turn::Extend(_) => None,
-            Turn::Release if self.is_held() => Some(self.listen()),
-            Turn::Release => self.release(at),
-            Turn::Decide if self.is_held() => self.stand_by(at),
+            Turn::Release if self.do_effects_await_store() => Some(self.listen_to_caller()),
+            Turn::Release => self.release_next_effect(at),
+            Turn::Decide if self.do_effects_await_store() => self.watch_during_outage(at),
             Turn::Decide => self.decide(at),
             Turn::Act(order) => Some(self.begin_action(order)),
             Turn::Close => self.close(),
         };
-        output.unwrap_or_else(|| Output::Sync { patience: self.patience() })
+        output.unwrap_or_else(|| Output::Sync { patience: self.max_wait_for_record() })
     }
 
-    fn patience(&self) -> Option<SignedDuration> {
-        if self.fence.may_repeat_append() { Some(SignedDuration::ZERO) } else { self.urgency().patience() }
+    fn max_wait_for_record(&self) -> Option<SignedDuration> {
+        if self.fence.may_repeat_append() {
+            Some(SignedDuration::ZERO)
+        } else {
+            self.urgency().max_wait_for_record()
+        }
     }
 
-    fn listen(&mut self) -> Output {
+    fn listen_to_caller(&mut self) -> Output {
         self.turn = Turn::Decide;
         Output::Listen
     }
 
     /// Watches the members while effects are held.
-    fn stand_by(&mut self, at: Timestamp) -> Option<Output> {
+    fn watch_during_outage(&mut self, at: Timestamp) -> Option<Output> {
         let outage = self.outage.as_mut()?;
         let purpose = if self.state.ending.is_pausing() { ", for the pause that is due" } else { "" };
         let waiting_for = format!("the store to return{purpose}");
@@ -56,17 +60,17 @@ impl Machine {
         self.notify_now(Progress::Waiting { waiting_for, until });
 
         let mut look = Look::default();
-        outage::watch_members(&self.state, at, &mut look);
+        outage::add_liveness_queries(&self.state, at, &mut look);
         Some(Output::Effect(Effect::Look(look)))
     }
 
     /// Releases the next effect.
-    fn release(&mut self, at: Timestamp) -> Option<Output> {
+    fn release_next_effect(&mut self, at: Timestamp) -> Option<Output> {
         match self.effects.pop_front() {
             Some(Effect::Look(look)) => Some(self.release_poll(at, look)),
             Some(Effect::Act(order)) => Some(self.release_action(order)),
             Some(record @ Effect::Record(_)) => {
-                if self.fence.is_durable() {
+                if self.fence.are_records_durable() {
                     self.fence.journal = JournalState::Behind;
                 }
                 Some(Output::Effect(record))
@@ -77,7 +81,7 @@ impl Machine {
                 None
             }
             None if self.state.has_ended() => self.close(),
-            None => Some(self.listen()),
+            None => Some(self.listen_to_caller()),
         }
     }
 
@@ -91,9 +95,9 @@ impl Machine {
         self.fence.begin_poll();
         if self.outage.is_some() {
             self.fence.distrust_poll();
-            outage::watch_members(&self.state, at, &mut look);
+            outage::add_liveness_queries(&self.state, at, &mut look);
         }
-        if self.fence.is_stale() {
+        if self.fence.is_poll_stale() {
             look.nudges.clear();
         }
         Output::Effect(Effect::Look(look))
@@ -101,7 +105,7 @@ impl Machine {
 
     fn release_action(&mut self, order: Box<Order>) -> Output {
         // A recommission may outlast the lease, because it cannot harm another operation.
-        let needs_no_extension = matches!(order.act, Act::Recommission { .. }) && !self.fence.is_stale();
+        let needs_no_extension = matches!(order.act, Act::Recommission { .. }) && !self.fence.is_poll_stale();
         if needs_no_extension || Urgency::of_action(&self.state, &order.act) == Urgency::GuardActs {
             return self.begin_action(order);
         }
@@ -118,7 +122,7 @@ impl Machine {
 
     /// Tends the hooks, or else evaluates the last answer, or else waits.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
-        if self.is_hook_due() && !self.fence.is_expired() && self.outage.is_none() {
+        if self.is_hook_due() && !self.fence.is_lease_expired() && self.outage.is_none() {
             let &(hook, node) = self.state.run.hooks.first()?;
             self.hook = HookState::Running;
             return Some(Output::StartHook(hook, node));
@@ -132,7 +136,7 @@ impl Machine {
         }
 
         if let Some(answer) = self.answer.take() {
-            self.evaluate(at, answer);
+            self.evaluate_answer(at, answer);
             return None;
         }
 
@@ -144,7 +148,7 @@ impl Machine {
         })
     }
 
-    fn evaluate(&mut self, at: Timestamp, mut answer: Event) {
+    fn evaluate_answer(&mut self, at: Timestamp, mut answer: Event) {
         if let Event::Looked(looked) = &mut answer {
             looked.nudged = mem::take(&mut self.nudged);
         }

@@ -26,11 +26,11 @@ impl Machine {
     fn finish_sync(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         let urgency = self.urgency();
         match self.find_failure(at, lapses, urgency) {
-            Some(failure) if outage::may_wait(&self.state, &failure) => self.wait_out(at, failure),
+            Some(failure) if outage::may_wait(&self.state, &failure) => self.wait_out_outage(at, failure),
             Some(failure) => self.fail(&failure, Vec::new()),
             None => {
                 self.end_outage(at);
-                if self.fence.is_durable() || urgency != Urgency::Normal {
+                if self.fence.are_records_durable() || urgency != Urgency::Normal {
                     self.turn = Turn::Release;
                 }
             }
@@ -38,7 +38,7 @@ impl Machine {
 
         // Members may have changed while the lease was expired. Check them again, as after a resume. Doing
         // that before the lease is back would repeat the checks without a pause.
-        if self.fence.is_stale() && !self.fence.is_expired() && self.outage.is_none() {
+        if self.fence.is_poll_stale() && !self.fence.is_lease_expired() && self.outage.is_none() {
             self.state.run.is_resumed = true;
             self.state.run.is_rechecked = false;
         }
@@ -55,17 +55,17 @@ impl Machine {
         if !self.state.has_ended() || self.outage.is_some() {
             failures.extend(self.fence.check_lease(at, lapses, urgency).err());
         }
-        failures.into_iter().min_by_key(Failure::is_outage)
+        failures.into_iter().min_by_key(Failure::is_store_outage)
     }
 
-    fn wait_out(&mut self, at: Timestamp, failure: Failure) {
+    fn wait_out_outage(&mut self, at: Timestamp, failure: Failure) {
         let limit = self.state.policy().stall_after;
         self.fence.distrust_poll();
         self.turn = Turn::Release;
 
         match &self.outage {
             Some(outage) if at >= later(outage.since, limit) => {
-                self.stop_waiting(format!("the store has not returned within {limit:#}"));
+                self.give_up_on_store(format!("the store has not returned within {limit:#}"));
             }
             Some(_) => {}
             None => {
@@ -82,15 +82,15 @@ impl Machine {
     /// Ends the wait because the store is back, or because the guard has work that cannot wait.
     fn end_outage(&mut self, at: Timestamp) {
         let Some(outage) = self.outage.take() else { return };
-        outage::excuse_delay(&mut self.state, &outage, at);
+        outage::extend_step_deadlines(&mut self.state, &outage, at);
         self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
 
-        if !self.fence.is_expired() && !self.fence.may_repeat_append() {
+        if !self.fence.is_lease_expired() && !self.fence.may_repeat_append() {
             self.notify_now(Progress::Note { text: "the store is back".to_owned() });
         }
     }
 
-    pub(super) fn stop_waiting(&mut self, why: String) {
+    pub(super) fn give_up_on_store(&mut self, why: String) {
         if let Some(outage) = self.outage.take() {
             self.fail(&outage.failure, vec![why]);
         }
@@ -112,7 +112,7 @@ impl Machine {
             Extension::Failed(error) => {
                 let failure = Failure::of_lock(error);
                 if outage::may_wait(&self.state, &failure) {
-                    self.fence.end_grace();
+                    self.fence.end_lease_grace();
                     self.refuse_stale_action();
                 } else {
                     self.fail(&failure, Vec::new());
@@ -123,7 +123,7 @@ impl Machine {
 
     /// Lets an action begin if the lease has lasted since its poll. The next cycle deals with a failure.
     fn finish_extension(&mut self, at: Timestamp, lapses: Result<u32, PortError>, order: Box<Order>) {
-        if self.fence.check_lease(at, lapses, Urgency::Normal).is_ok() && !self.fence.is_stale() {
+        if self.fence.check_lease(at, lapses, Urgency::Normal).is_ok() && !self.fence.is_poll_stale() {
             self.turn = Turn::Act(order);
         } else {
             self.refuse_stale_action();
@@ -146,11 +146,11 @@ impl Machine {
             self.state.ledger = ledger;
         }
         self.state.ledger.is_outdated = failure.is_takeover();
-        self.abort(Stopped { evidence, ..failure.to_stop() });
+        self.end_without_record(Stopped { evidence, ..failure.to_stop() });
     }
 
     /// Ends the run without a record.
-    pub(super) fn abort(&mut self, stopped: Stopped) {
+    pub(super) fn end_without_record(&mut self, stopped: Stopped) {
         let end = summary::with_evidence(&self.state, stopped);
 
         self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();

@@ -190,7 +190,7 @@ impl Transition<'_> {
             }
             self.explain_late_pause(&verdict);
         }
-        self.follow(verdict, looked, &obs);
+        self.follow_verdict(verdict, looked, &obs);
     }
 
     /// Returns the decision of the current step, and queues its events and records.
@@ -247,7 +247,7 @@ impl Transition<'_> {
         }
     }
 
-    fn follow(&mut self, verdict: Verdict, looked: &Looked, obs: &Observation) {
+    fn follow_verdict(&mut self, verdict: Verdict, looked: &Looked, obs: &Observation) {
         match verdict {
             Verdict::Again => self.poll(),
             Verdict::Wait(waiting_for) => {
@@ -259,7 +259,7 @@ impl Transition<'_> {
             Verdict::Act(Act::Mark { nodes }) if self.needs_recheck(obs, &nodes) => {
                 self.begin(Stage::Recheck)
             }
-            Verdict::Act(act) => self.order(act),
+            Verdict::Act(act) => self.queue_action(act),
             Verdict::StartHook(hook, node) => self.queue_hook(hook, node),
             Verdict::AwaitHook => self.await_hook(),
             Verdict::Yield(to) => self.begin_undo(Record::Yielded { to }),
@@ -323,7 +323,7 @@ impl Transition<'_> {
     }
 
     /// Queues the record of an action, and then the action.
-    fn order(&mut self, act: Act) {
+    fn queue_action(&mut self, act: Act) {
         let Some(order) = self.prepare_order(act.clone()) else {
             let message = "the plan has no remaining member to work through";
             return self.stop(Stopped::new(StopReason::GateClosed, message));
