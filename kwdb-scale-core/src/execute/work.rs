@@ -190,13 +190,13 @@ pub(super) struct Moves {
     pub watch: DrainWatch,
     pub nudges: Nudges,
     /// Ranges that lacked a replica at the last poll. In a wait for balance, they lack one on a new node.
-    pub short: Vec<RangeId>,
-    /// The ranges in `short` have too many replicas, not too few.
+    pub to_request: Vec<RangeId>,
+    /// The ranges in `to_request` have too many replicas, not too few.
     pub only_drops: bool,
 }
 
 impl Moves {
-    /// Adds a query for the lease holders of the ranges in `short`, and of those on `stores`, to a poll.
+    /// Adds a query for the lease holders of the ranges in `to_request`, and of those on `stores`, to a poll.
     pub(super) fn query_lease_holders(
         &self,
         at: Timestamp,
@@ -205,9 +205,9 @@ impl Moves {
         look: &mut Look,
     ) {
         if let Some(via) = gateways.first()
-            && !self.short.is_empty()
+            && !self.to_request.is_empty()
         {
-            self.nudges.add_list_queries(at, via, stores, &self.short, look);
+            self.nudges.add_list_queries(at, via, stores, &self.to_request, look);
         }
     }
 }

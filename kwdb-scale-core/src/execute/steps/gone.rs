@@ -340,10 +340,10 @@ fn request_repairs(
 ) {
     let rows = ctx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     if hindered {
-        moves.short.clear();
+        moves.to_request.clear();
     } else if asked {
-        moves.short = ranges.to_send(rows);
-        moves.only_drops = moves.short.first().is_some_and(|range| ranges.surplus.contains(range));
+        moves.to_request = ranges.to_send(rows);
+        moves.only_drops = moves.to_request.first().is_some_and(|range| ranges.surplus.contains(range));
     }
 
     // These ranges have permanently lost a replica, so use the full pace unless the caller chose the
@@ -360,7 +360,7 @@ fn request_repairs(
         leaving: &[],
         filling: &[],
         only_drops: moves.only_drops,
-        wanted: &|row| moves.short.contains(&row.range.range_id),
+        wanted: &|row| moves.to_request.contains(&row.range.range_id),
     };
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }

@@ -74,7 +74,7 @@ fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId
     // An empty list means that something else is wrong, or that the health is unknown. Do not record a count
     // of zero, because no later count would look like progress.
     if short.is_empty() {
-        moves.short = short;
+        moves.to_request = short;
         return;
     }
 
@@ -88,7 +88,7 @@ fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId
     if !ctx.looked.can_nudge || pace == Pace::Server {
         return;
     }
-    moves.short = short;
+    moves.to_request = short;
     let moving = Moving {
         pace,
         left,

@@ -61,7 +61,7 @@ pub(super) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: 
 pub(super) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
     let Balancing { moves, rounds, .. } = work;
     for (range, _) in &ctx.looked.nudged {
-        moves.short.retain(|other| other != range);
+        moves.to_request.retain(|other| other != range);
         rounds.answered.push(*range);
     }
 
@@ -69,11 +69,11 @@ pub(super) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
     let was_on = rounds.is_on;
     rounds.is_on = pace != Pace::Server && !rounds.is_over && are_requests_harmless(ctx);
     if !rounds.is_on {
-        moves.short.clear();
+        moves.to_request.clear();
     } else if was_on && let Some((left, offered)) = next_round(ctx, rounds, pace) {
         moves.watch.record_count(ctx.at, left);
         moves.nudges.keep_only(&offered);
-        moves.short = offered;
+        moves.to_request = offered;
     }
 
     if was_on && ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges) {
@@ -83,10 +83,14 @@ pub(super) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
         ctx.wake(moves.watch.next_scan().unwrap_or(ctx.at));
     }
 
-    let window =
-        requestable_now(&moves.short, listed_moves(ctx.looked).unwrap_or_default(), ctx.obs, &rounds.filling);
+    let window = requestable_now(
+        &moves.to_request,
+        listed_moves(ctx.looked).unwrap_or_default(),
+        ctx.obs,
+        &rounds.filling,
+    );
     let moving = Moving {
-        pace: if moves.short.is_empty() { Pace::Server } else { pace },
+        pace: if moves.to_request.is_empty() { Pace::Server } else { pace },
         left: moves.watch.left(),
         watch: &moves.watch,
         leaving: &[],

@@ -106,9 +106,10 @@ fn undo_restores_certificates_after_a_failed_start() {
         run.world = world;
         let (_, end, records) = run.run(&[Mishap::CancelUndo]);
         let End::Undone(lines) = end else { panic!("{end:?}") };
-        let (times, words) = match blind {
-            false => (1, "the certificates of host h8 are as they were before"),
-            true => (0, "made for host h8 stay there"),
+        let (times, words) = if blind {
+            (0, "made for host h8 stay there")
+        } else {
+            (1, "the certificates of host h8 are as they were before")
         };
         assert_eq!(restores(&records), times, "{lines:?}");
         assert!(lines.iter().any(|line| line.contains(words)), "{lines:?}");

@@ -260,7 +260,8 @@ fn sends_fewer_requests_while_the_replicate_queues_grow() {
         assert!(matches!(end, End::Done(_)), "{end:?}");
         world.asked.len()
     };
-    let (calm, busy) = (asked(false), asked(true));
+    let calm = asked(false);
+    let busy = asked(true);
     assert!(busy > 0 && busy * 2 <= calm, "{busy} of {calm}");
 }
 

@@ -36,7 +36,9 @@ fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
 fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     const RATE: &str = "kv.snapshot_rebalance.max_rate";
     let set = |value: &str| {
-        let (name, value, old) = (RATE.to_owned(), value.to_owned(), Some("8 MiB".to_owned()));
+        let name = RATE.to_owned();
+        let value = value.to_owned();
+        let old = Some("8 MiB".to_owned());
         Record::Intent { step: 0, act: Act::SetSetting { name, value, old } }
     };
     let mut older = begun(leaving(&[4]));

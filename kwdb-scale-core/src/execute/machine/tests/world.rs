@@ -437,9 +437,10 @@ impl World {
                 .iter()
                 .map(|(act, _)| {
                     let is_running = self.orphans.iter().any(|(_, order)| order.act == *act);
-                    let fact = match self.blind {
-                        true => Fact::unknown("the host does not answer"),
-                        false => Fact::Known(is_running.then(|| "the mark".to_owned())),
+                    let fact = if self.blind {
+                        Fact::unknown("the host does not answer")
+                    } else {
+                        Fact::Known(is_running.then(|| "the mark".to_owned()))
                     };
                     (act.clone(), fact)
                 })
