@@ -1,16 +1,14 @@
 //! Runs every command of `docs/operations.md` on one lab, and compares its exit code and output with the
 //! page.
 //!
-//! HTML comments in the page give the commands that change the lab in between. The test adds only what a
-//! reader would: the answer to a prompt, the consent token that a plan printed, and a retry while the cluster
-//! recovers.
+//! The test adds only what a reader would: the answer to a prompt, the consent token that a plan printed, and
+//! a retry while the cluster recovers.
 
 use std::collections::BTreeMap;
 
 use crate::support::{Case, Out, TestLab, with_kwscale};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
-const BETWEEN: &str = "<!-- on the lab: ";
 const EXIT: &str = "# exit ";
 
 /// An element of the page that the test acts on.
@@ -20,8 +18,6 @@ enum Item {
     Block,
     /// A command for the reader to type.
     Command(&'static str),
-    /// A command in an HTML comment, which changes the lab.
-    Between(&'static str),
     /// A line of expected output of the last block.
     Output(&'static str),
 }
@@ -38,7 +34,6 @@ pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
         match item {
             Item::Block => reader.said.clear(),
             Item::Command(line) => reader.types(line),
-            Item::Between(line) => drop(reader.run(line).exit(0)),
             Item::Output(shown) => reader.compares(shown),
         }
     }
@@ -60,13 +55,7 @@ fn items() -> Vec<Item> {
             (Some("sh"), None) => items.push(Item::Command(line)),
             (Some(""), None) => items.push(Item::Output(line)),
             (Some(kind), None) => panic!("a block of a kind that no reader knows: {kind}"),
-            (None, None) => {
-                if let Some(rest) = line.strip_prefix(BETWEEN) {
-                    items.push(Item::Between(
-                        rest.strip_suffix(" -->").expect("the comment ends on its line"),
-                    ));
-                }
-            }
+            (None, None) => {}
         }
     }
     items
