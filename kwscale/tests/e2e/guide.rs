@@ -1,4 +1,4 @@
-//! Runs every command of `docs/ssh-guide.md`.
+//! Runs every command of `docs/secure-cluster-tutorial.md`.
 //!
 //! Each must exit with 0, or with the code in its comment (`# exit 3`). The test substitutes only what a
 //! reader would: a private directory, the answer to a prompt, and the consent token that a plan printed.
@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::netns;
 use crate::support::{Case, KWSCALE};
 
-const GUIDE: &str = include_str!("../../../docs/ssh-guide.md");
+const GUIDE: &str = include_str!("../../../docs/secure-cluster-tutorial.md");
 const EXIT: &str = "# exit ";
 const KILLED: &str = "timeout -s KILL 2 ";
 
