@@ -253,9 +253,7 @@ impl HostDraft {
     }
 
     fn note_container_settings(&mut self) {
-        self.notes.push(
-            "The node runs in a container. Name it, and see \"Containers\" in docs/hosts.md:".to_owned(),
-        );
+        self.notes.push("The node runs in a container. Name it, and see docs/containers.md:".to_owned());
         self.notes.push(suggested_setting("owner = \"container\"", "what starts and stops the node"));
         self.notes.push("container = \"NAME\"".to_owned());
         self.notes.push("exec_prefix = [\"docker\", \"exec\", \"-i\", \"NAME\"]".to_owned());
