@@ -1,6 +1,6 @@
 //! Measures one observation of a cluster: the rows, bytes on the wire and median time of each statement.
 //!
-//! It runs against a simulated cluster in this process. With `KWDB_SCALE_SEEDS=host:port,host:port`, it reads
+//! It runs against a simulated cluster in this process. With `KWDB_SCALE_ADDRESSES=host:port,host:port`, it reads
 //! from a running insecure cluster instead. It prints Markdown tables, and does not use criterion, which
 //! measures only time.
 
@@ -28,7 +28,7 @@ const RUNS: usize = 11;
 fn main() -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
-        let seeds = std::env::var("KWDB_SCALE_SEEDS").unwrap_or_default();
+        let seeds = std::env::var("KWDB_SCALE_ADDRESSES").unwrap_or_default();
         let seeds: Vec<Address> = seeds.split(',').filter(|s| !s.is_empty()).map(Address::from).collect();
         if !seeds.is_empty() {
             return measure(&seeds).await;
