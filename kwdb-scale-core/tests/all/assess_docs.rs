@@ -57,6 +57,20 @@ const PAGE: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The first check of each subject in the catalogue, and the heading of the subject.
+const HEADINGS: &[(&str, &str)] = &[
+    ("take-over", "The request"),
+    ("cluster-readable", "The cluster and its members"),
+    ("members-remain", "Ranges and replicas"),
+    ("jobs", "Jobs and streams"),
+    ("host-facts", "Hosts and certificates"),
+    ("marking-host", "Marking and stopping"),
+    ("disk-full", "Disks"),
+    ("settings-known", "Settings and moves"),
+    ("host-other-port", "The configuration"),
+    ("note-queries", "Notes"),
+];
+
 /// Formats the severity of a check. A star marks checks that refuse, but only warn for a scale-out.
 fn weight(check: &Check) -> String {
     let kinds = [OperationKind::Out, OperationKind::In, OperationKind::Replace];
@@ -73,8 +87,14 @@ fn weight(check: &Check) -> String {
 }
 
 fn table() -> String {
-    let rows = catalogue().iter().map(|c| format!("| `{}` | {} | {} |\n", c.name, c.what, weight(c)));
-    "| check | what must hold, or is said | if not |\n|---|---|---|\n".to_owned() + &rows.collect::<String>()
+    let mut lines = Vec::new();
+    for check in catalogue() {
+        if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == check.name) {
+            lines.push(format!("\n## {heading}\n\n| check | rule or note | if not |\n|---|---|---|\n"));
+        }
+        lines.push(format!("| `{}` | {} | {} |\n", check.name, check.what, weight(check)));
+    }
+    lines.concat()
 }
 
 #[test]

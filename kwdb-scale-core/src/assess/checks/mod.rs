@@ -340,13 +340,13 @@ static CATALOGUE: &[Check] = table! {
     "members-remain", [NO REFUSE REFUSE NO], [Cluster], [Plan Start Mark] Members, members::check_enough_remain,
         "at least 3 live members remain", PAGE;
     "zone-need", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark] Members, zones::check_enough_members,
-        "enough members remain for the replicas of every zone", "GetNeededReplicas (allocator.go)";
+        "enough members remain for the replicas of every zone configuration", "GetNeededReplicas (allocator.go)";
     "batch-too-large", [NO REFUSE REFUSE NO], [Cluster], [Plan Start Mark], zones::check_batch_size,
         "the nodes that leave together cannot hold all replicas of a range that will have fewer", "removeDecommissioning (replicate_queue.go)";
     "factor-shrinks", [NO INFO INFO NO], [Cluster Hosts], [Plan Start], zones::report_fewer_replicas,
-        "zones whose ranges will have fewer replicas", "GetNeededReplicas (allocator.go)";
+        "zone configurations whose ranges will have fewer replicas", "GetNeededReplicas (allocator.go)";
     "factor-grows", [INFO NO INFO NO], [Cluster], [Plan Start], zones::report_more_replicas,
-        "zones whose ranges will have more replicas", "GetNeededReplicas (allocator.go)";
+        "zone configurations whose ranges will have more replicas", "GetNeededReplicas (allocator.go)";
     "localities", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], localities::report_zone_sizes,
         "with [zones](#zones): the members of each zone before and after", "diversity ranks above balance (allocator_scorer.go)";
     "locality-majority", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], localities::check_zone_failure_tolerance,
@@ -361,7 +361,7 @@ static CATALOGUE: &[Check] = table! {
     "ranges-mapped", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::check_stores_known,
         "every replica is on a store of a known node", "unknown is never a pass";
     "ranges-unclear", [WARN WARN WARN NO], [Cluster], [Plan Start], ranges::report_unclear_factors,
-        "the zone of every range is clear; else the greatest possible number of replicas counts", "descriptors do not name partitions";
+        "each range's zone configuration is clear; else the greatest number of replicas counts", "descriptors do not name partitions";
     "moves-under-way", [WARN WARN WARN NO], [Cluster], [Plan Start], ranges::report_moving_replicas,
         "no replica is being moved", "a learner is a copy being made";
     "page-query", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::check_health_metrics,
