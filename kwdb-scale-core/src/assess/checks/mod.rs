@@ -553,7 +553,7 @@ static CATALOGUE: &[Check] = table! {
         "a cluster with time-series data runs V3.2.0 or newer", "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)";
     "ts-dropped", [NO WARN WARN NO], [Cluster], [Plan Start], series::warn_dropped_database,
         "no range of a [dropped time-series database](time-series.md#dropped-databases) has to move", "observed on V3.2.1";
-    "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::check_ts_pace,
+    "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::warn_pace_skips_series_on_old_release,
         "before V3.2.0: the [pace](time-series.md#a-new-nodes-share) leaves the new node its share of time-series ranges", "KWDB stops balancing when the numbers of ranges are even";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], [Cluster], [Plan Start], settings::check_ts_dead_rebalance,
         "time-series ranges on dead nodes are repaired", "kv.allocator.ts_store_dead_rebalance.enabled";

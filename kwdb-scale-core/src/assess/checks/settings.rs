@@ -158,7 +158,7 @@ pub(crate) fn balances_series(observation: &Observation, request: &Request) -> b
         && setting_value(observation, TS_REBALANCE) != Ok(Some("false"))
 }
 
-pub(super) fn check_ts_pace(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
     let is_hurried =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));

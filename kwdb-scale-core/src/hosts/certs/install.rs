@@ -17,7 +17,7 @@ use super::{Archive, CertificateSet, IssueOrder, archive, brief, check_tag};
 use crate::certificate::Certificate;
 use crate::host_facts::key_damage;
 use crate::hosts::command::KwbaseHost;
-use crate::hosts::probe::{COMMON, LOOKS, pair};
+use crate::hosts::probe::{COMMON, LOOKS, parse_key_match};
 use crate::hosts::reply::Reply;
 use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 
@@ -125,7 +125,7 @@ fn key_mismatches(reply: &Reply<'_>) -> Vec<String> {
             && let Some(stem) = first.strip_prefix('Q')
             && let Some(comparison) = second.strip_prefix("Kpair ")
         {
-            mismatches.extend(key_damage(stem, &pair(comparison)));
+            mismatches.extend(key_damage(stem, &parse_key_match(comparison)));
         }
     }
     mismatches

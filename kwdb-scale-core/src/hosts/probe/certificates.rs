@@ -46,7 +46,7 @@ fn parse_files(items: &[&str]) -> Vec<CertificateFile> {
                 }
             },
             ("pair", Some(last)) => {
-                last.key = Some(pair(value));
+                last.key = Some(parse_key_match(value));
             }
             ("sum", Some(last)) => last.sha256 = Some(parse_sha256(value)),
             _ => {}
@@ -78,7 +78,7 @@ fn parse_file_entry(value: &str) -> Option<CertificateFile> {
 }
 
 /// Parses the comparison of a key with its certificate.
-pub(crate) fn pair(value: &str) -> Fact<KeyMatch> {
+pub(crate) fn parse_key_match(value: &str) -> Fact<KeyMatch> {
     match value {
         "yes" => Fact::Known(KeyMatch::Fits),
         "no" => Fact::Known(KeyMatch::Differs),

@@ -43,7 +43,7 @@ pub(crate) mod read;
 mod tests;
 pub(crate) mod users;
 
-pub(crate) use certificates::pair;
+pub(crate) use certificates::parse_key_match;
 use processes::{KEPT, PROCESSES};
 
 use crate::host_facts::{CONTAINER, Described, DirectoryUse, Owner, UNIT, series_in};

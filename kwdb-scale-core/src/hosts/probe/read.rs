@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::certificates::{authority_key, certificate_directory, pair};
+use super::certificates::{authority_key, certificate_directory, parse_key_match};
 use super::installed::{self, InfoError};
 use super::items::{Facts, SILENT, parse_limit};
 use super::launch::{self, Launch};
@@ -361,7 +361,7 @@ pub(crate) fn parse_release_and_key_match(
     items: &[&str],
 ) -> (Fact<String>, Option<Fact<KeyMatch>>) {
     let facts = Facts::from_items(items);
-    (kwbase_release(program, &facts, SILENT), facts.one("pair").map(pair))
+    (kwbase_release(program, &facts, SILENT), facts.one("pair").map(parse_key_match))
 }
 
 /// Returns the release that `kwbase version` printed.
