@@ -460,18 +460,25 @@ impl Ledger {
             self.saved.remove(name);
         }
 
+        let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name);
+        if self.suspended.is_some() && !is_planned {
+            self.switched_off.insert(name.to_owned());
+        }
+
+        // An attempt without an outcome may have overwritten nothing, and the value that it found may be outdated.
+        let is_in_doubt =
+            self.begun.iter().any(|act| matches!(act, Act::SetSetting { name: set, .. } if set == name));
+        if is_in_doubt && old.is_some_and(|old| old != value) {
+            self.saved.remove(name);
+        }
+
         let found = self.found.take().filter(|(found, _)| found == name);
         if !self.saved.contains_key(name) {
             self.stored.remove(name);
             self.stored.extend(found);
         }
 
-        let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name);
-        if self.suspended.is_some() && !is_planned {
-            self.switched_off.insert(name.to_owned());
-        }
-
-        // Keep the original value if the action is repeated.
+        // Otherwise a repeated action keeps the original value.
         self.saved
             .entry(name.to_owned())
             .and_modify(|saved| saved.ours = value.to_owned())

@@ -35,6 +35,7 @@ pub(crate) fn all() -> Vec<Case> {
         host_to_be_cleared_has_a_newer_node_that_is_down,
         other_operator_removes_our_node_and_leaves_another_drained,
         member_is_down_when_nothing_can_be_recommissioned,
+        setting_changes_between_a_crashed_attempt_and_the_next,
     ]
 }
 
@@ -999,6 +1000,66 @@ fn member_is_down_when_nothing_can_be_recommissioned() -> Sequence {
             Wait(40),
             Turn(Alice),
             Tell(0, Resume, Undisturbed),
+        ],
+    }
+}
+
+fn setting_changes_between_a_crashed_attempt_and_the_next() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 945, members: 4, features: vec![Hooks, Zones, TimeSeries] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(3)]), vec![MoveAside, OffDuring]),
+            Wait(5),
+            Start(Undisturbed),
+            Wait(20),
+            Turn(Alice),
+            Plan(
+                Replace(vec![NodeId(1), NodeId(4)], vec![Host(3), Host(5)]),
+                vec![MoveAside, ServerPace, RedistributionOff, RateMiB(64), OneByOne],
+            ),
+            Wait(5),
+            Start(Undisturbed),
+            Wait(900),
+            Turn(Bob),
+            Plan(Add(vec![Host(1)]), vec![AwaitBalance, BatchOfOne, Delete, RateMiB(128)]),
+            Wait(5),
+            Start(Interrupted(AtOnce, Crash)),
+            Wait(900),
+            Turn(Alice),
+            Plan(Replace(vec![NodeId(6)], vec![Host(4)]), vec![Drain, Delete, ServerPace, OneByOne]),
+            Wait(5),
+            Start(Interrupted(InRecord { after: 1, is_stored: true }, Crash)),
+            Wait(40),
+            Turn(Alice),
+            Plan(
+                Replace(vec![NodeId(2)], vec![Host(4)]),
+                vec![AwaitBalance, MoveAside, ServerPace, RateMiB(64)],
+            ),
+            Wait(5),
+            Start(Interrupted(AfterSeconds(100), StopRequest)),
+            Wait(20),
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(7)]), vec![AwaitBalance, Drain, Delete, FullPace, RateMiB(128)]),
+            Wait(20),
+            Turn(Alice),
+            RestartInTurn(vec![NodeId(5), NodeId(6), NodeId(7)]),
+            Wait(20),
+            Turn(Bob),
+            Plan(Add(vec![Host(1)]), vec![Delete]),
+            Wait(5),
+            Start(Interrupted(AfterActs(3), Crash)),
+            Wait(900),
+            Turn(Bob),
+            Plan(Add(vec![Host(6), Host(7)]), vec![LeaveDrained, Drain, Delete, ServerPace, RateMiB(128)]),
+            Wait(5),
+            Start(Interrupted(InRecord { after: 3, is_stored: true }, Crash)),
+            Wait(20),
+            Turn(Bob),
+            Plan(Remove(vec![NodeId(2)]), vec![IgnoreStreams, Delete, FullPace, RedistributionOff, TakeOver]),
+            Wait(5),
+            Start(Interrupted(InRecord { after: 8, is_stored: false }, Crash)),
+            Wait(20),
         ],
     }
 }
