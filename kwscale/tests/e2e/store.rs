@@ -109,6 +109,9 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
     let mut killed = site.start(A, &["apply", &plan, "--yes"]);
     site.wait_for(&mut killed, "replicas left");
+    case.until("the lease no longer covers the mark", 30, || {
+        site.server.sql("SELECT extended_until <= renewed_until FROM kwscale_lock").trim() == "t"
+    });
     killed.signal(Signal::KILL);
     let mut frozen = site.take_over(B);
     site.wait_for(&mut frozen, "replicas left");
