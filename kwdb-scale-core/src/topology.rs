@@ -124,15 +124,15 @@ text!(
 /// missing port means KWDB's default. The original text is kept for display.
 #[derive(Clone, Deserialize)]
 #[serde(from = "String")]
-pub struct Address {
-    text: String,
+pub struct Address(
+    String,
     /// The normalized form, if it differs from the text. Cached because addresses are compared often.
-    normalized: Option<Box<str>>,
-}
+    Option<Box<str>>,
+);
 
 impl Address {
     fn normalized(&self) -> &str {
-        self.normalized.as_deref().unwrap_or(&self.text)
+        self.1.as_deref().unwrap_or(self.as_str())
     }
 }
 
@@ -164,19 +164,19 @@ impl Hash for Address {
 
 impl Serialize for Address {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.text)
+        serializer.serialize_str(self.as_str())
     }
 }
 
 impl fmt::Debug for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Address").field(&self.text).finish()
+        f.debug_tuple("Address").field(&self.0).finish()
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(self.as_str())
     }
 }
 
@@ -195,36 +195,36 @@ impl From<String> for Address {
 impl Address {
     /// Creates an address, keeping the text as given.
     pub fn new(text: impl Into<String>) -> Self {
-        let mut address = Self { text: text.into(), normalized: None };
+        let mut address = Self(text.into(), None);
 
         let (host, port) = with_port(&address);
         let normalized = format!("{host}:{port}");
-        if normalized != address.text {
-            address.normalized = Some(normalized.into());
+        if normalized != address.as_str() {
+            address.1 = Some(normalized.into());
         }
         address
     }
 
     /// Returns the text as given.
     pub fn as_str(&self) -> &str {
-        &self.text
+        &self.0
     }
 
     /// Returns the part before the last colon, without the brackets around an IPv6 address.
     pub fn host(&self) -> &str {
-        let host = self.text.rsplit_once(':').map_or(self.text.as_str(), |(h, _)| h);
+        let host = self.as_str().rsplit_once(':').map_or(self.as_str(), |(h, _)| h);
         host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host)
     }
 
     /// Returns the port after the last colon, or `None` if it is missing or not a number.
     pub fn port(&self) -> Option<u16> {
-        self.text.rsplit_once(':').and_then(|(_, p)| p.parse().ok())
+        self.as_str().rsplit_once(':').and_then(|(_, p)| p.parse().ok())
     }
 
     /// Returns the host as an IP address, or `None` if it is a name or is missing.
     pub(crate) fn ip(&self) -> Option<IpAddr> {
         // Without a port, the last colon of an IPv6 address is part of the host.
-        let unbracketed = self.text.trim_start_matches('[').trim_end_matches(']');
+        let unbracketed = self.as_str().trim_start_matches('[').trim_end_matches(']');
         self.host().parse().or_else(|_| unbracketed.parse()).ok()
     }
 
@@ -247,7 +247,7 @@ pub const PORT: u16 = 26257;
 /// Returns the normalized host (a lower-case name or a canonical IP address) and the port, which defaults to
 /// [`PORT`].
 pub(crate) fn with_port(address: &Address) -> (String, u16) {
-    let host = if address.port().is_some() { address.host() } else { address.text.trim_end_matches(':') };
+    let host = if address.port().is_some() { address.host() } else { address.as_str().trim_end_matches(':') };
     let host = match address.ip() {
         Some(ip) => ip.to_canonical().to_string(),
         None => host.to_ascii_lowercase(),
