@@ -7,6 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 /// also occur after the handshake, which is when TLS 1.3 rejects a client certificate.
 pub fn explain(error: &Error) -> (PortErrorKind, String) {
     use AlertDescription as Alert;
+
     match error {
         Error::InvalidCertificate(
             // `kwbase cert` gives every CA the same name, so a wrong CA can also appear as a bad signature.
@@ -29,6 +30,7 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
         Error::InvalidCertificate(why) => {
             (PortErrorKind::Tls, format!("the node's certificate is not valid: {why}"))
         }
+
         Error::AlertReceived(
             Alert::BadCertificate
             | Alert::UnsupportedCertificate
@@ -45,6 +47,7 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
                 "the node refused the client certificate: {error} (is it from this cluster's CA, and valid?)"
             ),
         ),
+
         Error::InvalidMessage(_) => (
             PortErrorKind::Tls,
             "the node does not support TLS, which is required (is this an insecure cluster, or \
