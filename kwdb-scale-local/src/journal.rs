@@ -119,7 +119,9 @@ impl FileJournal {
                     journals.push(path);
                 }
             }
-            journals.sort();
+
+            // In one directory this is the order of paths, and much cheaper than comparing each component.
+            journals.sort_unstable_by(|a, b| a.as_os_str().cmp(b.as_os_str()));
             Ok(journals)
         })
         .await
