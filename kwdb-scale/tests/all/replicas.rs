@@ -75,7 +75,9 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
 async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let site = Site::new().await;
     let operation = site.waiting_scale_in().await;
-    let first_line = Event::Snapshot(operation.snapshot()).to_json().to_string();
+    let mut snapshot = operation.snapshot();
+    snapshot.id = "the next operation".to_owned();
+    let first_line = Event::Snapshot(snapshot).to_json().to_string();
     operation.wait().await.unwrap();
 
     let _lock = site.store.acquire("a slow writer").await.unwrap();
