@@ -165,7 +165,7 @@ fn read_items(
         },
         machine,
         setup: Setup {
-            reserved_bytes: reserved_bytes_by_mount(&outer),
+            reserved_bytes: reserved_bytes_by_mount(&inner),
             unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),
             processes: surroundings,
             exports: Some(export_directories(question, &inner, missing)),

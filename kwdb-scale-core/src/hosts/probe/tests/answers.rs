@@ -58,6 +58,12 @@ pub(super) fn question() -> Question {
 }
 
 #[test]
+fn space_that_is_neither_used_nor_available_is_reserved() {
+    let setup = read(&question(), &INSTALLED.replace('|', "\0"), "", None).setup;
+    assert_eq!(setup.reserved_bytes.get("/data x"), Some(&(490 * 1024)));
+}
+
+#[test]
 fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
     let trip = RoundTrip { sent: second(90), answered: second(92) };
