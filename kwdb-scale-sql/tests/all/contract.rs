@@ -7,16 +7,18 @@ use std::time::Duration;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_sim::contract::{self, FactsFixture, WallClock};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security};
-use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
+use kwdb_scale_sim::process::{Listeners, Pace, refusing_address};
 use kwdb_scale_sim::{certs, contract::KillNode};
 use kwdb_scale_sql::{Secure, SqlSource};
 
 /// Runs both suites on four nodes, so that every range keeps its quorum when one node is killed.
 async fn suites(security: Security, certs: Option<&Path>) {
-    let addresses = free_addresses(5).unwrap();
-    let (nobody, addresses) = addresses.split_last().unwrap();
+    // Hold the ports while the cluster settles, so that no other test takes one.
+    let (held, addresses): (Vec<_>, Vec<_>) = (0..4).map(|_| refusing_address().unwrap()).unzip();
+    let (_refusing, nobody) = refusing_address().unwrap();
+
     let mut cluster = Cluster::new(Config { security: security.clone(), ..Config::default() });
-    for address in addresses {
+    for address in &addresses {
         let start = NodeStart::new(address.clone(), addresses.to_vec());
         cluster.start_node(NodeStart { security: security.clone(), ..start }).unwrap();
     }
@@ -30,7 +32,8 @@ async fn suites(security: Security, certs: Option<&Path>) {
         listeners = listeners.secure(certs).unwrap();
         builder = builder.security(Secure::certs_dir(certs, "root"));
     }
-    for address in addresses {
+    drop(held);
+    for address in &addresses {
         listeners.open(address).await.unwrap();
     }
     let source = builder.build().unwrap();
@@ -39,7 +42,7 @@ async fn suites(security: Security, certs: Option<&Path>) {
     let fixture = FactsFixture {
         source: &source,
         gateways: addresses.to_vec(),
-        nobody: nobody.clone(),
+        nobody,
         clock: &WallClock::default(),
         kill: Mutex::new(Some(kill)),
     };

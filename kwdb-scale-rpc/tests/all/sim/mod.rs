@@ -9,7 +9,7 @@ use kwdb_scale_core::ports::{Gateway, PortError};
 use kwdb_scale_core::topology::{Address, NodeId, StartMode};
 use kwdb_scale_rpc::AdminRpc;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security, Shared, TableSpec};
-use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
+use kwdb_scale_sim::process::{Listeners, Pace, refusing_address};
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -38,7 +38,9 @@ impl SimCluster {
         ranges: u32,
     ) -> Self {
         let security = certs.map_or(Security::Insecure, |_| Security::Ca("its authority".to_owned()));
-        let addresses = free_addresses(nodes).unwrap();
+        // Hold the ports while the cluster settles, so that no other test takes one.
+        let (held, addresses): (Vec<_>, Vec<_>) = (0..nodes).map(|_| refusing_address().unwrap()).unzip();
+
         let mut cluster = Cluster::new(Config { security: security.clone(), ..Config::default() });
         for (i, address) in addresses.iter().enumerate() {
             let start = NodeStart {
@@ -64,6 +66,7 @@ impl SimCluster {
         if let Some(certs) = certs {
             listeners = listeners.secure(certs).unwrap();
         }
+        drop(held);
         for address in &addresses {
             listeners.open(address).await.unwrap();
         }
