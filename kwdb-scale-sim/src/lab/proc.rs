@@ -8,16 +8,16 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal, kill_process};
 
 const POLL: Duration = Duration::from_millis(10);
 
 /// A handle on a running process.
 #[derive(Debug)]
 pub(super) struct Process {
-    /// A pidfd, which never refers to a later process that reuses the pid.
-    handle: rustix::fd::OwnedFd,
+    pid: Pid,
+    /// Tells the process from a later one with its pid. A pidfd would need Linux 5.3, and CentOS 7 has 3.10.
+    start_time: u64,
 }
 
 impl Process {
@@ -35,21 +35,50 @@ impl Process {
 
     /// Opens the process `pid` without checking what it is.
     pub(super) fn open(pid: u32) -> Option<Self> {
-        let handle = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
-        Some(Self { handle })
+        let pid = Pid::from_raw(i32::try_from(pid).ok()?)?;
+        Some(Self { pid, start_time: start_time_if_running(pid)? })
     }
 
     /// Sends a signal; nothing happens when the process has ended.
     pub(super) fn signal(&self, signal: Signal) {
-        let _ = pidfd_send_signal(&self.handle, signal);
+        if self.is_running() {
+            let _ = kill_process(self.pid, signal);
+        }
     }
 
     /// Waits up to `time` for the process to exit, and returns `true` if it did.
     pub(super) fn ends_within(&self, time: Duration) -> bool {
-        // The handle is readable once the process has ended and its ports and locks are free.
-        let time = Timespec::try_from(time).ok();
-        poll(&mut [PollFd::new(&self.handle, PollFlags::IN)], time.as_ref()).is_ok_and(|ready| ready > 0)
+        let began = Instant::now();
+        while self.is_running() {
+            if began.elapsed() >= time {
+                return false;
+            }
+            thread::sleep(POLL);
+        }
+        true
     }
+
+    fn is_running(&self) -> bool {
+        start_time_if_running(self.pid) == Some(self.start_time)
+    }
+}
+
+/// Returns the clock ticks from the boot to the start of a process, or `None` if all its threads have ended.
+fn start_time_if_running(pid: Pid) -> Option<u64> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let after_name = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
+
+    // The numbers are those of proc(5), where the name is the second field.
+    let field = |number: usize| after_name.split_whitespace().nth(number - 3);
+    let state = field(3)?;
+    let threads = field(20)?;
+    let start_time = field(22)?;
+
+    // The first thread can be a zombie while the others still hold the ports and locks.
+    if state == "Z" && threads == "1" {
+        return None;
+    }
+    start_time.parse().ok()
 }
 
 /// Returns the arguments of a process. A zombie or an exited process has none.
@@ -96,4 +125,24 @@ pub(super) fn run(command: &mut Command, deadline: Duration) -> io::Result<Outpu
     };
     let text = |thread: thread::JoinHandle<String>| thread.join().unwrap_or_default();
     Ok(Output { code: status.code(), stdout: text(stdout), stderr: text(stderr) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signal_spares_a_later_process_with_the_pid_and_a_zombie_has_ended() {
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        let process = Process::open(child.id()).unwrap();
+
+        let earlier = Process { start_time: process.start_time - 1, ..process };
+        earlier.signal(Signal::KILL);
+        assert!(earlier.ends_within(Duration::ZERO));
+        assert!(!process.ends_within(Duration::from_millis(100)));
+
+        process.signal(Signal::KILL);
+        assert!(process.ends_within(Duration::from_secs(30)));
+        child.wait().unwrap();
+    }
 }
