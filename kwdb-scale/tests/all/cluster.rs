@@ -413,6 +413,19 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
 }
 
 #[tokio::test]
+async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
+    let world = world();
+    world.advance(PATIENCE);
+    assert!(world.kill("n3"));
+    let cluster = Cluster::simulated(&world);
+
+    for (change, expected) in [(Change::remove(["n3"]), false), (Change::replace(["n3"], ["n6"]), true)] {
+        let plan = plan(&cluster, change.gone()).await;
+        assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-known"), expected, "{plan}");
+    }
+}
+
+#[tokio::test]
 async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
     let world = world();
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");

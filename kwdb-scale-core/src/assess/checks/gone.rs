@@ -173,6 +173,14 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
         );
         found.push(Problem::new(message).evidence([evidence]));
     }
+
+    // A new node also starts after the failure.
+    if !cx.change.add.is_empty() {
+        found.push(Problem::new(format!(
+            "ranges whose lease moves to a new node may wait for {TIME_UNTIL_DEAD} (30 min by default), \
+             which the estimate leaves out"
+        )));
+    }
     found
 }
 
