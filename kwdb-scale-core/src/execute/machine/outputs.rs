@@ -9,6 +9,7 @@ use super::io::{JournalState, Output};
 use super::{HookState, Machine, Turn, outage};
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::state::Stage;
+use crate::hook::Hook;
 use crate::journal::Act;
 use crate::util::time::later;
 
@@ -116,16 +117,26 @@ impl Machine {
     }
 
     fn begin_action(&mut self, order: Box<Order>) -> Output {
+        if let Act::Drain { node } | Act::Stop { node } = order.act {
+            self.state.run.finishing.insert(node);
+        }
         self.ledger_before_action = None;
         Output::Effect(Effect::Act(order))
+    }
+
+    fn begin_hook(&mut self) -> Option<Output> {
+        let &(hook, node) = self.state.run.hooks.first()?;
+        if hook == Hook::Leaving {
+            self.state.run.finishing.insert(node);
+        }
+        self.hook = HookState::Running;
+        Some(Output::StartHook(hook, node))
     }
 
     /// Tends the hooks, or else evaluates the last answer, or else waits.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
         if self.is_hook_due() && !self.fence.is_lease_expired() && self.outage.is_none() {
-            let &(hook, node) = self.state.run.hooks.first()?;
-            self.hook = HookState::Running;
-            return Some(Output::StartHook(hook, node));
+            return self.begin_hook();
         }
         if let HookState::Ended(result) = &self.hook {
             let result = result.clone();

@@ -9,6 +9,7 @@ use super::io::Extension;
 use super::outage::{self, Outage};
 use super::{Machine, Turn};
 use crate::execute::event::{Effect, Event, Order, Progress};
+use crate::execute::state::Stage;
 use crate::execute::summary;
 use crate::journal::{ActResult, Stopped};
 use crate::ports::{PortError, PortErrorKind};
@@ -84,6 +85,12 @@ impl Machine {
         let Some(outage) = self.outage.take() else { return };
         outage::extend_step_deadlines(&mut self.state, &outage, at);
         self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
+
+        // A step decides again on a hook that was held, because a pause may have fallen due since.
+        if self.state.stage == Stage::Step && self.is_hook_due() {
+            self.state.run.hooks.clear();
+            self.state.pacing.hooks.clear();
+        }
 
         if !self.fence.is_lease_expired() && !self.fence.may_repeat_append() {
             self.notify_now(Progress::Note { text: "the store is back".to_owned() });

@@ -351,10 +351,7 @@ impl Transition<'_> {
 
         match &order.act {
             Act::Confirm { .. } => order.also = gateways.next(),
-            Act::Drain { node } | Act::Stop { node } => {
-                state.run.finishing.insert(*node);
-                order.target = state.stop_target(*node, self.at);
-            }
+            Act::Drain { node } | Act::Stop { node } => order.target = state.stop_target(*node, self.at),
             Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
                 order.certify = Some(steps::certify::job(state, self.at, job));
             }
@@ -387,9 +384,6 @@ impl Transition<'_> {
         self.record(Record::HookStarted { hook, node });
         self.state.pacing.hooks.insert((hook, node));
         self.state.run.hooks.push((hook, node));
-        if hook == Hook::Leaving {
-            self.state.run.finishing.insert(node);
-        }
         self.poll();
     }
 

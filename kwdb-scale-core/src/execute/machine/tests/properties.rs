@@ -105,6 +105,29 @@ fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
 }
 
 #[test]
+fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
+    let removal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
+
+    for goal in [removal.clone(), with_hooks(removal)] {
+        let start = || Run::new(World::new(4), make_plan(&World::new(4), goal.clone()));
+        let (_, _, records) = start().run(&[]);
+        let held = records.iter().position(|record| {
+            matches!(record, Record::HookStarted { .. } | Record::Intent { act: Act::Stop { .. }, .. })
+        });
+
+        let mut run = start();
+        run.store.is_shared = true;
+        run.store.trouble_at_record = Some((held.unwrap(), Trouble::Outage));
+        run.pauses_in_outage = true;
+        let (world, end, records) = run.run(&[]);
+
+        assert_eq!(stop_reason(&end), Some(StopReason::Suspended), "{end}");
+        assert!(world.nodes[&4].up, "{end}");
+        assert!(!records.iter().any(|record| matches!(record, Record::HookEnded { .. })), "{end}");
+    }
+}
+
+#[test]
 fn guard_recommissions_without_a_record_and_a_lease() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
     mishaps.push(Mishap::KillStaying);

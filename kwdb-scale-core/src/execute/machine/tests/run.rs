@@ -73,6 +73,8 @@ pub(super) struct Run {
     /// If set, the executor is killed in the first stop, after the process has ended but before its owner is
     /// disabled. It resumes with this event.
     pub killed_in_stop: Option<Event>,
+    /// The caller asks for a pause as soon as the machine waits for the store.
+    pub pauses_in_outage: bool,
     /// The state of the world at the last poll.
     seen: Option<World>,
     confirmed: BTreeMap<NodeId, u64>,
@@ -97,6 +99,7 @@ impl Run {
             away_until: None,
             cut_when_empty: None,
             killed_in_stop: None,
+            pauses_in_outage: false,
             seen: None,
             confirmed: BTreeMap::new(),
             replayed: 0,
@@ -311,6 +314,9 @@ impl Run {
             && self.machine.effects.is_empty()
         {
             self.check_replay();
+        }
+        if self.machine.outage.is_some() && mem::take(&mut self.pauses_in_outage) {
+            self.suffer(&Mishap::Pause(0));
         }
         if let Some(request) = self.requests.pop_front() {
             self.report(request);
