@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::host_facts::DirectoryUser;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::ports::{ProcessState, StopNode};
@@ -51,7 +52,10 @@ impl Cluster {
         let inventory = self.inventory();
         let via =
             observation.of_class(NodeClass::Member).find_map(|node| observation.gateway_of(node, &inventory));
-        let Some(via) = via else { return answer };
+        let Some(via) = via else {
+            answer.objections.push(no_member_address());
+            return answer;
+        };
         let lifecycle = self.ports().lifecycle;
         let hosts = HostMap::new(observation, &inventory);
 
@@ -100,4 +104,11 @@ impl Cluster {
         }
         answer
     }
+}
+
+fn no_member_address() -> Finding {
+    let message = "the hosts cannot be checked, because the cluster reports no address of a member";
+    Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
+        .cure("try again when the addresses can be read")
+        .retry(Retry::WhenFactChanges("addresses of members".to_owned()))
 }

@@ -1,14 +1,18 @@
-//! Checks that the disk of a removed node is not wiped while it may hold the only copy of time-series rows.
+//! Checks that the disk of a removed node is not wiped while it may be in use, or hold the only copy of
+//! time-series rows.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::request::{OldData, Options};
-use kwdb_scale::core::rows::RangeKind;
+use kwdb_scale::core::rows::{Answer, Query, RangeKind, Rows};
 use kwdb_scale::core::safety::safe_to_wipe_with;
 use kwdb_scale::core::topology::{NodeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, World};
-use kwdb_scale::{Change, Cluster};
+use kwdb_scale::{Change, Cluster, ClusterBuilder};
+use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -58,5 +62,30 @@ async fn older_releases_replicate_rows_before_they_acknowledge_them() {
 
         cluster.start(plan).await.unwrap().wait().await.unwrap();
         assert_eq!(cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes(), !has_last_copy);
+    }
+}
+
+#[tokio::test]
+async fn removed_node_is_not_safe_to_wipe_if_no_member_has_a_known_address() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert!(cluster.safe_to_wipe([NodeId(4)]).await.unwrap().is_yes());
+
+    let builder = ClusterBuilder::simulated(&world).ports(move |ports| {
+        let fault = Fault::Falsify(Arc::new(forget_addresses));
+        let facts = Faulty::new(&world, ports.facts).with(Call::Fetch, Which::All, fault);
+        Ports { facts: Arc::new(facts), ..ports }
+    });
+    let answer = builder.build().await.unwrap().safe_to_wipe([NodeId(4)]).await.unwrap();
+    assert!(!answer.is_yes(), "{answer}");
+}
+
+fn forget_addresses(_: &Query, answer: &mut Answer) {
+    match &mut answer.rows {
+        Rows::Nodes(rows) => rows.iter_mut().for_each(|row| row.address = None),
+        Rows::Stores(rows) => rows.iter_mut().for_each(|row| row.node_address = None),
+        _ => {}
     }
 }
