@@ -14,7 +14,7 @@ use super::lock::HeldLock;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
-use crate::history::{History, Past, Why};
+use crate::history::{Past, Why};
 use crate::review::CheckInputs;
 
 /// The options of [`Cluster::resume_with`]. The default resumes the operation as it was planned.
@@ -97,8 +97,7 @@ impl Cluster {
     /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] with [`ErrorReason::UndoRefused`] if the undo would
     /// revert changes of a newer operation, or with [`ErrorReason::JournalDamaged`] if those are unknown.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
-        let history = self.history_of(&past.ledger().plan.cluster_id).await?;
-        must_not_revert_newer(past, &history)?;
+        self.must_not_revert_newer(past).await?;
         self.run_again(past, Some(Purpose::Undo), ResumeOptions::default()).await
     }
 
@@ -123,6 +122,10 @@ impl Cluster {
         let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
         if options.needs_listed_state {
             lock.unlock_on_error(self.must_be_as_listed(past)).await?;
+        }
+        if purpose == Some(Purpose::Undo) {
+            // Check again, because another operation may have run until the lock was taken.
+            lock.unlock_on_error(self.must_not_revert_newer(past)).await?;
         }
 
         let Reopened { mut operation, ports, observation } =
@@ -172,6 +175,24 @@ impl Cluster {
         Err(Error::port(format!("operation {} is not resumed", listed.id()), error))
     }
 
+    /// Fails if an undo of `past` would revert changes of a newer operation, or if those are unknown.
+    async fn must_not_revert_newer(&self, past: &Past) -> Result<(), Error> {
+        let history = self.history_of(&past.ledger().plan.cluster_id).await?;
+        let overlaps = history.undo_overlaps(past).map_err(|damaged| {
+            let why = format!("the changes of a newer operation are unknown: {}", damaged.why);
+            cannot_undo(past, ErrorReason::JournalDamaged, why)
+        })?;
+        let Some(overlap) = overlaps.first() else { return Ok(()) };
+
+        let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
+        let why = format!(
+            "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
+            overlap.by.id(),
+            changed.join(", ")
+        );
+        Err(cannot_undo(past, ErrorReason::UndoRefused, why))
+    }
+
     /// Records that an operation is resumed, and creates its executor.
     pub(crate) async fn reopen(
         &self,
@@ -209,23 +230,6 @@ impl Cluster {
         }
         Ok(Reopened { operation, ports, observation })
     }
-}
-
-/// Fails if an undo of `past` would revert changes of a newer operation, or if those are unknown.
-fn must_not_revert_newer(past: &Past, history: &History) -> Result<(), Error> {
-    let overlaps = history.undo_overlaps(past).map_err(|damaged| {
-        let why = format!("the changes of a newer operation are unknown: {}", damaged.why);
-        cannot_undo(past, ErrorReason::JournalDamaged, why)
-    })?;
-    let Some(overlap) = overlaps.first() else { return Ok(()) };
-
-    let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
-    let why = format!(
-        "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
-        overlap.by.id(),
-        changed.join(", ")
-    );
-    Err(cannot_undo(past, ErrorReason::UndoRefused, why))
 }
 
 fn cannot_undo(past: &Past, reason: ErrorReason, why: String) -> Error {

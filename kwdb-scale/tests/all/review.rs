@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{Journal, Journals, PortError, PortErrorKind};
+use kwdb_scale::core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, Ports};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, ResumeOptions, ReviewRequest, async_trait,
@@ -62,6 +62,35 @@ async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     interrupted(&world, Change::remove(["n4"]), 1).await;
     let error = cluster.undo(&older).await.unwrap_err();
     assert!(matches!(error, Error::Port { .. }), "{error}");
+    assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
+}
+
+/// A lock that another operator always gets first, and uses to mark `n4`.
+#[derive(Debug)]
+struct Overtaken {
+    inner: Arc<dyn OperationLock>,
+    world: World,
+}
+
+#[async_trait]
+impl OperationLock for Overtaken {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        interrupted(&self.world, Change::remove(["n4"]), 1).await;
+        self.inner.acquire(label).await
+    }
+}
+
+#[tokio::test]
+async fn undo_is_refused_if_a_newer_operation_runs_just_before_it_gets_the_lock() {
+    let world = World::started(4);
+    let older = interrupted(&world, Change::remove(["n4"]), 1).await;
+    Cluster::simulated(&world).recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
+
+    let builder = ClusterBuilder::simulated(&world).ports(move |ports| {
+        let lock = Overtaken { inner: ports.lock, world: world.clone() };
+        Ports { lock: Arc::new(lock), ..ports }
+    });
+    let error = builder.build().await.unwrap().undo(&older).await.unwrap_err();
     assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
 }
 
