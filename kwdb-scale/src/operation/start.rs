@@ -60,9 +60,18 @@ impl Cluster {
 
     /// Removes the files that older operations left, and creates the executor.
     async fn create_run(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
-        let notes = self.remove_leftovers(history).await.iter().map(ToString::to_string).collect();
-        let Start { plan, consent, by } = order;
+        let leftovers = self.remove_leftovers(history).await;
+        let mut notes: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
+        // Any other change than a repair has been refused for this.
+        if let Err(damaged) = history.newest_unfinished() {
+            notes.push(format!(
+                "warning: the journal {} cannot be read, so check by hand what its operation has changed; \
+                 this repair continues",
+                damaged.id
+            ));
+        }
 
+        let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
         let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
@@ -140,16 +149,15 @@ impl Cluster {
         Ok((lock, history))
     }
 
-    /// Reads the history, and fails if an older operation must be dealt with first. A repair is held back
-    /// only by a journal that cannot be read.
+    /// Reads the history, and fails if an older operation must be dealt with first. A repair is never
+    /// held back.
     async fn check_history(&self, cluster: &ClusterId, is_repair: bool) -> Result<History, Error> {
         let history = self.history_of(cluster).await?;
-        let unfinished = history.newest_unfinished().map_err(damage_error)?;
         if is_repair {
             return Ok(history);
         }
 
-        if let Some(past) = unfinished {
+        if let Some(past) = history.newest_unfinished().map_err(damage_error)? {
             self.must_have_nothing_to_restore(past, &*self.ports().settings).await?;
         }
         self.must_have_no_local_operation(&history).await?;

@@ -217,12 +217,9 @@ impl<'a> Survey<'a> {
         texts
     }
 
-    /// Warns about unfinished operations before another one begins.
+    /// Warns about damaged journals and unfinished operations.
     pub(crate) fn warn(&self, ui: &Ui) {
-        // A damaged journal that may be the newest is reported as an error instead.
-        if self.newest_unfinished().is_ok() {
-            self.warn_except(ui, None);
-        }
+        self.warn_except(ui, None);
     }
 
     /// Warns about each journal that cannot be read.
