@@ -57,10 +57,17 @@ impl<'a> Site<'a> {
     /// Resumes as soon as the lease of the last holder has ended.
     fn take_over(&self, machine: usize) -> Running {
         self.on(machine, &["resume", "--yes"]).exit(3).says(&["another operation"]);
-        self.case.until("the lease ends", 30, || {
-            self.on(machine, &["status", "--format", "json"]).json()["running"].is_null()
-        });
+        self.await_end_of_lease(machine);
         self.start(machine, &["resume", "--yes"])
+    }
+
+    fn await_end_of_lease(&self, machine: usize) {
+        // Ask the store, because a holder that has published no event yet has no progress either.
+        const HOLDERS: &str = "SELECT count(*) FROM kwscale_lock WHERE renewed_until > clock_timestamp()";
+        self.case.until("the lease ends", 30, || self.server.sql(HOLDERS).trim() == "0");
+
+        let status = self.on(machine, &["status", "--format", "json"]).json();
+        assert!(status["running"].is_null(), "{status}");
     }
 
     fn results(&self, machine: usize) -> Vec<String> {
@@ -152,9 +159,7 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     repairing.end(case);
     site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
     site.server.up();
-    site.case.until("the lease ends", 30, || {
-        site.on(B, &["status", "--format", "json"]).json()["running"].is_null()
-    });
+    site.await_end_of_lease(B);
     site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);
     assert_eq!(site.results(B), ["cut_off", "cut_off"]);
     site.on(B, &["resume", "--yes"]).exit(0);
