@@ -245,14 +245,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     let plan = scene.plan(&["--certificates", "archive", "scale-out", "n7", "--no-await-balance"]);
     scene.killed(&plan);
     scene.issuing();
-    let journals = || {
-        let entries = fs::read_dir(scene.lab.inside("kwscale-journal")).unwrap();
-        let paths = entries.map(|e| e.unwrap().path());
-        let mut list: Vec<PathBuf> = paths.filter(|p| p.extension().is_some_and(|e| e == "jsonl")).collect();
-        list.sort();
-        list
-    };
-    let killed = journals().pop().unwrap().display().to_string();
+    let killed = scene.lab.journal_files().pop().unwrap().display().to_string();
     // The command that was left running on the host finishes and cleans up by itself.
     let text = fs::read_to_string(&killed).unwrap();
     let tag = text.split("\"tag\":\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();

@@ -1,7 +1,5 @@
 //! Removal of dead nodes with `--gone`.
 
-use std::fs;
-
 use rustix::process::Signal;
 
 use crate::support::{Case, TestLab};
@@ -57,23 +55,12 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     lab.control("command-line");
     dies(case, &lab, "n5", 5);
     // A journal that cannot be read does not hold a repair back.
-    damage_journals(&lab);
-    let plan = lab.plan(&["scale-in", "n5", "--gone"]);
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["damaged", "this repair continues"]);
+    lab.damage_newest_journal();
+    lab.change(&["scale-in", "n5", "--gone"]).says(&["damaged", "this repair continues"]);
     lab.kwscale(&["status"]).says(&["damaged"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3], "removed"));
     assert!(status.good());
-}
-
-fn damage_journals(lab: &TestLab<'_>) {
-    for entry in fs::read_dir(lab.inside("kwscale-journal")).unwrap() {
-        let file = entry.unwrap().path();
-        if file.extension().is_some_and(|extension| extension == "jsonl") {
-            let text = fs::read_to_string(&file).unwrap();
-            fs::write(&file, text.replacen('{', "?", 1)).unwrap();
-        }
-    }
 }
 
 /// Asserts that the refusal of `change` suggests `count` commands, and that each succeeds.

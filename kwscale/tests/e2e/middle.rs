@@ -112,8 +112,7 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     scaled_in(&lab);
     // An older, interrupted journal of the same plan counts as finished once that plan has succeeded.
     let dir = lab.inside("kwscale-journal");
-    let files = fs::read_dir(&dir).unwrap().map(|e| e.unwrap().path());
-    let whole = files.into_iter().find(|p| p.extension().is_some_and(|e| e == "jsonl")).unwrap();
+    let whole = lab.journal_files().pop().unwrap();
     let name = whole.file_name().unwrap().to_str().unwrap().replacen("20", "19", 1);
     let text = fs::read_to_string(&whole).unwrap();
     fs::write(dir.join(&name), format!("{}\n", text.trim_end().rsplit_once('\n').unwrap().0)).unwrap();

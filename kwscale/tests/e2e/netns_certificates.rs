@@ -142,11 +142,11 @@ impl<'a> Scene<'a> {
 
     /// Returns the lines of all journals, except the records that contain a plan.
     fn journal(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.lab.inside("kwscale-journal")).into_iter().flatten().flatten();
-        let mut paths: Vec<PathBuf> =
-            entries.map(|e| e.path()).filter(|p| p.extension().is_some_and(|e| e == "jsonl")).collect();
-        // Journal names begin with a timestamp, so this sorts them by age.
-        paths.sort();
+        if !self.lab.inside("kwscale-journal").exists() {
+            return Vec::new();
+        }
+
+        let paths = self.lab.journal_files();
         let texts = paths.iter().map(|path| fs::read_to_string(path).unwrap());
         let lines = texts.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>());
         lines.filter(|line| !line.contains("\"begun\"")).collect()

@@ -260,10 +260,7 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
     let plan = lab.path("second.json");
     lab.kwscale(&["plan", "-o", &plan, "--certificates", "archive", "scale-out", "n5"]).exit(0);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(5);
-    let journals = fs::read_dir(lab.inside("kwscale-journal")).unwrap().map(|e| e.unwrap().path());
-    let journals = journals.filter(|path| path.extension().is_some_and(|e| e == "jsonl"));
-    let mut journals: Vec<String> = journals.map(|path| path.display().to_string()).collect();
-    journals.sort();
+    let journals: Vec<String> = lab.journal_files().iter().map(|path| path.display().to_string()).collect();
     let [older, newer]: [String; 2] = journals.try_into().unwrap();
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(3).says(&[
         "is not undone",

@@ -142,13 +142,11 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
 /// Moves all journal records two days back, and asserts that `status` then shows the date.
 fn the_next_day(lab: &TestLab<'_>) {
     let earlier = SignedDuration::from_hours(-48);
-    for file in fs::read_dir(lab.inside("kwscale-journal")).unwrap().map(|entry| entry.unwrap().path()) {
-        if file.extension().is_some_and(|extension| extension == "jsonl") {
-            let mut records = decode(&fs::read_to_string(&file).unwrap()).unwrap();
-            records.iter_mut().for_each(|record| record.at += earlier);
-            let lines: Vec<String> = records.iter().map(|record| encode(record).unwrap()).collect();
-            fs::write(&file, lines.concat()).unwrap();
-        }
+    for file in lab.journal_files() {
+        let mut records = decode(&fs::read_to_string(&file).unwrap()).unwrap();
+        records.iter_mut().for_each(|record| record.at += earlier);
+        let lines: Vec<String> = records.iter().map(|record| encode(record).unwrap()).collect();
+        fs::write(&file, lines.concat()).unwrap();
     }
     let last = lab.status().0["last"].clone();
     let date = &last["ended"].as_str().unwrap()[..7];

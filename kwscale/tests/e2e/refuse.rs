@@ -122,15 +122,7 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
 
     // A damaged journal does not prevent a recommission.
     begin("5");
-    let dir = lab.inside("kwscale-journal");
-    let newest = fs::read_dir(&dir)
-        .unwrap()
-        .map(|e| e.unwrap().path())
-        .filter(|p| p.extension().is_some_and(|e| e == "jsonl"))
-        .max()
-        .unwrap();
-    let text = fs::read_to_string(&newest).unwrap();
-    fs::write(&newest, text.replacen('{', "?", 1)).unwrap();
+    let newest = lab.damage_newest_journal();
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
     assert!(out.stderr.contains("warning"), "{}", out.stderr);

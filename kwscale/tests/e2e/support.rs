@@ -356,6 +356,25 @@ impl TestLab<'_> {
         Path::new(&self.dir).join(name)
     }
 
+    /// Returns the journal files, oldest first.
+    pub(crate) fn journal_files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.inside("kwscale-journal")).unwrap();
+        let mut files: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "jsonl"));
+
+        // The names begin with a timestamp.
+        files.sort();
+        files
+    }
+
+    /// Makes the newest journal unreadable, and returns its file.
+    pub(crate) fn damage_newest_journal(&self) -> PathBuf {
+        let newest = self.journal_files().pop().unwrap();
+        let text = fs::read_to_string(&newest).unwrap();
+        fs::write(&newest, text.replacen('{', "?", 1)).unwrap();
+        newest
+    }
+
     pub(crate) fn cluster_file(&self) -> String {
         self.inside("cluster.toml").display().to_string()
     }
