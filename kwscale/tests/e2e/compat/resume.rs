@@ -145,6 +145,9 @@ pub(super) fn before(plan: &Plan) -> World {
     if let Some(Fact::Known(build)) = print(&NodeId(1)).map(|n| &n.build) {
         config.version.clone_from(build);
     }
+    if let Some(store) = print(&NodeId(1)).and_then(|node| node.stores.first()) {
+        config.first_store_id = store.0;
+    }
     let world = World::new(config);
 
     let inventory = &plan.request.inventory;
