@@ -119,7 +119,7 @@ impl Cluster {
         self.plan_within(change, Duration::ZERO).await
     }
 
-    /// Plans a change, and retries for up to `patience` while all refusals are temporary.
+    /// Plans a change, and retries for up to `patience` while all refusals are temporary, or no member answers.
     ///
     /// Checks often refuse right after another change. For example, nodes report their disk usage only every 10 seconds.
     ///

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::assess::{Finding, assess_with};
+use kwdb_scale_core::assess::{Finding, Retry, Severity, assess_with};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{ObserveOptions, observe};
-use kwdb_scale_core::ports::Clock;
+use kwdb_scale_core::ports::{Clock, PortError};
 use kwdb_scale_core::request::Request;
 
 use super::Review;
@@ -17,7 +17,8 @@ use crate::error::Error;
 const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(100);
 
 impl Cluster {
-    /// Repeats a review for up to `patience` while all refusals are temporary. Calls `waiting` with the refusals before each pause.
+    /// Repeats a review for up to `patience` while all refusals are temporary, or no member answers.
+    /// Calls `waiting` with the refusals before each pause.
     pub(crate) async fn review_within(
         &self,
         request: &Request,
@@ -28,7 +29,16 @@ impl Cluster {
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
 
         loop {
-            let review = self.review_once(request).await?;
+            let review = match self.review_once(request).await {
+                // A cluster may answer no query for some seconds after a member has died.
+                Err(Error::Unreadable(error)) if error.kind().is_transient() && clock.now() < until => {
+                    waiting(&[unreadable_finding(&error)]);
+                    self.pause_between_polls(&*clock, until).await;
+                    continue;
+                }
+                result => result?,
+            };
+
             let mut refusals: Vec<Finding> = review.assessment.refusals().cloned().collect();
             if refusals.is_empty() || !refusals.iter().all(Finding::may_pass) || clock.now() >= until {
                 return Ok(review);
@@ -66,4 +76,10 @@ impl Cluster {
             .cloned()
             .collect()
     }
+}
+
+fn unreadable_finding(error: &PortError) -> Finding {
+    let message = format!("the cluster cannot be read: {}", error.chain());
+    Finding::new("plan-facts", Severity::Refuse, message)
+        .retry(Retry::WhenFactChanges("membership".to_owned()))
 }

@@ -17,6 +17,7 @@ mod long_history;
 mod ok_to_stop;
 mod outage;
 mod preflight;
+mod repair;
 mod replicas;
 mod review;
 mod series;
