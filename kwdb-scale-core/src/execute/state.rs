@@ -182,6 +182,11 @@ impl State {
         self.ledger.plan.request.operation.is_gone()
     }
 
+    /// Returns `true` if an undo was accepted, and the guard still runs in its place.
+    pub(super) fn is_undo_pending(&self) -> bool {
+        self.ending.is_undoing() && self.stage == Stage::Step
+    }
+
     pub(super) fn policy(&self) -> &Policy {
         &self.ledger.plan.policy
     }

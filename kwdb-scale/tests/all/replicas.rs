@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale::core::ports::{OperationLock as _, SharedStore as _};
+use kwdb_scale::core::ports::{OperationLock as _, Ports, SharedStore as _};
 use kwdb_scale::sim::{MemJournals, MemStore, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Event, NodeId, Operation, Pace, StopReason};
 use kwdb_scale_sim::model::MembershipStatus;
 
-use crate::large::PATIENCE;
+use crate::large::{PATIENCE, until};
 
 struct Site {
     world: World,
@@ -217,4 +217,23 @@ async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_los
         log += &event.to_json().to_string();
     }
     assert!(log.contains("another process has the store's lock"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
+    let world = World::started(5);
+    world.advance(Duration::from_secs(900));
+    let store = MemStore::new(&world);
+    // Without requests, the system ranges take a minute to drop their replicas.
+    let builder = ClusterBuilder::simulated(&world).ports(|ports| Ports { queue: None, ..ports });
+    let cluster = builder.store(store.clone()).build().await.unwrap();
+
+    let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |snapshot| snapshot.step == 2).await;
+
+    store.fail_during(world.now()..world.now() + PATIENCE);
+    world.kill("n2");
+    assert_eq!(operation.undo().await.unwrap_err().reason(), Some(StopReason::Journal));
+    assert_ne!(world.cluster().membership_status(NodeId(5)), Some(MembershipStatus::Decommissioning));
 }

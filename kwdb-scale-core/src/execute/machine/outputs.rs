@@ -146,6 +146,12 @@ impl Machine {
             return None;
         }
 
+        if self.may_begin_pending_undo() {
+            self.answer = None;
+            self.sleep = None;
+            self.transition(at).begin(Stage::Undo);
+            return None;
+        }
         if let Some(answer) = self.answer.take() {
             self.evaluate_answer(at, answer);
             return None;
@@ -157,6 +163,14 @@ impl Machine {
             Some(sleep) => Output::Effect(sleep.clone()),
             None => Output::Yield,
         })
+    }
+
+    fn may_begin_pending_undo(&self) -> bool {
+        let has_unrecorded_outcome = matches!(self.answer, Some(Event::Acted(_)));
+        self.state.is_undo_pending()
+            && self.fence.are_records_durable()
+            && !self.fence.is_lease_expired()
+            && !has_unrecorded_outcome
     }
 
     fn evaluate_answer(&mut self, at: Timestamp, mut answer: Event) {

@@ -96,18 +96,25 @@ impl Transition<'_> {
 
         if self.state.ending.is_undoing() {
             self.poll();
+        } else if self.state.stage == Stage::Step && guard::is_needed(self.state) {
+            // The guard keeps watching until the journal and the lock allow the undo to begin.
+            self.accept_undo(Record::CancelAsked { how: Cancel::Undo });
         } else {
             self.begin_undo(Record::CancelAsked { how: Cancel::Undo });
         }
     }
 
-    fn begin_undo(&mut self, reason: Record) {
+    fn accept_undo(&mut self, reason: Record) {
         self.record(reason);
         self.state.ending.course = Course::Undo;
+    }
+
+    fn begin_undo(&mut self, reason: Record) {
+        self.accept_undo(reason);
         self.begin(Stage::Undo);
     }
 
-    fn begin(&mut self, stage: Stage) {
+    pub(super) fn begin(&mut self, stage: Stage) {
         self.state.enter(stage, self.at);
 
         if stage == Stage::Step && self.state.current_step().is_some() {
@@ -179,6 +186,12 @@ impl Transition<'_> {
             self.state.run.requests.withdraw();
         }
 
+        if self.state.is_undo_pending()
+            && (matches!(verdict, Verdict::Stop(_) | Verdict::Yield(_)) || self.may_halt_instead_of(&verdict))
+        {
+            self.state.run.requests.withdraw();
+            return self.begin(Stage::Undo);
+        }
         if let Some(halt) = self.state.ending.halt
             && self.may_halt_instead_of(&verdict)
         {
