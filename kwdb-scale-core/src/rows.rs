@@ -70,6 +70,7 @@ pub enum Query {
     Streams,
     /// Up to `limit` ranges with their sizes and lease holders, which costs the server two requests for each.
     /// Selects first all ranges with a learner, then `ranges`, then those with a replica on one of `stores`.
+    /// The ranges of a dropped time-series database come last, unless they have a learner.
     Moves {
         /// The stores whose ranges are listed.
         stores: Vec<StoreId>,

@@ -397,7 +397,7 @@ fn select_moves(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
          FROM (SELECT {RANGE_COLUMNS}, start_key \
          FROM kwdb_internal.ranges_no_leases \
          WHERE replicas && {stores} OR range_id = ANY ({ranges}) OR NOT {NO_LEARNER} \
-         ORDER BY {NO_LEARNER}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}))"
+         ORDER BY {NO_LEARNER}, {DROPPED_SERIES}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}))"
     )
 }
 
@@ -609,6 +609,9 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
 /// allocator.go). It excludes time-series ranges, which need the further facts of [`Query::Moves`].
 const QUEUEABLE: &str =
     "array_length(learner_replicas, 1) IS NULL AND range_type IS DISTINCT FROM 'TS_RANGE'";
+
+/// SQL condition for the ranges of a dropped time-series database.
+const DROPPED_SERIES: &str = "(range_type = 'TS_RANGE' AND table_name <> '' AND database_name = '')";
 
 const NO_LEARNER: &str = "(array_length(learner_replicas, 1) IS NULL)";
 

@@ -34,10 +34,11 @@ use crate::assess::balances_series;
 use crate::fact::Fact;
 use crate::observation::gone::all_aware_from;
 use crate::observation::volume::mixed_speed;
-use crate::observation::{Means, Observation};
+use crate::observation::{Means, Node, Observation};
 use crate::plan::{Plan, Step};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
+use crate::topology::NodeClass;
 use crate::version::Capabilities;
 use crate::words::in_words;
 
@@ -133,6 +134,10 @@ pub(super) fn estimate(
     if plan.is_empty() {
         return (Fact::Known(SignedDuration::ZERO), "the plan, which has no steps".to_owned());
     }
+    if must_copy_dropped_range_to_new_node(obs, plan) {
+        let why = "a new node cannot receive the ranges of a dropped time-series database";
+        return (Fact::unknown(why), String::new());
+    }
     let until_repair = match seconds_until_repair(obs, plan) {
         Fact::Known(seconds) => seconds,
         Fact::Unknown(why) => return (Fact::Unknown(why), String::new()),
@@ -164,6 +169,17 @@ pub(super) fn estimate(
     let seconds = total_seconds(obs, plan, moves, &model);
     let duration = SignedDuration::try_from_secs_f64(seconds.round()).unwrap_or(SignedDuration::MAX);
     (Fact::Known(duration), basis)
+}
+
+/// Returns `true` if the removal will stall until KWDB has collected the garbage of a dropped database.
+fn must_copy_dropped_range_to_new_node(obs: &Observation, plan: &Plan) -> bool {
+    let leaving: Vec<&Node> = plan.change.remove.iter().filter_map(|id| obs.nodes.get(id)).collect();
+    let staying: Vec<&Node> =
+        obs.of_class(NodeClass::Member).filter(|node| !plan.change.remove.contains(&node.id)).collect();
+
+    let dropped = obs.ranges.known().into_iter().flatten().filter(|range| range.is_dropped_series());
+    let mut moving = dropped.filter(|range| leaving.iter().any(|node| node.holds(range)));
+    !plan.change.add.is_empty() && moving.any(|range| staying.iter().all(|node| node.holds(range)))
 }
 
 /// The parameters from which the duration of each step follows.

@@ -190,8 +190,7 @@ impl Cluster {
         let Some(change) = r.change.filter(|c| c.number == number) else { return };
         let holder = r.leaseholder;
         let works = holder.is_some_and(|h| self.store_up(h)) && self.has_quorum(r);
-        let is_refused =
-            r.kind == RangeKind::TimeSeries && self.store(change.add).is_some_and(|s| s.refuses_series);
+        let is_refused = self.refuses_copy(change.add, r);
         let arrived = works && self.store_up(change.add) && !is_refused;
         if let Some(r) = self.ranges.get_mut(range) {
             r.change = None;

@@ -52,13 +52,7 @@ impl Cluster {
                 Rows::Leases(self.ranges.iter().filter(named).map(lease).collect())
             }
             Query::Moves { stores, ranges, limit } => {
-                let is_named = |r: &Range| ranges.contains(&RangeId(r.id));
-                let is_listed = |r: &&Range| {
-                    !r.learners.is_empty() || is_named(r) || stores.iter().any(|s| r.voters.contains(s))
-                };
-                let rows = first(self.ranges.iter().filter(is_listed), *limit, |r| {
-                    (r.learners.is_empty(), !is_named(r))
-                });
+                let rows = self.select_moves(stores, ranges, *limit);
                 let row = |r: &Range| MoveRow {
                     range: self.range_row(r),
                     lease_store: r.leaseholder,
@@ -160,6 +154,19 @@ impl Cluster {
             (Phase::Serving, Some(node)) if self.system_available() => Ok(node),
             _ => Err(QueryError::Hang),
         }
+    }
+
+    /// Returns the ranges that [`Query::Moves`] lists.
+    pub(crate) fn select_moves(&self, stores: &[StoreId], named: &[RangeId], limit: u32) -> Vec<&Range> {
+        let is_named = |range: &Range| named.contains(&RangeId(range.id));
+        let listed = self.ranges.iter().filter(|range| {
+            !range.learners.is_empty()
+                || is_named(range)
+                || stores.iter().any(|store| range.voters.contains(store))
+        });
+        first(listed, limit, |range| {
+            (range.learners.is_empty(), self.dropped_after(range).is_some(), !is_named(range))
+        })
     }
 
     fn liveness_rows(&self, gateway: NodeId) -> Vec<LivenessRow> {

@@ -72,6 +72,7 @@ impl Cluster {
             name: spec.table.clone(),
             partitions: spec.partitions.clone(),
             hash_points: spec.hash_points,
+            dropped_after: None,
         });
         let table = self.tables.len() - 1;
         let parts: Vec<Option<&String>> =
@@ -192,6 +193,7 @@ impl Cluster {
                     name: name.to_owned(),
                     partitions: Vec::new(),
                     hash_points: false,
+                    dropped_after: None,
                 });
                 self.tables.len() - 1
             });

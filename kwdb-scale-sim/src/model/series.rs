@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use kwdb_scale_core::rows::{BlocksRow, RangeKind};
+use kwdb_scale_core::topology::{NodeId, StoreId};
 use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
@@ -14,6 +15,28 @@ impl Cluster {
     /// Real sensor rows with a `VARCHAR` have about 30.
     pub fn set_series_compression(&mut self, ratio: NonZeroU64) {
         self.series_compression = ratio.get();
+    }
+
+    /// `DROP DATABASE … CASCADE` of a time-series database. Its ranges remain, as they do for 25 hours on a real
+    /// server, and their copies to nodes that join later fail.
+    pub fn drop_series_database(&mut self, database: &str) {
+        let newest = self.members.last().map(|member| member.id);
+        for table in self.tables.iter_mut().filter(|table| table.database == database) {
+            table.database.clear();
+            table.dropped_after = newest;
+        }
+    }
+
+    /// Returns the newest node that has the table of a range, if its database was dropped.
+    pub(super) fn dropped_after(&self, range: &Range) -> Option<NodeId> {
+        self.tables.get(range.table?)?.dropped_after
+    }
+
+    /// Returns `true` if a copy of the range to a store fails after its data has been sent.
+    pub(super) fn refuses_copy(&self, store: StoreId, range: &Range) -> bool {
+        let Some(store) = self.store(store) else { return false };
+        let lacks_table = self.dropped_after(range).is_some_and(|newest| store.node > newest);
+        range.kind == RangeKind::TimeSeries && (store.refuses_series || lacks_table)
     }
 
     /// Returns the bytes that a copy of a range sends.

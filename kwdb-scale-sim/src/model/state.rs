@@ -222,4 +222,6 @@ pub(crate) struct Table {
     pub(crate) name: String,
     pub(crate) partitions: Vec<String>,
     pub(crate) hash_points: bool,
+    /// Set if its database was dropped, to the newest node at that time. Later nodes never get the table.
+    pub(crate) dropped_after: Option<NodeId>,
 }

@@ -1,13 +1,15 @@
 //! Removals of dead nodes: their waits, the setting that shortens those, and ranges that are hard to copy.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{PortErrorKind, Ports};
+use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, PortErrorKind, Ports, ReplicateQueue};
+use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
+use kwdb_scale::core::topology::{RangeId, StoreId};
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, TableSpec, Which, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Error};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, NodeId, async_trait};
 
-use crate::large::PATIENCE;
+use crate::large::{PATIENCE, until};
 
 /// After this long, gossip has forgotten the stores of a dead node.
 const LATE: Duration = Duration::from_secs(150);
@@ -54,4 +56,68 @@ async fn patient_plan_outlasts_silent_members_but_not_wrong_credentials() {
 
     let denied = with_failing_queries(&world, PortErrorKind::Authentication).await;
     assert!(matches!(denied.plan_within(replace_n3(), PATIENCE).await, Err(Error::Unreadable(_))));
+}
+
+fn ranges_on_n3(world: &World) -> Vec<RangeRow> {
+    let query = Query::RangesOn { stores: vec![StoreId(13)], limit: u32::MAX };
+    let answer = world.cluster().rows(&SimHost::numbered(1).address, &query).unwrap();
+    let Rows::Ranges(ranges) = answer.rows else { panic!("the query for ranges gave other rows") };
+    ranges
+}
+
+/// Records the ranges that are requested.
+#[derive(Debug)]
+struct Requests(Arc<dyn ReplicateQueue>, Mutex<Vec<RangeId>>);
+
+impl Requests {
+    async fn watch(world: &World) -> (Cluster, Arc<Self>) {
+        let requests = Arc::new(Self(world.ports().queue.unwrap(), Mutex::default()));
+        let queue = requests.clone();
+        let builder = ClusterBuilder::simulated(world)
+            .ports(move |ports| Ports { queue: Some(queue.clone()), ..ports });
+        (builder.build().await.unwrap(), requests)
+    }
+
+    fn so_far(&self) -> Vec<RangeId> {
+        self.1.lock().unwrap().clone()
+    }
+}
+
+#[async_trait]
+impl ReplicateQueue for Requests {
+    async fn enqueue(
+        &self,
+        via: &Gateway,
+        node: NodeId,
+        range: RangeId,
+        deadline: Duration,
+    ) -> Result<Enqueued, PortError> {
+        self.1.lock().unwrap().push(range);
+        self.0.enqueue(via, node, range, deadline).await
+    }
+}
+
+#[tokio::test]
+async fn ranges_of_a_dropped_database_are_requested_last() {
+    let world = settled(3);
+    // The dropped ranges have the lower ids, and would fill a list.
+    for (database, ranges) in [("trial", 260), ("live", 20)] {
+        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new(database, "series", ranges) };
+        world.cluster().create_table(table).unwrap();
+    }
+    world.cluster().drop_series_database("trial");
+    let world = lose_n3(world);
+
+    let (cluster, requests) = Requests::watch(&world).await;
+    let review = cluster.review(replace_n3()).await.unwrap();
+    assert!(review.forecast.as_ref().unwrap().duration.known().is_none());
+
+    let mut dropped = ranges_on_n3(&world);
+    dropped.retain(|range| range.kind == RangeKind::TimeSeries && range.database.is_none());
+    let operation = cluster.start(review.into_plan().unwrap()).await.unwrap();
+    until(&operation, |_| requests.so_far().contains(&dropped.first().unwrap().range_id)).await;
+
+    let mut waiting = ranges_on_n3(&world);
+    waiting.retain(|range| range.database.is_some() && range.learners.is_empty());
+    assert_eq!(waiting, []);
 }

@@ -244,6 +244,10 @@ impl Nudges {
         let obs = sender.obs;
         let speed = Speed::from_settings(obs, moving.filling);
         let wanted = rows.iter().filter(|row| (moving.wanted)(row) && may_request(sender, row));
+
+        // The copy of a dropped range may fail, and KWDB then sends nothing to that store for some seconds.
+        let has_live_data = wanted.clone().any(|row| !row.range.is_dropped_series());
+        let wanted = wanted.filter(|row| !has_live_data || !row.range.is_dropped_series());
         self.has_large = wanted.clone().any(|row| speed.is_large(row));
 
         let ready =

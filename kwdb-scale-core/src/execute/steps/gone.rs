@@ -319,7 +319,7 @@ impl Ranges {
             let others = self.on_dead.iter().filter(|range| !self.surplus.contains(&range.range_id));
             ready.extend(others.filter(|range| range.learners.is_empty()));
         }
-        ready.sort_by_key(|range| range.kind != RangeKind::Relational);
+        ready.sort_by_key(|range| (range.kind != RangeKind::Relational, range.is_dropped_series()));
         ready.iter().map(|range| range.range_id).collect()
     }
 }
