@@ -93,6 +93,18 @@ pub enum Query {
     /// The compressed size of this time-series database on each node, from `SHOW DISTRIBUTION FROM DATABASE` (from V3.1.0).
     /// The gateway calls every node, and one that does not answer has no row. Any error only makes sizes less exact.
     Blocks(String),
+    /// Touches the ranges that [`Moves`](Self::Moves) would list, and returns their lease holders.
+    ///
+    /// An idle range whose leader has died elects another only 5 to 10 s after it is touched. A source should not wait
+    /// for that, and report no lease holder instead. [`statement::touch`](crate::statement::touch) shows how.
+    Touch {
+        /// The stores whose ranges are touched.
+        stores: Vec<StoreId>,
+        /// Further ranges to touch.
+        ranges: Vec<RangeId>,
+        /// Maximum number of ranges.
+        limit: u32,
+    },
 }
 
 impl Query {
@@ -108,6 +120,7 @@ impl Query {
                 | Self::Abandoned
                 | Self::Statements
                 | Self::StoredSettings(_)
+                | Self::Touch { .. }
         )
     }
 }
@@ -129,7 +142,7 @@ pub enum Rows {
     Ranges(Vec<RangeRow>),
     /// Answer to [`Query::ReplicaCounts`].
     ReplicaCounts(Vec<ReplicaCountRow>),
-    /// Answer to [`Query::LeasesOn`] and [`Query::LeasesOf`].
+    /// Answer to [`Query::LeasesOn`], [`Query::LeasesOf`] and [`Query::Touch`].
     Leases(Vec<LeaseRow>),
     /// Answer to [`Query::Zones`].
     Zones(Vec<ZoneRow>),

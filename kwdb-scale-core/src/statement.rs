@@ -17,6 +17,7 @@
 
 mod cell;
 mod row;
+pub mod touch;
 
 use jiff::Timestamp;
 
@@ -117,6 +118,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Abandoned => "abandoned copies",
         Query::Statements => "statements",
         Query::Blocks(_) => "time-series blocks",
+        Query::Touch { .. } => "touch of ranges",
     }
 }
 
@@ -191,7 +193,9 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
-        Query::LeasesOn { .. } | Query::LeasesOf(_) => &["server_time", "present", "range_id", "lease_store"],
+        Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
+            &["server_time", "present", "range_id", "lease_store"]
+        }
         Query::Zones => &[
             "server_time",
             "is_admin",
@@ -258,6 +262,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::LeasesOn { stores, limit } => (select_leases_on(stores, *limit), "r.range_id"),
         Query::LeasesOf(ranges) => (select_leases_of(ranges), "r.range_id"),
         Query::Moves { stores, ranges, limit } => (select_moves(stores, ranges, *limit), "r.range_id"),
+        Query::Touch { stores, ranges, limit } => (select_touch(stores, ranges, *limit), "r.range_id"),
         Query::Abandoned => (SELECT_ABANDONED.to_owned(), "r.range_id"),
         Query::Statements => (SELECT_STATEMENTS.to_owned(), "r.node_id"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
@@ -388,16 +393,28 @@ fn select_leases_of(ranges: &[RangeId]) -> String {
 }
 
 fn select_moves(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
-    let stores = format_id_array(stores.iter().map(|store| store.0));
-    let ranges = format_id_array(ranges.iter().map(|range| range.0));
+    let listed = select_listed_ranges(stores, ranges, limit);
     format!(
         "SELECT {RANGE_COLUMNS}, kwdb_internal.lease_holder(start_key) AS lease_store, \
          (stats->>'key_bytes')::INT8 + (stats->>'val_bytes')::INT8 AS bytes \
-         FROM (SELECT *, kwdb_internal.range_stats(start_key) AS stats \
-         FROM (SELECT {RANGE_COLUMNS}, start_key \
+         FROM (SELECT *, kwdb_internal.range_stats(start_key) AS stats FROM ({listed}))"
+    )
+}
+
+/// This waits for one election after another. The statements of [`touch`] do not.
+fn select_touch(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
+    let listed = select_listed_ranges(stores, ranges, limit);
+    format!("SELECT present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store FROM ({listed})")
+}
+
+fn select_listed_ranges(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
+    let stores = format_id_array(stores.iter().map(|store| store.0));
+    let ranges = format_id_array(ranges.iter().map(|range| range.0));
+    format!(
+        "SELECT {RANGE_COLUMNS}, start_key \
          FROM kwdb_internal.ranges_no_leases \
          WHERE replicas && {stores} OR range_id = ANY ({ranges}) OR NOT {NO_LEARNER} \
-         ORDER BY {NO_LEARNER}, {DROPPED_SERIES}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}))"
+         ORDER BY {NO_LEARNER}, {DROPPED_SERIES}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}"
     )
 }
 
@@ -461,6 +478,7 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         if let Some((_, rest)) = text.split_once("range_id = ANY")
             && let Some(ranges) = parse_id_array(rest, RangeId)
         {
+            candidates.push(Query::Touch { stores: stores.clone(), ranges: ranges.clone(), limit });
             candidates.push(Query::Moves { stores, ranges, limit });
         }
     }
@@ -517,7 +535,9 @@ pub fn parse<C: AsRef<str>>(
         Query::Stores => Rows::Stores(table.parse_rows(row::parse_store)?),
         Query::Ranges | Query::RangesOn { .. } => Rows::Ranges(table.parse_rows(row::parse_range)?),
         Query::ReplicaCounts(_) => Rows::ReplicaCounts(table.parse_rows(row::parse_replica_count)?),
-        Query::LeasesOn { .. } | Query::LeasesOf(_) => Rows::Leases(table.parse_rows(row::parse_lease)?),
+        Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
+            Rows::Leases(table.parse_rows(row::parse_lease)?)
+        }
         Query::Zones => Rows::Zones(table.parse_rows(row::parse_zone)?),
         Query::Jobs => Rows::Jobs(table.parse_rows(row::parse_job)?),
         Query::Settings(_) | Query::StoredSettings(_) => {
@@ -582,7 +602,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::ReplicaCounts(_), Rows::ReplicaCounts(rows)) => {
             rows.iter().map(|r| vec![Some(r.store_id.0.to_string()), Some(r.replicas.to_string())]).collect()
         }
-        (Query::LeasesOn { .. } | Query::LeasesOf(_), Rows::Leases(rows)) => {
+        (Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. }, Rows::Leases(rows)) => {
             rows.iter().map(row::lease_cells).collect()
         }
         (Query::Zones, Rows::Zones(rows)) => rows.iter().map(row::zone_cells).collect(),

@@ -117,8 +117,10 @@ impl Connector {
             }
         };
 
-        let set = format!("SET statement_timeout = {}", self.statement_timeout.as_millis());
-        connection.query_text(&set).await.map_err(|e| peer.statement_error(e))?;
+        connection
+            .set_statement_timeout(self.statement_timeout)
+            .await
+            .map_err(|e| peer.statement_error(e))?;
         Ok(connection)
     }
 
@@ -178,6 +180,13 @@ impl Connection {
     /// Returns `true` if the connection is open and has no response outstanding.
     pub(crate) fn is_usable(&self) -> bool {
         !self.awaits_response && !self.client.is_closed() && !self.task.is_finished()
+    }
+
+    pub(crate) async fn set_statement_timeout(
+        &mut self,
+        limit: Duration,
+    ) -> Result<(), tokio_postgres::Error> {
+        self.query_text(&format!("SET statement_timeout = {}", limit.as_millis())).await.map(drop)
     }
 
     /// Runs a statement with the simple query protocol and collects all rows.

@@ -83,6 +83,7 @@ mod connection;
 mod error;
 mod source;
 mod store;
+mod touch;
 
 pub use config::SqlSourceBuilder;
 pub use kwdb_scale_tls::{Secure, Security};

@@ -17,12 +17,13 @@ use tokio::time::timeout;
 use crate::config::SqlSourceBuilder;
 use crate::connection::{Connection, Connector, TextRows};
 use crate::error::is_serialization_failure;
+use crate::touch::touch_ranges;
 
 /// Reads the state of a KWDB cluster, and reads and changes its settings, over SQL.
 ///
 /// Cloning is cheap, and clones share their connections. Each node has one connection, on which queries run
 /// one at a time. It is reopened if it is lost, and closed after a query times out or after two to four idle
-/// minutes.
+/// minutes. A [`Query::Touch`] opens up to eight more while it runs.
 ///
 /// If a seed is slow to respond, the source connects to the other seeds in parallel, so several unresponsive
 /// seeds cost no more time than one. The [first query](Query::Cluster) abandons an unresponsive seed after 2
@@ -139,15 +140,11 @@ impl SqlSource {
     /// Runs a statement within the deadline. `what` names it in logs and errors.
     async fn query_text(&self, gateway: &Address, what: &str, sql: &str) -> Result<TextRows, PortError> {
         let began = Instant::now();
-        let deadline = self.inner.deadline;
         let is_first = what == statement::name(&Query::Cluster);
 
         // On timeout, dropping the future also drops and closes the connection that awaits the response.
         let answer =
-            timeout(deadline, self.query_with_retries(gateway, sql, is_first)).await.unwrap_or_else(|_| {
-                let text = format!("no answer within {} s ({what})", deadline.as_secs_f32());
-                Err(self.inner.connector.peer(gateway).error(PortErrorKind::Deadline, text))
-            });
+            self.within_deadline(gateway, what, self.query_with_retries(gateway, sql, is_first)).await;
 
         let ms = began.elapsed().as_millis();
         match &answer {
@@ -157,6 +154,28 @@ impl SqlSource {
             Err(error) => tracing::debug!(%gateway, what, ms, %error, "failed"),
         }
         answer
+    }
+
+    async fn within_deadline<T>(
+        &self,
+        gateway: &Address,
+        what: &str,
+        work: impl Future<Output = Result<T, PortError>>,
+    ) -> Result<T, PortError> {
+        let deadline = self.inner.deadline;
+        timeout(deadline, work).await.unwrap_or_else(|_| {
+            let text = format!("no answer within {} s ({what})", deadline.as_secs_f32());
+            Err(self.inner.connector.peer(gateway).error(PortErrorKind::Deadline, text))
+        })
+    }
+
+    /// Answers a [`Query::Touch`], whose ranges `keys_sql` selects.
+    async fn touch(&self, gateway: &Address, what: &str, keys_sql: &str) -> Result<Answer, PortError> {
+        let keys = self.query_text(gateway, what, keys_sql).await?;
+        let leases = touch_ranges(&self.inner.connector, gateway, &keys).await?;
+
+        let server_time = self.fetch(gateway, &Query::Cluster).await?.server_time;
+        Ok(Answer { gateway: gateway.clone(), server_time, rows: Rows::Leases(leases) })
     }
 
     /// Connects to a node. With `is_first`, gives up early on an unresponsive seed if another seed responds.
@@ -287,7 +306,12 @@ impl FactSource for SqlSource {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        let text = self.query_text(gateway, statement::name(query), &statement::sql(query)).await?;
+        let what = statement::name(query);
+        if let Some(keys_sql) = statement::touch::keys_sql(query) {
+            return self.within_deadline(gateway, what, self.touch(gateway, what, &keys_sql)).await;
+        }
+
+        let text = self.query_text(gateway, what, &statement::sql(query)).await?;
         statement::parse(query, gateway, &text.columns, &text.rows).map_err(|error| {
             let source = error.clone();
             let kind = PortError::from(error).kind();

@@ -219,6 +219,7 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Moves { stores: vec![StoreId(4)], ranges: vec![RangeId(7), RangeId(9)], limit: 20 },
         Query::Moves { stores: Vec::new(), ranges: Vec::new(), limit: 1 },
         Query::Blocks("d".into()),
+        Query::Touch { stores: vec![StoreId(4)], ranges: vec![RangeId(7)], limit: 20 },
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

@@ -116,6 +116,7 @@ impl FactSource for SimFacts {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         self.world.advance(QUERY);
+        self.world.cluster().touch_for(query);
         let answer = self.world.cluster().rows(gateway, query);
         answer.map_err(|e| sql_error(&self.world, gateway, e, self.deadline))
     }

@@ -48,6 +48,7 @@ const FULL_FOR_REBALANCE: f64 = 0.925;
 impl Cluster {
     /// Gives `store` the lease of a range whose leaseholder is no longer live.
     pub(crate) fn takeover_by(&mut self, range: usize, store: StoreId) {
+        self.touch(range);
         let Some(r) = self.ranges.get(range) else { return };
         if r.leaseholder.is_none_or(|h| !self.store_live(h)) && r.voters.contains(&store) {
             self.takeover(range, Some(store));

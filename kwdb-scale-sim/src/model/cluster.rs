@@ -40,6 +40,8 @@ pub(crate) enum Event {
     ReplicaGc { store: StoreId },
     /// Another replica takes the lease of a node that is no longer live.
     Takeover { range: usize },
+    /// A range that was woken has elected a leader.
+    Elected { range: usize },
     /// The ranges of a fresh cluster split to their final number.
     SystemSplit,
     /// A graceful stop makes progress.
@@ -252,6 +254,7 @@ impl Cluster {
                 }
             }
             Event::Takeover { range } => self.takeover(range, None),
+            Event::Elected { range } => self.finish_election(range),
             Event::SystemSplit => self.system_split(),
             Event::Stopping { process } => self.stopping(process),
             Event::Exit { process, code } => self.exit(process, code, String::new()),

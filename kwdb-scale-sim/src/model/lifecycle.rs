@@ -465,6 +465,7 @@ impl Cluster {
         p.phase = Phase::Exited { code, message };
         p.silent_since.get_or_insert(now);
         self.abandon_queues(&stores);
+        self.orphan_idle_ranges(&stores);
     }
 
     fn abandon_queues(&mut self, stores: &[StoreId]) {

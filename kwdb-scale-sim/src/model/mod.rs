@@ -42,6 +42,7 @@ mod config;
 mod configure;
 mod enqueue;
 mod flags;
+mod idle;
 mod lifecycle;
 mod membership;
 mod pool;

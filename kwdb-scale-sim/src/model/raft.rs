@@ -1,6 +1,6 @@
 //! How far the replicas of a range have received its log.
 //!
-//! Every range is taken to be written constantly. So a follower always trails its leader by a moment, and a
+//! A range is written constantly unless it is idle. So a follower always trails its leader by a moment, and a
 //! node that was down has missed entries of all its ranges. As on a real server, that node is live and ready
 //! long before it has caught up, and no gauge shows the lag.
 
@@ -11,7 +11,7 @@ use kwdb_scale_core::ports::RaftProgress;
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
 use super::cluster::Cluster;
-use super::state::Range;
+use super::state::{Activity, Range};
 use super::time::{Nanos, nanos};
 use super::types::RpcError;
 
@@ -76,8 +76,8 @@ impl Cluster {
 
         let mut times = BTreeMap::new();
         let mut at = self.now + nanos(REPLAY);
-        // A range without a quorum was not written.
-        for range in ranges.filter(|range| self.has_quorum(range)) {
+        // A range that is idle or has no quorum was not written.
+        for range in ranges.filter(|range| range.activity == Activity::Busy && self.has_quorum(range)) {
             if needs_snapshots || self.lags(range, store) {
                 at += self.snapshot_time(range);
             }
@@ -98,7 +98,7 @@ impl Cluster {
 
     /// Returns the leaseholder if it can lead, or else another voter. A voter that lags can vote, but not win.
     fn leader(&self, range: &Range) -> Option<StoreId> {
-        if !self.has_quorum(range) {
+        if !self.has_quorum(range) || range.is_leaderless() {
             return None;
         }
         self.current_voters(range).max_by_key(|store| range.leaseholder == Some(*store))

@@ -113,7 +113,7 @@ impl Cluster {
     /// lease.
     pub(crate) fn takeover(&mut self, range: usize, to: Option<StoreId>) {
         let Some(r) = self.ranges.get(range) else { return };
-        if r.leaseholder.is_some_and(|h| self.store_live(h)) || !self.has_quorum(r) {
+        if r.leaseholder.is_some_and(|h| self.store_live(h)) || !self.has_quorum(r) || r.is_leaderless() {
             return;
         }
         let up = r.voters.iter().copied().filter(|s| self.store_up(*s) && self.store_live(*s));

@@ -19,7 +19,11 @@ impl Cluster {
     /// See [`QueryError`].
     pub fn rows(&self, gateway: &Address, query: &Query) -> Result<Answer, QueryError> {
         let own = self.gateway(gateway)?;
-        let lease = |r: &Range| LeaseRow { range_id: RangeId(r.id), lease_store: r.leaseholder };
+        let contacted = self.contacted_ranges(query);
+        if !matches!(query, Query::Touch { .. }) && contacted.iter().any(|range| range.is_leaderless()) {
+            return Err(QueryError::Hang);
+        }
+
         let rows = match query {
             Query::Cluster => Rows::Cluster(ClusterRow {
                 cluster_id: self.cluster_id.clone(),
@@ -43,22 +47,16 @@ impl Cluster {
                 let rows = first(self.ranges.iter().filter(names), *limit, |r| r.learners.is_empty());
                 Rows::Ranges(rows.into_iter().map(|r| self.range_row(r)).collect())
             }
-            Query::LeasesOn { stores, limit } => {
-                let names = |r: &&Range| r.may_be_queued() && stores.iter().any(|s| r.voters.contains(s));
-                Rows::Leases(self.ranges.iter().filter(names).take(*limit as usize).map(lease).collect())
+            Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
+                Rows::Leases(contacted.into_iter().map(lease_row).collect())
             }
-            Query::LeasesOf(ranges) => {
-                let named = |r: &&Range| r.may_be_queued() && ranges.contains(&RangeId(r.id));
-                Rows::Leases(self.ranges.iter().filter(named).map(lease).collect())
-            }
-            Query::Moves { stores, ranges, limit } => {
-                let rows = self.select_moves(stores, ranges, *limit);
+            Query::Moves { .. } => {
                 let row = |r: &Range| MoveRow {
                     range: self.range_row(r),
                     lease_store: r.leaseholder,
                     bytes: Some(r.bytes),
                 };
-                Rows::Moves(rows.into_iter().map(row).collect())
+                Rows::Moves(contacted.into_iter().map(row).collect())
             }
             Query::Sizes => {
                 let row = |status: &StoreRow| {
@@ -156,8 +154,25 @@ impl Cluster {
         }
     }
 
+    /// Returns the ranges whose lease holders a query asks for.
+    pub(crate) fn contacted_ranges(&self, query: &Query) -> Vec<&Range> {
+        let queueable = self.ranges.iter().filter(|range| range.may_be_queued());
+        match query {
+            Query::LeasesOn { stores, limit } => {
+                let on_stores =
+                    queueable.filter(|range| stores.iter().any(|store| range.voters.contains(store)));
+                on_stores.take(*limit as usize).collect()
+            }
+            Query::LeasesOf(named) => queueable.filter(|range| named.contains(&RangeId(range.id))).collect(),
+            Query::Moves { stores, ranges, limit } | Query::Touch { stores, ranges, limit } => {
+                self.select_moves(stores, ranges, *limit)
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the ranges that [`Query::Moves`] lists.
-    pub(crate) fn select_moves(&self, stores: &[StoreId], named: &[RangeId], limit: u32) -> Vec<&Range> {
+    fn select_moves(&self, stores: &[StoreId], named: &[RangeId], limit: u32) -> Vec<&Range> {
         let is_named = |range: &Range| named.contains(&RangeId(range.id));
         let listed = self.ranges.iter().filter(|range| {
             !range.learners.is_empty()
@@ -287,6 +302,11 @@ impl Cluster {
             learners: sorted(&r.learners),
         }
     }
+}
+
+fn lease_row(range: &Range) -> LeaseRow {
+    let lease_store = if range.is_leaderless() { None } else { range.leaseholder };
+    LeaseRow { range_id: RangeId(range.id), lease_store }
 }
 
 /// Returns the first `limit` ranges by `key`, in the order of their ids.

@@ -4,7 +4,7 @@ use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 
 use super::cluster::{Cluster, Event};
-use super::state::{Range, Table};
+use super::state::{Activity, Range, Table};
 use super::types::{SqlRefusal, TableSpec};
 
 /// Zone name for the ranges of the database `system` that belong to no named table.
@@ -261,6 +261,7 @@ impl Cluster {
             learners: Vec::new(),
             leaseholder: None,
             lease_lapsed: false,
+            activity: Activity::Busy,
             bytes,
             change: None,
             policy: 0,

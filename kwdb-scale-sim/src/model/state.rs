@@ -183,6 +183,17 @@ pub(crate) struct Change {
     pub(crate) arrives: Nanos,
 }
 
+/// The state of a range's Raft group. See `idle`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Activity {
+    /// Clients use the range, so it replaces a dead leader at once.
+    Busy,
+    Idle,
+    /// Its leader died while it was idle.
+    Asleep,
+    Electing,
+}
+
 /// One range.
 #[derive(Clone, Debug)]
 pub(crate) struct Range {
@@ -199,6 +210,7 @@ pub(crate) struct Range {
     pub(crate) leaseholder: Option<StoreId>,
     /// True if the leaseholder has restarted. The first replica that needs the lease then takes it.
     pub(crate) lease_lapsed: bool,
+    pub(crate) activity: Activity,
     pub(crate) bytes: u64,
     pub(crate) change: Option<Change>,
     /// Index of the policy in force, see `zones`.
@@ -208,6 +220,10 @@ pub(crate) struct Range {
 }
 
 impl Range {
+    pub(crate) fn is_leaderless(&self) -> bool {
+        matches!(self.activity, Activity::Asleep | Activity::Electing)
+    }
+
     /// Returns `true` if the lease queries list this range as a candidate for the replicate queue.
     pub(crate) fn may_be_queued(&self) -> bool {
         self.learners.is_empty() && self.kind != RangeKind::TimeSeries

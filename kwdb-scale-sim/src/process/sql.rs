@@ -1,6 +1,7 @@
 //! Answers statements from the model.
 
 use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::topology::RangeId;
 use kwdb_scale_core::{start_command, statement};
 use tokio::sync::watch;
 
@@ -61,12 +62,20 @@ impl From<SqlRefusal> for SqlError {
 
 impl Front {
     fn rows(&self, query: &Query) -> Result<kwdb_scale_core::rows::Answer, QueryError> {
-        self.hub().cluster().rows(self.sql_address(), query)
+        let mut cluster = self.hub().cluster();
+        cluster.touch_for(query);
+        cluster.rows(self.sql_address(), query)
     }
 
     fn answer(&self, user: &str, sql: &str) -> Answered {
         if let Some(query) = statement::query_of(sql) {
             return self.closed_set(user, &query);
+        }
+        if let Some(query) = statement::touch::query_of(sql) {
+            return Answered::Now(Ok(self.start_keys(&query)));
+        }
+        if let Some(key) = statement::touch::key_of(sql) {
+            return Answered::Now(self.lease_holder(key));
         }
         if sql == start_command::SQL {
             return match self.rows(&Query::Cluster) {
@@ -127,6 +136,27 @@ impl Front {
             }
         }
         Answered::Now(Ok(Reply::Rows { columns: columns.iter().map(|c| (*c).to_owned()).collect(), rows }))
+    }
+
+    /// Lists the ranges of a touch. A range's id stands for its key.
+    fn start_keys(&self, query: &Query) -> Reply {
+        let cluster = self.hub().cluster();
+        let ids = cluster.contacted_ranges(query).into_iter().map(|range| Some(range.id.to_string()));
+        let rows = ids.map(|id| vec![id.clone(), id]).collect();
+        Reply::Rows { columns: vec!["range_id".to_owned(), "start_key".to_owned()], rows }
+    }
+
+    /// Touches one range, as if under a short statement timeout.
+    fn lease_holder(&self, key: &str) -> Result<Reply, SqlError> {
+        let range = RangeId(key.parse().map_err(|_| SqlError::new("22023", "no range has this key"))?);
+        let query = Query::Touch { stores: Vec::new(), ranges: vec![range], limit: u32::MAX };
+
+        if let Rows::Leases(rows) = self.rows(&query).map_err(refused)?.rows
+            && let Some(store) = rows.iter().find(|row| row.range_id == range).and_then(|row| row.lease_store)
+        {
+            return Ok(Reply::value("lease_holder", store.0.to_string()));
+        }
+        Err(SqlError::new("57014", "query execution canceled due to statement timeout"))
     }
 
     fn start_commands(&self, user: &str) -> Result<Reply, SqlError> {

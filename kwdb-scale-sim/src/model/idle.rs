@@ -1,0 +1,69 @@
+//! Idle ranges, whose replicas exchange no heartbeats and so do not notice that their leader has died.
+//!
+//! Such a range sleeps until a request or a scanner touches it. Only then does its election timeout begin
+//! (`kv/kvserver/replica_raft.go` of V3.2.1).
+
+use std::time::Duration;
+
+use kwdb_scale_core::rows::Query;
+use kwdb_scale_core::topology::StoreId;
+
+use super::cluster::{Cluster, Event};
+use super::state::Activity;
+
+/// The time from the first touch until a range has a leader.
+const ELECTION: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
+
+impl Cluster {
+    /// Ends all reads and writes of a table. If the leader of one of its ranges dies, that range then elects another
+    /// only after it is touched. Returns `false` if the table does not exist.
+    pub fn leave_idle(&mut self, database: &str, table: &str) -> bool {
+        let Some(table) = self.find_table(database, table) else { return false };
+        for range in self.ranges.iter_mut().filter(|range| range.table == Some(table)) {
+            range.activity = Activity::Idle;
+        }
+        true
+    }
+
+    /// Returns the number of ranges that have lost their leader, and have not been touched since.
+    pub fn sleeping_ranges(&self) -> usize {
+        self.ranges.iter().filter(|range| range.activity == Activity::Asleep).count()
+    }
+
+    /// Leaves the idle ranges that these stores have led without a leader.
+    pub(crate) fn orphan_idle_ranges(&mut self, stores: &[StoreId]) {
+        for range in self.ranges.iter_mut().filter(|range| range.activity == Activity::Idle) {
+            if range.leaseholder.is_some_and(|holder| stores.contains(&holder)) {
+                range.activity = Activity::Asleep;
+            }
+        }
+    }
+
+    /// Touches the ranges that a query contacts. A list of lease holders gets no further than the first range
+    /// without a leader.
+    pub(crate) fn touch_for(&mut self, query: &Query) {
+        let most = if matches!(query, Query::Touch { .. }) { usize::MAX } else { 1 };
+        let leaderless = self.contacted_ranges(query).into_iter().filter(|range| range.is_leaderless());
+        let ids: Vec<u64> = leaderless.take(most).map(|range| range.id).collect();
+
+        for id in ids {
+            self.touch(id as usize - 1);
+        }
+    }
+
+    pub(crate) fn touch(&mut self, range: usize) {
+        if let Some(touched) = self.ranges.get_mut(range)
+            && touched.activity == Activity::Asleep
+        {
+            touched.activity = Activity::Electing;
+            self.after(ELECTION, Event::Elected { range });
+        }
+    }
+
+    pub(crate) fn finish_election(&mut self, range: usize) {
+        if let Some(elected) = self.ranges.get_mut(range) {
+            elected.activity = Activity::Idle;
+        }
+        self.takeover(range, None);
+    }
+}
