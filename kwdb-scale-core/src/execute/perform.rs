@@ -75,6 +75,7 @@ async fn fetch(
     let timeout = match query {
         // A lease holder that hangs must not hold up the poll.
         _ if asks_leases(query) => QUICK_QUERY_TIMEOUT.saturating_add(longest_scan.saturating_mul(2)),
+        Query::Touch { .. } => QUICK_QUERY_TIMEOUT.saturating_add(longest_scan).saturating_mul(2),
         // The gateway waits for every node, and the answer only serves to show progress.
         Query::Blocks(_) => QUICK_QUERY_TIMEOUT,
         _ if is_quick(query) => QUICK_QUERY_TIMEOUT,

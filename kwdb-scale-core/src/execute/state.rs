@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::ending::Ending;
 use super::event::{Effect, WaitReason};
 use super::moves::requests::Requests;
+use super::moves::sleepers::Sleepers;
 use super::roster::Roster;
 use super::work::{Undoing, Work};
 use crate::assess::Assessment;
@@ -112,6 +113,7 @@ pub(super) struct Run {
     /// The longest time that the scans of one poll took.
     pub longest_scan: SignedDuration,
     pub requests: Requests,
+    pub sleepers: Sleepers,
     /// Nodes that were sent a stop command, or are down.
     pub down: BTreeMap<NodeId, Down>,
     /// Interrupted actions that are presumed finished, each with the error if that could not be checked.

@@ -8,6 +8,7 @@ use super::event::Look;
 use super::moves::copies::Copies;
 use super::moves::nudge::Nudges;
 use super::moves::sizes::SizeWatch;
+use super::moves::sleepers::Sleepers;
 use super::moves::urgent::Urgent;
 use super::moves::watch::{DrainWatch, Samples};
 use crate::assess::Factors;
@@ -196,18 +197,26 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// Adds a query for the lease holders of the ranges in `to_request`, and of those on `stores`, to a poll.
+    /// Adds a query for the lease holders of the ranges in `to_request`, and of those on `stores`, to a poll. Leaves
+    /// out the ranges that may have no leader, because the list would wait for them.
     pub(super) fn query_lease_holders(
         &self,
         at: Timestamp,
         gateways: &[&Gateway],
-        stores: Vec<StoreId>,
+        sleepers: &Sleepers,
+        mut stores: Vec<StoreId>,
         look: &mut Look,
     ) {
+        let awake =
+            Vec::from_iter(self.to_request.iter().copied().filter(|range| !sleepers.contains(*range)));
+        if !sleepers.is_empty() {
+            stores.clear();
+        }
+
         if let Some(via) = gateways.first()
-            && !self.to_request.is_empty()
+            && !awake.is_empty()
         {
-            self.nudges.add_list_queries(at, via, stores, &self.to_request, look);
+            self.nudges.add_list_queries(at, via, stores, &awake, look);
         }
     }
 }

@@ -7,7 +7,7 @@ use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, PortErrorKind, Ports
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{RangeId, StoreId};
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, TableSpec, Which, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, NodeId, async_trait};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, NodeId, Pace, async_trait};
 
 use crate::large::{PATIENCE, until};
 
@@ -120,4 +120,44 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
     let mut waiting = ranges_on_n3(&world);
     waiting.retain(|range| range.database.is_some() && range.learners.is_empty());
     assert_eq!(waiting, []);
+}
+
+/// Returns a cluster in which n3 has just died, and has left many ranges asleep.
+fn with_sleeping_ranges(members: u16) -> World {
+    let world = settled(members);
+    world.cluster().split("app", "rows", 300);
+    world.advance(Duration::from_secs(1800));
+    world.cluster().leave_idle("app", "rows");
+    world.kill("n3");
+    world.advance(Duration::from_secs(20));
+    world
+}
+
+#[tokio::test]
+async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
+    let world = with_sleeping_ranges(3);
+    let (cluster, requests) = Requests::watch(&world).await;
+    let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
+    assert!(world.cluster().sleeping_ranges() > 50);
+
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |snapshot| snapshot.step > 1).await;
+    assert_eq!(world.cluster().sleeping_ranges(), 0);
+
+    operation.wait().await.unwrap();
+    assert!(requests.so_far().len() > 300, "KWDB's scanner has done the work");
+}
+
+#[tokio::test]
+async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
+    let world = with_sleeping_ranges(4);
+    world.restart("n3");
+    let (cluster, requests) = Requests::watch(&world).await;
+    let plan = cluster.plan_within(Change::remove(["n4"]).pace(Pace::Full), PATIENCE).await.unwrap();
+    let replicas = world.cluster().replica_count(NodeId(4));
+    assert!(world.cluster().sleeping_ranges() > 30);
+
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |_| !requests.so_far().is_empty()).await;
+    assert!(world.cluster().replica_count(NodeId(4)) > replicas * 2 / 3, "KWDB's scanner has done the work");
 }

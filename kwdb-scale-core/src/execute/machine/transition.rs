@@ -148,13 +148,20 @@ impl Transition<'_> {
 
         let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
         state.run.requests.add_to(&mut look, self.at, via.as_ref());
+        if state.stage == Stage::Step
+            && let Some(via) = &via
+        {
+            state.run.sleepers.add_to(&mut look, self.at, via);
+        }
 
-        // A failed query skips the later queries to its gateway, so the optional ones come last.
-        look.asks.sort_by_key(|(_, query)| {
-            matches!(
-                query,
-                Query::Abandoned | Query::Moves { .. } | Query::StoredSettings(_) | Query::Blocks(_)
-            )
+        // A failed query skips the later queries to its gateway. So the optional ones come last, and a touch
+        // comes before the lists that it helps.
+        look.asks.sort_by_key(|(_, query)| match query {
+            Query::StoredSettings(_) => 1,
+            Query::Touch { .. } => 2,
+            Query::LeasesOf(_) => 3,
+            Query::Abandoned | Query::Moves { .. } | Query::Blocks(_) => 4,
+            _ => 0,
         });
         self.effects.push_back(Effect::Look(look));
     }
@@ -180,6 +187,8 @@ impl Transition<'_> {
         };
         self.state.roster.update(&self.state.ledger, &obs);
         self.state.run.requests.expire(self.at, &obs);
+        self.state.run.sleepers.record_answers(self.at, looked);
+        self.state.run.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
 
         let verdict = self.ask_step(looked, &obs, assessment);
         if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {

@@ -6,5 +6,6 @@ pub(super) mod permission;
 pub(super) mod receivers;
 pub(super) mod requests;
 pub(super) mod sizes;
+pub(super) mod sleepers;
 pub(super) mod urgent;
 pub(super) mod watch;

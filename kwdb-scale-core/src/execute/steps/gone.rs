@@ -231,7 +231,7 @@ pub(super) fn build_repair_poll(state: &State, work: &Removal, at: Timestamp, no
 
     let mut look = emptiness::build_poll(state, work, at, nodes, first);
     let stores = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
-    work.moves.query_lease_holders(at, &state.gateways(at), stores, &mut look);
+    work.moves.query_lease_holders(at, &state.gateways(at), &state.run.sleepers, stores, &mut look);
     look
 }
 

@@ -54,7 +54,7 @@ pub(super) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: 
     {
         look.add(&via.sql_address, Query::Settings(vec![TS_REBALANCE.to_owned()]));
     }
-    work.moves.query_lease_holders(at, &gateways, Vec::new(), look);
+    work.moves.query_lease_holders(at, &gateways, &state.run.sleepers, Vec::new(), look);
 }
 
 /// Processes the result of a poll, and sends the requests that are due.
