@@ -12,9 +12,9 @@ use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{Gateway, Means, PortError, PortErrorKind, Ports, RaftProgress};
-use kwdb_scale_core::rows::RangeRow;
+use kwdb_scale_core::rows::{Query, RangeRow};
 use kwdb_scale_core::safety::Answer;
-use kwdb_scale_core::topology::{NodeClass, NodeId, RangeId, StoreId};
+use kwdb_scale_core::topology::{Address, NodeClass, NodeId, RangeId, StoreId};
 
 use super::objection;
 use crate::access::no_journal;
@@ -25,6 +25,8 @@ use crate::error::Error;
 const RANGES_PER_BATCH: usize = 1000;
 /// The pauses in milliseconds before ranges are read again. Their sum is the time by which a follower may trail.
 const REREAD_PAUSES_MS: [u64; 4] = [20, 180, 800, 1000];
+/// The time within which a range that was woken elects a leader.
+const LONGEST_ELECTION: Duration = Duration::from_secs(10);
 /// The deadline of one call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -81,8 +83,16 @@ impl Cluster {
         };
 
         let mut survey = LagSurvey { ports, stores, has_source: false, lag: Lag::default() };
-        for batch in ranges.chunks(RANGES_PER_BATCH) {
-            survey.test_batch(batch).await?;
+        survey.test(ranges).await?;
+
+        let has_woken = survey.wake_leaderless(&observation.gateway).await;
+        if has_woken && survey.lag.by_node.is_empty() {
+            let clock = &survey.ports.clock;
+            clock.sleep_until(clock.now() + LONGEST_ELECTION).await;
+
+            let woken = std::mem::take(&mut survey.lag.leaderless);
+            let ranges = ranges.iter().copied().filter(|range| woken.contains(&range.range_id));
+            survey.test(&Vec::from_iter(ranges)).await?;
         }
         Ok(survey.lag)
     }
@@ -171,6 +181,30 @@ struct LagSurvey<'a> {
 }
 
 impl LagSurvey<'_> {
+    async fn test(&mut self, ranges: &[&RangeRow]) -> Result<(), ReadFailure> {
+        for batch in ranges.chunks(RANGES_PER_BATCH) {
+            self.test_batch(batch).await?;
+        }
+        Ok(())
+    }
+
+    /// Touches the ranges without a leader, because an idle one elects none by itself. Returns `false` if there are
+    /// none, or if that fails.
+    async fn wake_leaderless(&self, gateway: &Address) -> bool {
+        let leaderless = Vec::from_iter(self.lag.leaderless.iter().copied());
+        for batch in leaderless.chunks(RANGES_PER_BATCH) {
+            let touch = Query::Touch {
+                stores: Vec::new(),
+                ranges: batch.to_vec(),
+                limit: 2 * RANGES_PER_BATCH as u32,
+            };
+            if self.ports.facts.fetch(gateway, &touch).await.is_err() {
+                return false;
+            }
+        }
+        !leaderless.is_empty()
+    }
+
     /// Reads the ranges until each has a quorum that has caught up, or the pauses run out. Adds the rest to `lag`.
     async fn test_batch(&mut self, ranges: &[&RangeRow]) -> Result<(), ReadFailure> {
         let mut pending: Vec<PendingRange<'_>> =
@@ -252,18 +286,18 @@ impl LagSurvey<'_> {
 struct Lag {
     /// The number of them on which each node is catching up.
     by_node: BTreeMap<NodeId, usize>,
-    leaderless: usize,
+    leaderless: BTreeSet<RangeId>,
     moved: usize,
 }
 
 impl Lag {
     fn is_empty(&self) -> bool {
-        self.by_node.is_empty() && self.leaderless == 0 && self.moved == 0
+        self.by_node.is_empty() && self.leaderless.is_empty() && self.moved == 0
     }
 
     fn add(&mut self, range: PendingRange<'_>) {
         if range.target.is_none() {
-            self.leaderless += 1;
+            self.leaderless.insert(range.range.range_id);
         } else if range.behind.is_empty() {
             self.moved += 1;
         }
@@ -281,10 +315,10 @@ impl Lag {
             );
             objections.push(objection(message).cure("wait until it has caught up, and try again"));
         }
-        if self.leaderless > 0 {
+        if !self.leaderless.is_empty() {
             let message =
-                format!("no leader reports the replicas of {}", format_range_count(self.leaderless));
-            let cure = "try again: an idle range whose leader has stopped elects another within 10 minutes";
+                format!("no leader reports the replicas of {}", format_range_count(self.leaderless.len()));
+            let cure = "wait until they have elected one, and try again";
             objections.push(objection(message).cure(cure));
         }
         if self.moved > 0 {
@@ -318,6 +352,6 @@ mod tests {
 
         let mut lag = Lag::default();
         lag.add(pending);
-        assert_eq!((lag.moved, lag.leaderless, lag.by_node.len()), (1, 0, 0));
+        assert_eq!((lag.moved, lag.leaderless.len(), lag.by_node.len()), (1, 0, 0));
     }
 }

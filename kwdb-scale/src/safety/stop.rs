@@ -70,6 +70,7 @@ impl fmt::Debug for StopRequest<'_> {
 impl Cluster {
     /// Answers yes if every range can still commit writes when the nodes stop now, and no stream is enabled.
     /// Changes nothing and takes no lock, so act on a yes at once, and from one place only.
+    /// If idle ranges have lost their leader, this wakes them and waits 10 s for their elections.
     ///
     /// A replica counts towards a quorum only if its leader sees it caught up. That test needs the admin RPC. It is
     /// skipped with `control = "command-line"`, if the RPC denies the credentials, or if a port of your own lacks

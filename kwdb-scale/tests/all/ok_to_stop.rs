@@ -10,6 +10,7 @@ use kwdb_scale::{Answer, Cluster, ClusterBuilder, StopRequest};
 use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::{PATIENCE, world};
+use crate::repair::with_sleeping_ranges;
 
 /// Returns a cluster in which n3 is live again, but needs minutes for its snapshots.
 fn n3_lags(kind: RangeKind) -> World {
@@ -116,4 +117,15 @@ async fn wait_ends_at_once_if_time_cannot_help() {
     let cluster = Cluster::simulated(&World::started(3));
     let request = StopRequest::new(["9"]).patience(PATIENCE).on_wait(|objections| panic!("{objections:?}"));
     assert!(!cluster.ok_to_stop(request).await.unwrap().is_yes());
+}
+
+#[tokio::test]
+async fn idle_ranges_without_a_leader_are_woken() {
+    let world = with_sleeping_ranges(3);
+    world.restart("n3");
+    world.advance(Duration::from_secs(20));
+    assert!(world.cluster().sleeping_ranges() > 50);
+
+    let answer = Cluster::simulated(&world).ok_to_stop(["n2"]).await.unwrap();
+    assert!(answer.is_yes(), "{answer}");
 }

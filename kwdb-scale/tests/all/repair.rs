@@ -123,7 +123,7 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
 }
 
 /// Returns a cluster in which n3 has just died, and has left many ranges asleep.
-fn with_sleeping_ranges(members: u16) -> World {
+pub(crate) fn with_sleeping_ranges(members: u16) -> World {
     let world = settled(members);
     world.cluster().split("app", "rows", 300);
     world.advance(Duration::from_secs(1800));
