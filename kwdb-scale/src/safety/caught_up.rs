@@ -34,8 +34,12 @@ impl Cluster {
     /// Objects unless every range of the nodes in `answer` keeps a quorum of replicas that have caught up.
     pub(super) async fn prove_caught_up(&self, answer: &mut Answer, observation: &Observation) {
         let stores = LiveStores::new(observation, &answer.nodes);
+
+        // A node that has just restarted votes before its liveness is renewed, so one that seems down counts too.
+        let stopping: Vec<&Node> = answer.nodes.iter().filter_map(|id| observation.nodes.get(id)).collect();
         let all_ranges = observation.ranges.known().into_iter().flatten();
-        let ranges: Vec<&RangeRow> = all_ranges.filter(|range| stores.would_lose_replica(range)).collect();
+        let ranges: Vec<&RangeRow> =
+            all_ranges.filter(|range| stopping.iter().any(|node| has_voter_on(range, node))).collect();
         if ranges.is_empty() {
             return;
         }
@@ -106,6 +110,10 @@ enum ReadFailure {
     Failed(String),
 }
 
+fn has_voter_on(range: &RangeRow, node: &Node) -> bool {
+    range.replicas.iter().any(|store| node.stores.contains_key(store))
+}
+
 fn is_denial(error: &PortError) -> bool {
     matches!(error.kind(), PortErrorKind::Denied | PortErrorKind::Authentication)
 }
@@ -131,10 +139,6 @@ impl<'a> LiveStores<'a> {
 
     fn live_voters(&self, range: &RangeRow) -> impl Iterator<Item = (StoreId, &'a Node)> {
         range.replicas.iter().filter_map(|store| Some((*store, *self.nodes.get(store)?)))
-    }
-
-    fn would_lose_replica(&self, range: &RangeRow) -> bool {
-        self.live_voters(range).any(|(_, node)| self.stopping.contains(&node.id))
     }
 
     /// A draining node is about to stop too.

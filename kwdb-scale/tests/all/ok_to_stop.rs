@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::core::ports::{DecommissionControl, PortErrorKind, Ports};
-use kwdb_scale::core::rows::RangeKind;
+use kwdb_scale::core::rows::{RangeKind, Rows};
 use kwdb_scale::sim::{Call, Fault, Faulty, Which, World};
-use kwdb_scale::{Answer, Cluster, ClusterBuilder, StopRequest};
+use kwdb_scale::{Answer, Cluster, ClusterBuilder, NodeId, StopRequest};
 use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::{PATIENCE, world};
@@ -128,4 +128,26 @@ async fn idle_ranges_without_a_leader_are_woken() {
 
     let answer = Cluster::simulated(&world).ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes(), "{answer}");
+}
+
+#[tokio::test]
+async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
+    let world = n3_lags(RangeKind::Relational);
+    assert_eq!(world.cluster().unwritable_ranges(), 0);
+
+    let before_first_heartbeat = Fault::Falsify(Arc::new(|_, answer| {
+        let Rows::Liveness(rows) = &mut answer.rows else { return };
+        let n2 = rows.iter_mut().find(|row| row.node_id == NodeId(2)).unwrap();
+        n2.expiration = Some(answer.server_time - PATIENCE);
+    }));
+    let facts = Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(
+        Call::Fetch,
+        Which::All,
+        before_first_heartbeat,
+    ));
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+
+    let answer = builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap();
+    assert!(!answer.is_yes(), "{answer}");
 }
