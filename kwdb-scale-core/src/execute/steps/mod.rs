@@ -17,6 +17,7 @@ mod jobs;
 mod join;
 mod leave;
 pub(super) mod limits;
+mod mark_gone;
 pub(super) mod names;
 mod preflight;
 mod recheck;
@@ -69,7 +70,9 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::build_poll(state, work, at),
         (Some(Step::Mark { .. }), Work::Gated(gate)) => leave::build_mark_poll(state, gate, at),
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::build_poll(state, work, at, nodes),
-        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::build_mark_poll(state, gate, at, nodes),
+        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => {
+            mark_gone::build_mark_poll(state, gate, at, nodes)
+        }
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => {
             gone::build_repair_poll(state, work, at, nodes)
         }
@@ -114,7 +117,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::decide(ctx, work),
         (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::decide_mark(ctx, gate, nodes),
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::decide(ctx, work, nodes),
-        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::decide_mark(ctx, gate, nodes),
+        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => mark_gone::decide_mark(ctx, gate, nodes),
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::decide_repair(ctx, work, nodes),
         (Some(Step::Drain { node }), Work::Gated(gate)) => stop::decide_drain(ctx, gate, *node),
         (Some(Step::Stop { node }), Work::Gated(gate)) => stop::decide(ctx, gate, *node),

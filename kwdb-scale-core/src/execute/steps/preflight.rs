@@ -57,7 +57,7 @@ pub(super) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
     look.checks = Some(Box::new(checks));
 
     if plan.request.operation.is_gone() {
-        super::gone::ask_every_member(state, &mut look);
+        super::mark_gone::ask_every_member(state, &mut look);
     }
     if plan.request.concerns_authority() {
         look.authority = Some(plan.gateways.iter().filter_map(|g| g.host.clone()).take(2).collect());
