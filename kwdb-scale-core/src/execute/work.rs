@@ -194,6 +194,9 @@ pub(super) struct Moves {
     pub to_request: Vec<RangeId>,
     /// The ranges in `to_request` have too many replicas, not too few.
     pub only_drops: bool,
+    /// Ranges with a surplus voter and a dead one. A lease holder that is unaware of the dead store would drop a live
+    /// replica.
+    pub need_aware_holder: BTreeSet<RangeId>,
 }
 
 impl Moves {

@@ -20,9 +20,9 @@ use crate::execute::work::{Moves, Removal};
 use crate::fact::Fact;
 use crate::health::{needed, range_health};
 use crate::journal::StopReason;
-use crate::observation::Node;
 use crate::observation::gone::{dead_for_all, seen_alive, unaware};
 use crate::observation::zone::ZoneSet;
+use crate::observation::{Node, Observation};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::request::Pace;
 use crate::rows::{Query, RangeKind, RangeRow};
@@ -104,7 +104,7 @@ pub(super) fn decide_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[Node
     let counts = Counts::read(ctx, work, &stores);
     let hindered = report_hindrance(ctx, nodes, counts.was_asked);
     let ranges = if counts.was_asked { Ranges::read(ctx, &stores) } else { Ranges::default() };
-    request_repairs(ctx, &mut work.moves, &ranges, counts.left(), counts.was_asked, hindered.is_some());
+    request_repairs(ctx, &mut work.moves, nodes, &ranges, &counts, hindered.is_some());
 
     let server_time = match counts.record_progress(ctx, work, nodes) {
         Count::Skipped => {
@@ -147,6 +147,8 @@ struct Ranges {
     /// Ranges with more voters than they now need, on any nodes. While there are any, KWDB may remove a live
     /// replica.
     surplus: BTreeSet<RangeId>,
+    /// Those of `on_dead` that need a copy which no member can take.
+    without_receiver: BTreeSet<RangeId>,
 }
 
 impl Ranges {
@@ -158,24 +160,30 @@ impl Ranges {
 
         let mut ranges = Self::default();
         for range in rows {
-            if range.replicas.iter().chain(&range.learners).any(|store| stores.contains(store)) {
+            let is_on_dead = range.replicas.iter().chain(&range.learners).any(|store| stores.contains(store));
+            if is_on_dead {
                 ranges.on_dead.push(range.clone());
             }
+
             if has_surplus_voters(range, &zones, members) {
                 ranges.surplus.insert(range.range_id);
+            } else if is_on_dead && ctx.obs.of_class(NodeClass::Member).all(|node| node.holds(range)) {
+                ranges.without_receiver.insert(range.range_id);
             }
         }
         ranges
     }
 
     /// Returns the ranges to offer for requests, which are not being copied. Relational ranges with surplus voters
-    /// go before all others. Time-series ranges hold no other range up, because they may be left to KWDB.
-    fn to_send(&self, rows: &[RangeRow]) -> Vec<RangeId> {
+    /// go before all others, unless they may have to wait for a member. Time-series ranges hold no other range up,
+    /// because they may be left to KWDB.
+    fn to_send(&self, rows: &[RangeRow], are_all_aware: bool) -> Vec<RangeId> {
         let surplus = rows.iter().filter(|range| self.surplus.contains(&range.range_id));
         let mut ready: Vec<&RangeRow> = surplus.filter(|range| range.learners.is_empty()).collect();
 
-        if !ready.iter().any(|range| range.kind == RangeKind::Relational) {
+        if !are_all_aware || !ready.iter().any(|range| range.kind == RangeKind::Relational) {
             let others = self.on_dead.iter().filter(|range| !self.surplus.contains(&range.range_id));
+            let others = others.filter(|range| !self.without_receiver.contains(&range.range_id));
             ready.extend(others.filter(|range| range.learners.is_empty()));
         }
         ready.sort_by_key(|range| (range.kind != RangeKind::Relational, range.is_dropped_series()));
@@ -192,17 +200,20 @@ fn has_surplus_voters(range: &RangeRow, zones: &ZoneSet, members: usize) -> bool
 fn request_repairs(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
+    nodes: &[NodeId],
     ranges: &Ranges,
-    left: Option<u64>,
-    asked: bool,
+    counts: &Counts,
     hindered: bool,
 ) {
     let rows = ctx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
+    let unaware_stores = stores_of_unaware_members(ctx.obs, nodes);
     if hindered {
         moves.to_request.clear();
-    } else if asked {
-        moves.to_request = ranges.to_send(rows);
-        moves.only_drops = moves.to_request.first().is_some_and(|range| ranges.surplus.contains(range));
+    } else if counts.was_asked {
+        moves.to_request = ranges.to_send(rows, unaware_stores.is_empty());
+        moves.only_drops = moves.to_request.iter().all(|range| ranges.surplus.contains(range));
+        let on_dead = ranges.on_dead.iter().map(|range| range.range_id);
+        moves.need_aware_holder = on_dead.filter(|range| ranges.surplus.contains(range)).collect();
     }
 
     // These ranges have permanently lost a replica, so use the full pace unless the caller chose the
@@ -214,14 +225,23 @@ fn request_repairs(
     };
     let moving = Moving {
         pace,
-        left: left.unwrap_or(moves.watch.left()),
+        left: counts.left().unwrap_or(moves.watch.left()),
         watch: &moves.watch,
         leaving: &[],
         filling: &[],
         only_drops: moves.only_drops,
-        wanted: &|row| moves.to_request.contains(&row.range.range_id),
+        wanted: &|row| {
+            let is_holder_aware = row.lease_store.is_some_and(|store| !unaware_stores.contains(&store));
+            let range = &row.range.range_id;
+            moves.to_request.contains(range) && (is_holder_aware || !moves.need_aware_holder.contains(range))
+        },
     };
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
+}
+
+fn stores_of_unaware_members(obs: &Observation, gone: &[NodeId]) -> BTreeSet<StoreId> {
+    let members = unaware(obs, gone).into_iter().filter_map(|(id, _)| obs.nodes.get(&id));
+    members.flat_map(|member| member.stores.keys().copied()).collect()
 }
 
 /// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
