@@ -7,6 +7,9 @@ use crate::topology::NodeClass;
 /// The setting without which time-series replicas stay on dead stores.
 pub(super) const REPAIR: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 
+/// The setting after which a member counts a store as dead that it has never heard of.
+pub(super) const DEAD_AFTER: &str = "server.time_until_store_dead";
+
 /// Cited by rules that keep a dead node from being drained, stopped or treated as live.
 const DEAD: &str = "KWDB V3.2.1: a dead node can be marked, and its replicas are replaced from the others";
 /// Cited by the rule on the setting [`REPAIR`].
@@ -27,6 +30,13 @@ pub(super) const RULES: &[Rule] = &[
         check_gone_time_series,
         "the repair of time-series ranges is switched on before dead nodes are marked, and put back \
          after they are emptied",
+    ),
+    rule(
+        "gone-dead-after",
+        "KWDB V3.2.1, store_pool.go, getStoreDetailLocked: an unknown store counts from the member's start",
+        check_dead_after,
+        "if the time until a store is dead is lowered, then to two minutes, from just before the mark until the \
+         dead nodes are emptied",
     ),
 ];
 
@@ -100,5 +110,41 @@ fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
     let value = case.fingerprint().settings.get(REPAIR).and_then(|v| v.known());
     if set == 0 && value.is_some_and(|v| v.eq_ignore_ascii_case("false")) {
         report.in_plan(format!("{REPAIR} is false: time-series replicas would stay on the dead nodes"));
+    }
+}
+
+/// Allows the steps for [`DEAD_AFTER`] but never requires them, because older plans lack them.
+fn check_dead_after(case: &Case<'_>, report: &mut Report) {
+    if !case.is_gone() {
+        return;
+    }
+    let mark = case.marks().map(|(index, _)| index).min();
+    let repaired = case.empty_waits().map(|(index, _)| index).max();
+
+    let mut set = 0_usize;
+    let mut restored = 0_usize;
+    for (index, step) in case.steps() {
+        match step {
+            Step::SetSetting { name, value } if name == DEAD_AFTER => {
+                set += 1;
+                if value != "2m0s" || mark != Some(index + 1) {
+                    report.in_step(index, format!("{name} is set to '{value}', or not just before the mark"));
+                }
+            }
+            Step::RestoreSetting { name } if name == DEAD_AFTER => {
+                restored += 1;
+                if repaired.is_none_or(|repaired| index != repaired + 1) {
+                    report.in_step(
+                        index,
+                        format!("{name} is not restored just when the dead nodes are emptied"),
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+
+    if set != restored {
+        report.in_plan(format!("{DEAD_AFTER} is set {set} times and restored {restored} times"));
     }
 }

@@ -580,7 +580,8 @@ fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
 }
 
 fn has_own_rule(case: &Case<'_>, setting: &str) -> bool {
-    (case.is_gone() && setting == super::gone::REPAIR) || RATE_SETTINGS.contains(&setting)
+    (case.is_gone() && [super::gone::REPAIR, super::gone::DEAD_AFTER].contains(&setting))
+        || RATE_SETTINGS.contains(&setting)
 }
 
 /// Returns `true` for every step except those that change settings, and the verification.

@@ -347,6 +347,10 @@ const GONE: &[Break] = &[
     breaks("a dead node stays", scale_in_gone, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap().class = NodeClass::Dead, &["all-alive", "verify-complete"]),
     breaks("dead nodes one after the other", scale_in_gone, |w| { mark_mut(w, 1).pop(); w.plan.steps.insert(2, Step::MarkGone { nodes: nodes(&[6]) }); }, &["mark-once", "mark-after-empty"]),
     breaks("time-series replicas stay", scale_in_gone, |w| { w.plan.steps.remove(3); w.plan.steps.remove(0); }, &["gone-time-series"]),
+    breaks("stores count as dead too early", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "2m0s", 0, Some(4)), &["gone-dead-after"]),
+    breaks("stores count as dead too fast", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "1m15s", 1, Some(4)), &["gone-dead-after"]),
+    breaks("a member is unaware again", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "2m0s", 1, Some(3)), &["gone-dead-after"]),
+    breaks("the dead time stays low", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "2m0s", 1, None), &["gone-dead-after"]),
     breaks("the setting stays", scale_in_gone, |w| { w.plan.steps.remove(3); }, &["gone-time-series"]),
     breaks("the setting is restored too soon", scale_in_gone, |w| w.plan.steps.swap(2, 3), &["gone-time-series"]),
     breaks("one that lives is observed", scale_in_gone, |w| node(w, 5).expiration = Fact::Known(jiff::Timestamp::MAX), &["observed-leaving"]),
@@ -482,5 +486,13 @@ fn checker_accepts_equivalent_spellings_of_an_address() {
         }
         world.seal();
         assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
+    }
+}
+
+fn lower_dead_time(steps: &mut Vec<Step>, value: &str, set_at: usize, restore_at: Option<usize>) {
+    let name = "server.time_until_store_dead".to_owned();
+    steps.insert(set_at, Step::SetSetting { name: name.clone(), value: value.to_owned() });
+    if let Some(index) = restore_at {
+        steps.insert(index, Step::RestoreSetting { name });
     }
 }
