@@ -18,6 +18,10 @@ pub const TS_REBALANCE: &str = "kv.allocator.ts_consider_rebalance.enabled";
 pub const TS_DEAD_REBALANCE: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 /// Name of the setting for the time after which an unresponsive node is considered dead.
 pub const TIME_UNTIL_DEAD: &str = "server.time_until_store_dead";
+/// The value to which a repair lowers [`TIME_UNTIL_DEAD`]. A live store may gossip only once a minute.
+pub(crate) const LOW_TIME_UNTIL_DEAD: SignedDuration = SignedDuration::from_mins(2);
+/// [`LOW_TIME_UNTIL_DEAD`] as KWDB prints it.
+pub(crate) const LOW_TIME_UNTIL_DEAD_TEXT: &str = "2m0s";
 /// Name of the setting for the period after which time-series rows reach the disks of the other replicas (since V3.0.0).
 pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
 /// The setting that decides what happens to time-series rows of one device with the same timestamp.

@@ -16,6 +16,7 @@ mod resolve;
 mod rounds;
 pub mod safety;
 mod streams;
+mod unaware;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,6 +39,7 @@ pub(crate) use layout::{Factors, Layout, Member};
 pub use remedy::Remedy;
 pub use resolve::{for_observation, resolve};
 pub(crate) use rounds::{Round, leaving_first, rounds};
+pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};
 
 use crate::details::Details;
 use crate::observation::Observation;

@@ -38,6 +38,8 @@ pub(super) enum Work {
     /// A mark, a drain or a stop, which needs a healthy cluster.
     Gated(Gate),
     Empty(Box<Emptying>),
+    /// The mark of dead nodes, or the setting that precedes it.
+    MarkGone(Marking),
     Repair(Removal),
     Verify(Verifying),
     Undo(Undoing),
@@ -54,10 +56,10 @@ impl Work {
             Some(Step::Certify { .. }) => Self::Certify(Certifying::default()),
             Some(Step::Join { .. }) => Self::Join(Joining::default()),
             Some(Step::AwaitBalance) => Self::Balance(Box::default()),
-            Some(Step::Mark { .. } | Step::MarkGone { .. } | Step::Drain { .. } | Step::Stop { .. }) => {
-                Self::Gated(Gate::default())
-            }
+            Some(Step::Mark { .. } | Step::Drain { .. } | Step::Stop { .. }) => Self::Gated(Gate::default()),
             Some(Step::AwaitEmpty { .. }) => Self::Empty(Box::default()),
+            Some(Step::MarkGone { .. }) => Self::MarkGone(Marking::default()),
+            Some(step) if step.lowers_dead_time() => Self::MarkGone(Marking::default()),
             Some(Step::AwaitRepair { .. }) => Self::Repair(Removal::default()),
             Some(Step::Verify { .. }) => Self::Verify(Verifying::default()),
             _ => Self::Stateless,
@@ -156,6 +158,19 @@ pub(super) struct Emptying {
     pub lists_ranges: bool,
     /// A remaining member was down at the last poll.
     pub is_hindered: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Marking {
+    pub gate: Gate,
+    /// The copies that are made before the mark.
+    pub removal: Removal,
+    /// The zones were last seen to need as many replicas after the mark as before.
+    pub keeps_need: bool,
+    /// This step has tried to lower `server.time_until_store_dead`, and does not try again.
+    pub has_tried_lowering: bool,
+    /// The signs of life of the dead nodes. They stop the operation once the setting is restored.
+    pub signs_of_life: Vec<String>,
 }
 
 /// The progress of the proof that nodes are empty.

@@ -30,13 +30,13 @@ use jiff::SignedDuration;
 use super::bytes::Amount;
 use super::data::{Move, Moves};
 use super::measured::{Measured, drops_replicas, sampling_time};
-use crate::assess::balances_series;
+use crate::assess::{balances_series, may_wait_for_new_node};
 use crate::fact::Fact;
-use crate::observation::gone::all_aware_from;
+use crate::observation::gone::{all_aware_from, time_until_dead};
 use crate::observation::volume::mixed_speed;
 use crate::observation::{Means, Node, Observation};
 use crate::plan::{Plan, Step};
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
+use crate::policy::{LOW_TIME_UNTIL_DEAD, REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
 use crate::topology::NodeClass;
 use crate::version::Capabilities;
@@ -202,7 +202,7 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
     let release = Capabilities::of(obs.version().known().copied());
     let expiry = f64::from(release.liveness_expiry_secs);
 
-    let mut server_seconds = *until_repair;
+    let mut server_seconds = 0.0;
     let mut caller_seconds = COMMAND_SECONDS;
     let mut emptied = moves.emptied.iter();
     let mut grown = moves.grown.iter();
@@ -215,7 +215,8 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
             }
             Step::AwaitEmpty { .. } | Step::AwaitRepair { .. } => {
                 let copying = emptied.next().map_or(0.0, |step| removal_factor * speed.seconds(step));
-                server_seconds += sampling + copying;
+                // A repair copies ranges while it waits for the last member.
+                server_seconds += sampling + copying.max(*until_repair);
             }
             Step::AwaitBalance => {
                 let copying = seconds_to_balance(balance_speed, moves, balances_series(obs, &plan.request));
@@ -251,10 +252,21 @@ fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f6
 
 /// Returns the seconds until every remaining member starts to replace the replicas of the dead nodes.
 fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
+    if plan.gone().is_empty() {
+        return Fact::Known(0.0);
+    }
+
+    let current = time_until_dead(obs).known().copied().unwrap_or(LOW_TIME_UNTIL_DEAD);
+    let planned = if plan.lowers_dead_time() { current.min(LOW_TIME_UNTIL_DEAD) } else { current };
+    if may_wait_for_new_node(obs, &plan.change) {
+        return time_until_dead(obs).map(|_| planned.as_secs_f64());
+    }
+
     match (all_aware_from(obs, &plan.gone()), &obs.server_time) {
         (Fact::Known(None), _) => Fact::Known(0.0),
         (Fact::Known(Some(known)), Fact::Known(now)) => {
-            Fact::Known(known.duration_since(*now).as_secs_f64().max(0.0))
+            let wait = known.duration_since(*now) - (current - planned);
+            Fact::Known(wait.as_secs_f64().max(0.0))
         }
         (Fact::Unknown(why), _) => Fact::Unknown(why),
         (_, Fact::Unknown(why)) => Fact::Unknown(why.clone()),

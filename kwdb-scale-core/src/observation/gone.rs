@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::fact::Fact;
 use crate::observation::{Node, Observation, View};
-use crate::policy::TIME_UNTIL_DEAD;
+use crate::policy::{LOW_TIME_UNTIL_DEAD, TIME_UNTIL_DEAD};
 use crate::topology::{NodeClass, NodeId};
 use crate::util::time::later;
 
@@ -64,6 +64,18 @@ pub(crate) fn time_until_dead(obs: &Observation) -> Fact<SignedDuration> {
         Fact::Known(None) => Fact::unknown(format!("the server does not know the setting {TIME_UNTIL_DEAD}")),
         Fact::Unknown(why) => Fact::Unknown(why),
     }
+}
+
+/// Returns `true` if `server.time_until_store_dead` is known to be above the value that a repair sets.
+pub(crate) fn is_dead_time_high(obs: &Observation) -> bool {
+    time_until_dead(obs).known().is_some_and(|time| *time > LOW_TIME_UNTIL_DEAD)
+}
+
+/// Returns `true` if the members that have heard of the nodes' stores replace their replicas without a mark.
+pub(crate) fn count_as_dead(obs: &Observation, gone: &[NodeId]) -> bool {
+    let Fact::Known(time) = time_until_dead(obs) else { return false };
+    let Fact::Known(now) = obs.server_time else { return false };
+    gone.iter().any(|id| liveness_expiration(obs, *id).is_some_and(|end| later(end, time) < now))
 }
 
 /// Returns the start time of a node's process, from gossip or else from the node's last status row.

@@ -1,7 +1,15 @@
 //! Plans that remove dead nodes whose machines will not come back.
 
 use super::{Leaving, Plan, Step};
+use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::{Address, NodeId, format_node_ids};
+
+impl Step {
+    /// Returns `true` for the step that lowers `server.time_until_store_dead`.
+    pub(crate) fn lowers_dead_time(&self) -> bool {
+        matches!(self, Self::SetSetting { name, .. } if name == TIME_UNTIL_DEAD)
+    }
+}
 
 impl Plan {
     /// Returns the dead nodes that this plan removes because their machines will not come back. Empty for every other plan.
@@ -11,6 +19,10 @@ impl Plan {
             _ => None,
         });
         nodes.flatten().copied().collect()
+    }
+
+    pub(crate) fn lowers_dead_time(&self) -> bool {
+        self.steps.iter().any(Step::lowers_dead_time)
     }
 
     /// Returns the manual tasks that remain after this plan, one a line: preventing [`gone`](Self::gone)

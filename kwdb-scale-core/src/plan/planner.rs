@@ -6,8 +6,8 @@ use std::fmt;
 
 use crate::assess::{
     Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, When, assess_with,
-    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, rounds, run_checks,
-    switches_rebalance_off, switches_repair_on,
+    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time, rounds,
+    run_checks, switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
@@ -16,7 +16,9 @@ use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
 use crate::observation::gone::started_at;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step};
-use crate::policy::{Policy, RATE_SETTINGS, TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::policy::{
+    LOW_TIME_UNTIL_DEAD_TEXT, Policy, RATE_SETTINGS, TIME_UNTIL_DEAD, TS_DEAD_REBALANCE, TS_REBALANCE,
+};
 use crate::request::{Finish, NodeRef, OldData, Redistribution, Request};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
@@ -349,10 +351,18 @@ fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
 }
 
 /// Returns the steps that remove dead nodes, with their hooks.
-fn repair_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
+fn repair_steps(nodes: &[NodeId], request: &Request, lowers_dead_time: bool) -> Vec<Step> {
     let mut steps = vec![Step::MarkGone { nodes: nodes.to_vec() }];
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
     steps.push(Step::AwaitRepair { nodes: nodes.to_vec() });
+
+    // If it were lowered before the joins, the data would go to the survivors.
+    if lowers_dead_time {
+        let name = TIME_UNTIL_DEAD.to_owned();
+        steps.insert(0, Step::SetSetting { name: name.clone(), value: LOW_TIME_UNTIL_DEAD_TEXT.to_owned() });
+        steps.push(Step::RestoreSetting { name });
+    }
+
     steps.extend(hook_steps(request, Hook::Removed, nodes));
     steps
 }
@@ -477,7 +487,7 @@ fn membership_steps(
             continue;
         }
         if is_repair {
-            steps.extend(repair_steps(&leave, request));
+            steps.extend(repair_steps(&leave, request, lowers_dead_time(observation, change)));
             steps.extend(hook_steps(request, Hook::Joined, &successors));
         } else {
             steps.extend(leave_steps(&leave, request));

@@ -170,6 +170,7 @@ impl Cluster {
     fn remove_or_hand_over(&mut self, range: usize, store: StoreId, old: StoreId) {
         if old != store {
             self.remove_voter(range, old);
+            self.note_if_weakened(range, old);
             self.enqueue(range, store, 1);
         } else if let Some(to) = self.lease_target(range, store) {
             self.set_lease(range, Some(to));

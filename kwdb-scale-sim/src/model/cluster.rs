@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::rows::{JobRow, StoreRow, StreamRow};
 use kwdb_scale_core::start_command::SharedFlags;
-use kwdb_scale_core::topology::{Address, ClusterId, NodeId, StartMode, StoreId};
+use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, StoreId};
 
 use super::config::Config;
 use super::settings::ReadSettings;
@@ -89,6 +89,8 @@ pub struct Cluster {
     pub(crate) counted_nodes: usize,
     pub(crate) replicas_added: u64,
     pub(crate) bytes_abandoned: u64,
+    /// See [`take_weakened_ranges`](Self::take_weakened_ranges).
+    pub(crate) weakened: BTreeMap<RangeId, Vec<NodeId>>,
     /// When a queue last removed a learner of each range, by range id.
     pub(crate) abandoned: std::collections::BTreeMap<u64, Nanos>,
 }
@@ -126,6 +128,7 @@ impl Cluster {
             counted_nodes: 0,
             replicas_added: 0,
             bytes_abandoned: 0,
+            weakened: BTreeMap::new(),
             abandoned: Default::default(),
             config,
         };

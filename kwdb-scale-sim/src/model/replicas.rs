@@ -1,5 +1,6 @@
 //! Moves replicas and leases, and keeps the gauges up to date.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -38,6 +39,24 @@ impl Cluster {
     /// Returns the ranges that have no quorum at this moment. Unlike a query, this needs no working gateway.
     pub fn ranges_without_quorum(&self) -> Vec<RangeId> {
         self.ranges.iter().filter(|range| !self.has_quorum(range)).map(|range| RangeId(range.id)).collect()
+    }
+
+    /// Returns the ranges that have dropped a live replica which they needed, since the last call. Each comes with
+    /// the nodes that were down and kept theirs.
+    #[doc(hidden)]
+    pub fn take_weakened_ranges(&mut self) -> BTreeMap<RangeId, Vec<NodeId>> {
+        std::mem::take(&mut self.weakened)
+    }
+
+    pub(crate) fn note_if_weakened(&mut self, index: usize, dropped: StoreId) {
+        let Some(range) = self.ranges.get(index) else { return };
+        let (live, down): (Vec<StoreId>, Vec<StoreId>) =
+            range.voters.iter().partition(|store| self.store_up(**store));
+
+        if self.store_up(dropped) && live.len() < self.need(index) as usize {
+            let kept = down.into_iter().filter_map(|store| self.node_of(store)).collect();
+            self.weakened.insert(RangeId(range.id), kept);
+        }
     }
 
     /// Returns the number of replicas on a node according to the range descriptors, including learners.

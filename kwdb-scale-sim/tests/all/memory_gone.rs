@@ -14,7 +14,7 @@ use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
-use kwdb_scale_sim::model::{Cluster, Config, Security, TableSpec, ZoneTarget};
+use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Security, TableSpec, ZoneTarget};
 
 use crate::planning::plan;
 
@@ -327,8 +327,8 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     let records = journal.records().await.unwrap();
     let mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
     let marked = records.iter().find(mark).unwrap().at.duration_since(started);
-    assert!(marked >= SignedDuration::from_mins(30), "marked {marked:#} after the start");
-    assert!(marked <= SignedDuration::from_mins(31), "marked {marked:#} after the start");
+    assert!(marked >= SignedDuration::from_mins(2), "marked {marked:#} after the start");
+    assert!(marked <= SignedDuration::from_mins(3), "marked {marked:#} after the start");
 }
 
 fn start_again(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
@@ -343,8 +343,11 @@ fn start_again(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
 async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
     let world = with_dead(4, 1);
     let goal = replace(&world, 4, 5);
-    let half = world.cluster().replica_count(NodeId(4)) / 2;
-    world.when(move |c| c.replica_count(NodeId(4)) < half, start_again(4));
+    let is_marked = |c: &Cluster| {
+        use MembershipStatus::{Decommissioned, Decommissioning};
+        matches!(c.membership_status(NodeId(4)), Some(Decommissioning | Decommissioned))
+    };
+    world.when(is_marked, start_again(4));
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
     let stop = stopped(run(&world, ports, goal).await);

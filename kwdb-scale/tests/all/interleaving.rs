@@ -153,6 +153,7 @@ async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
 #[tokio::test]
 async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     let world = World::started(5);
+    world.advance(PATIENCE);
     assert!(world.kill("n5"));
     world.advance(Duration::from_secs(30));
     let past = interrupted(&world, Change::remove(["n5"]).gone(), 2).await;

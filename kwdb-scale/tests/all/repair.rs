@@ -1,13 +1,17 @@
 //! Removals of dead nodes: their waits, the setting that shortens those, and ranges that are hard to copy.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kwdb_scale::core::execute::{Act, Progress};
+use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, PortErrorKind, Ports, ReplicateQueue};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{RangeId, StoreId};
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, TableSpec, Which, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, NodeId, Pace, async_trait};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, Event, NodeId, Operation, Pace, async_trait};
 
 use crate::large::{PATIENCE, until};
 
@@ -152,12 +156,129 @@ async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
 async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     let world = with_sleeping_ranges(4);
     world.restart("n3");
-    let (cluster, requests) = Requests::watch(&world).await;
+
+    let most_woken = Arc::new(AtomicUsize::new(0));
+    let counter = most_woken.clone();
+    let count_woken = Fault::Falsify(Arc::new(move |query, answer| {
+        if let (Query::Touch { .. }, Rows::Leases(rows)) = (query, &answer.rows) {
+            counter.fetch_max(rows.iter().filter(|row| row.lease_store.is_none()).count(), Ordering::Relaxed);
+        }
+    }));
+    let facts =
+        Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, count_woken));
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    let cluster = builder.build().await.unwrap();
+
     let plan = cluster.plan_within(Change::remove(["n4"]).pace(Pace::Full), PATIENCE).await.unwrap();
-    let replicas = world.cluster().replica_count(NodeId(4));
-    assert!(world.cluster().sleeping_ranges() > 30);
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |_| most_woken.load(Ordering::Relaxed) > 20).await;
+}
+
+fn dead_time(world: &World) -> String {
+    world.cluster().setting(TIME_UNTIL_DEAD).unwrap().to_owned()
+}
+
+async fn start(cluster: &Cluster, change: Change) -> Operation {
+    cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
+}
+
+/// Starts the replacement of n3 among four members, and returns when only system ranges wait for the mark.
+async fn waiting_for_mark(world: &World, cluster: &Cluster) -> Operation {
+    let operation = start(cluster, replace_n3()).await;
+    until(&operation, |_| ranges_on_n3(world).iter().all(|range| range.database.as_deref() != Some("app")))
+        .await;
+
+    assert!(operation.ledger().marked.is_empty());
+    assert_eq!(dead_time(world), "2m0s");
+    operation
+}
+
+#[tokio::test]
+async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
+    let remove_n3 = || Change::remove(["n3"]).gone();
+    for (members, change, value, lowers) in [
+        (3, replace_n3(), "30m", false),
+        (4, replace_n3(), "30m", true),
+        (5, replace_n3(), "30m", true),
+        (4, replace_n3(), "90s", false),
+        (5, remove_n3(), "30m", false),
+    ] {
+        let world = lose_n3(settled(members));
+        world.cluster().set_setting(TIME_UNTIL_DEAD, value).unwrap();
+
+        let plan = Cluster::simulated(&world).plan(change).await.unwrap();
+        let restore = Step::RestoreSetting { name: TIME_UNTIL_DEAD.to_owned() };
+        assert_eq!(plan.steps.contains(&restore), lowers, "{plan}");
+        assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-known"), lowers, "{plan}");
+    }
+}
+
+#[tokio::test]
+async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
+    let world = lose_n3(settled(4));
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(replace_n3()).await.unwrap();
+    world.cluster().set_setting(TIME_UNTIL_DEAD, "90s").unwrap();
 
     let operation = cluster.start(plan).await.unwrap();
-    until(&operation, |_| !requests.so_far().is_empty()).await;
-    assert!(world.cluster().replica_count(NodeId(4)) > replicas * 2 / 3, "KWDB's scanner has done the work");
+    operation.wait().await.unwrap();
+    assert!(operation.ledger().saved.is_empty());
+}
+
+#[tokio::test]
+async fn tables_are_repaired_while_the_mark_waits() {
+    let world = settled(4);
+    let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 200) };
+    world.cluster().create_table(series).unwrap();
+    world.advance(Duration::from_secs(1800));
+    world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
+    let world = lose_n3(world);
+
+    waiting_for_mark(&world, &Cluster::simulated(&world)).await.wait().await.unwrap();
+    assert_eq!(world.cluster().take_weakened_ranges(), [].into());
+    assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
+}
+
+#[tokio::test]
+async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_again() {
+    let world = lose_n3(settled(4));
+    let cluster = Cluster::simulated(&world);
+    let operation = waiting_for_mark(&world, &cluster).await;
+
+    world.restart("n3");
+    let evidence = operation.wait().await.unwrap_err().evidence().join("\n");
+    assert!(evidence.contains("replicas of n3 (node 3) were rebuilt elsewhere"), "{evidence}");
+    assert_eq!(dead_time(&world), "30m0s");
+
+    world.kill("n3");
+    world.advance(Duration::from_secs(20));
+    let resumed = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
+    until(&resumed, |_| dead_time(&world) == "2m0s").await;
+    resumed.wait().await.unwrap();
+    assert_eq!(dead_time(&world), "30m0s");
+}
+
+#[tokio::test]
+async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
+    let world = lose_n3(settled(4));
+    let denial = Fault::Fail(PortErrorKind::Denied);
+    let settings =
+        Arc::new(Faulty::new(&world, world.ports().settings).with(Call::SetSetting, Which::All, denial));
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { settings: settings.clone(), ..ports });
+    let operation = start(&builder.build().await.unwrap(), replace_n3()).await;
+
+    let mut notes = String::new();
+    let mut events = operation.events();
+    loop {
+        let Event::Progress { progress, .. } = events.next().await.unwrap() else { continue };
+        match progress {
+            Progress::Note { text } => notes.push_str(&text),
+            Progress::Acting { act: Act::MarkGone { .. } } => break,
+            _ => {}
+        }
+    }
+    assert!(ranges_on_n3(&world).len() > 50, "the mark has waited");
+    assert!(notes.contains("SET CLUSTER SETTING server.time_until_store_dead = '2m0s';"), "{notes}");
 }

@@ -64,6 +64,10 @@ pub(crate) enum Feature {
     BobRepairs,
     /// A member that is still lost at the end is replaced by a new machine with the same address.
     RepairKeepsAddress,
+    /// No client uses the relational tables, so their ranges sleep when their leader dies.
+    IdleRanges,
+    /// Every attempt to change `server.time_until_store_dead` is denied.
+    FixedDeadTime,
 }
 
 /// The users of the library. Each has separate journals, unless they share a store.
@@ -149,6 +153,8 @@ pub(crate) enum Moment {
     /// As soon as the call that starts the run has returned.
     AtOnce,
     AfterSeconds(u64),
+    /// This many seconds after a node has joined. A repair may be waiting for its mark then.
+    AfterJoin(u64),
     /// After this many acts and hooks of the library, during the next one.
     AfterActs(u32),
     /// After this many records, while the next one is written. The write never returns, so only a crash can

@@ -38,6 +38,8 @@ impl Generator {
             (Feature::BobRepairs, 25),
             (Feature::RepairKeepsAddress, 50),
             (Feature::SharedStore, 30),
+            (Feature::IdleRanges, 40),
+            (Feature::FixedDeadTime, 10),
         ]);
         Setup { seed: self.seed, members, features }
     }
@@ -55,7 +57,7 @@ impl Generator {
                 Some(vec![Action::Turn(operator)])
             }
             Some(Action::Turn(_)) => Some(self.choose_turn(scene)),
-            Some(_) => Some(vec![Action::Wait(self.random.one_of([20, 20, 40, 120, 900]))]),
+            Some(_) => Some(vec![Action::Wait(self.random.one_of([20, 20, 40, 120, 180, 900]))]),
         }
     }
 
@@ -208,6 +210,13 @@ impl Generator {
     }
 
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
+        if let Some(&gone) = plan.gone().first()
+            && !plan.change.add.is_empty()
+            && self.random.one_in(2)
+        {
+            return self.choose_course_before_mark(gone);
+        }
+
         let interruption = match self.random.below(16) {
             0 | 3 | 7 | 13 | 14 if scene.setup.has(Feature::SharedStore) => self.choose_store_fault(),
             0..3 => return Course::Undisturbed,
@@ -230,6 +239,18 @@ impl Generator {
             1..4 => Moment::AfterSeconds(self.random.below(120) as u64),
             _ => Moment::AfterActs(self.random.below(6) as u32),
         };
+        Course::Interrupted(moment, interruption)
+    }
+
+    /// Interrupts a repair between its join and its mark.
+    fn choose_course_before_mark(&mut self, gone: NodeId) -> Course {
+        let moment = Moment::AfterJoin(self.random.one_of([0, 0, 10, 60]));
+        let interruption = self.random.one_of([
+            Interruption::Crash,
+            Interruption::Crash,
+            Interruption::UndoRequest,
+            Interruption::By(Fault::Returns(gone)),
+        ]);
         Course::Interrupted(moment, interruption)
     }
 

@@ -17,6 +17,7 @@
 //! 10. We request no move when we must not (`moves.rs`).
 //! 11. A stop that `ok_to_stop` has allowed halts no writes (`restarts.rs`).
 //! 12. A holder of the lock that was replaced begins nothing but the guard's recommission (`store.rs`).
+//! 13. While a range names a gone store, it drops no live replica that it needs (`repairs.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -46,6 +47,7 @@ mod promise;
 mod random;
 mod rare;
 mod regressions;
+mod repairs;
 mod rest;
 mod restarts;
 mod runner;

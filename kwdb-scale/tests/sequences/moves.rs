@@ -57,9 +57,13 @@ pub(crate) fn why_forbidden(
         Some(Step::AwaitEmpty { .. } | Step::AwaitBalance) if is_member_down => Some("a member is down"),
         Some(Step::AwaitBalance) if threshold > HIGHEST_THRESHOLD => Some("balancing is off"),
         Some(Step::AwaitBalance) if operation.ledger.is_suspending() => Some("a pause is due"),
-        Some(Step::AwaitEmpty { .. } | Step::AwaitBalance | Step::AwaitRepair { .. } | Step::Join { .. }) => {
-            None
-        }
+        Some(
+            Step::AwaitEmpty { .. }
+            | Step::AwaitBalance
+            | Step::MarkGone { .. }
+            | Step::AwaitRepair { .. }
+            | Step::Join { .. },
+        ) => None,
         _ => Some("this step waits for no move"),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kwdb_scale::core::plan::Step;
-use kwdb_scale::core::policy::{RECOVERY_RATE, TS_REBALANCE};
+use kwdb_scale::core::policy::{RECOVERY_RATE, TIME_UNTIL_DEAD, TS_REBALANCE};
 use kwdb_scale::{End, StopReason};
 
 use crate::action::{Feature, Flag, Goal, Setup};
@@ -33,6 +33,7 @@ outcomes![
     OneByOneDone,
     OffDuringDone,
     OddRateRestored,
+    DeadTimeRestored,
     Undone,
     Paused,
     StoppedWithoutJournal,
@@ -74,6 +75,9 @@ fn reached_when_done(operation: &Tracked, setup: &Setup) -> Vec<Outcome> {
     }
     if restores(&plan.steps, TS_REBALANCE) {
         outcomes.push(Outcome::OffDuringDone);
+    }
+    if operation.ledger.restored.contains(TIME_UNTIL_DEAD) {
+        outcomes.push(Outcome::DeadTimeRestored);
     }
     if restores(&plan.steps, RECOVERY_RATE) && setup.has(Feature::OddRate) {
         outcomes.push(Outcome::OddRateRestored);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
+use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::ports::{
     BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, Gateway, HostFacts, Journal,
     Journals, LockGuard, NodeLifecycle, OperationLock, PortError, PortErrorKind, ProcessState, RaftProgress,
@@ -16,7 +17,7 @@ use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::MemJournals;
 use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
 
-use crate::action::{Moment, Operator};
+use crate::action::{Feature, Moment, Operator};
 use crate::probe::{OperationId, Probe};
 
 pub(crate) fn watch_ports(probe: &Arc<Probe>, ports: Ports) -> Ports {
@@ -212,6 +213,10 @@ impl SettingsControl for Watched {
 
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
         self.probe.before_act(format!("set {name} = {value}"));
+        if name == TIME_UNTIL_DEAD && self.probe.setup.has(Feature::FixedDeadTime) {
+            return Err(PortError::new(PortErrorKind::Denied, "this setting is fixed"));
+        }
+
         self.inner.settings.set(gateway, name, value).await?;
         self.probe.after_setting(name);
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale::core::journal::{self, Ledger};
@@ -19,6 +20,7 @@ use crate::excuses::Excuses;
 use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
 use crate::outcomes::{self, Outcome};
 use crate::promise::Promise;
+use crate::repairs::Repairs;
 use crate::settings::Settings;
 use crate::{Checked, moves};
 
@@ -77,6 +79,7 @@ pub(crate) struct Record {
     without_quorum: Vec<RangeId>,
     pub(crate) settings: Settings,
     pub(crate) excuses: Excuses,
+    repairs: Repairs,
     pub(crate) outcomes: Vec<Outcome>,
 }
 
@@ -89,7 +92,7 @@ impl Record {
 #[derive(Debug)]
 pub(crate) struct Probe {
     world: World,
-    setup: Setup,
+    pub(crate) setup: Setup,
     began: Timestamp,
     nodes: Nodes,
     /// The ranges at the start. No action creates or splits one.
@@ -124,7 +127,7 @@ impl Probe {
 
     /// Fails if an invariant has been broken.
     pub(crate) fn verdict(&self) -> Checked {
-        self.check_quorum();
+        self.check_ranges();
         self.record().broken.clone().map_or(Ok(()), Err)
     }
 
@@ -155,22 +158,28 @@ impl Probe {
 
     /// Lets the test itself change a node. We are not blamed for a quorum that is lost during `fault`.
     pub(crate) fn disturb<T>(&self, node: NodeId, fault: impl FnOnce() -> T) -> T {
-        self.check_quorum();
+        self.check_ranges();
         let result = fault();
 
         self.nodes.note_fault(node, self.world.now());
+        self.record().repairs.note_fault();
         let without_quorum = self.world.cluster().ranges_without_quorum();
         self.record().without_quorum = without_quorum;
         result
     }
 
-    /// Blames us for each range that has lost its quorum since the last check.
-    pub(crate) fn check_quorum(&self) {
+    /// Blames us for each range that has lost its quorum, or a live replica that it needs, since the last check.
+    pub(crate) fn check_ranges(&self) {
         let now = self.world.cluster().ranges_without_quorum();
         let before = std::mem::replace(&mut self.record().without_quorum, now.clone());
 
         if let Some(range) = now.iter().find(|range| !before.contains(range)) {
             self.fail(format!("9: {range} has lost its quorum"));
+        }
+
+        let checked = self.record().repairs.check(&self.world);
+        if let Err(broken) = checked {
+            self.fail(broken);
         }
     }
 
@@ -193,7 +202,7 @@ impl Probe {
     }
 
     fn count_act(&self, what: String) {
-        self.check_quorum();
+        self.check_ranges();
         self.note(format_args!("    {what}"));
 
         let mut record = self.record();
@@ -229,6 +238,9 @@ impl Probe {
         if ids.iter().all(|id| is_marked(&self.world, *id)) {
             return;
         }
+
+        let gone = self.record().running().ledger.plan.gone();
+        self.record().repairs.note_mark(&gone, &self.nodes(), &self.setup);
 
         if self.record().hold.is_some() {
             self.fail(format!("5: {ids:?} was marked after an undo or a pause"));
@@ -274,7 +286,7 @@ impl Probe {
 
     pub(crate) fn before_request(&self, range: RangeId) {
         self.must_hold_lock("a request for a move");
-        self.check_quorum();
+        self.check_ranges();
         self.record().changes += 1;
         self.record().outcomes.push(Outcome::MoveRequested);
 
@@ -299,7 +311,7 @@ impl Probe {
 
     /// Follows an operation through its journal, which also shows the undos that a repair performs.
     pub(crate) fn after_append(&self, id: &OperationId, entry: &journal::Record) {
-        self.check_quorum();
+        self.check_ranges();
 
         let mut record = self.record();
         record.running = Some(id.clone());
@@ -313,8 +325,15 @@ impl Probe {
 
         match entry {
             journal::Record::Admitted => self.after_admission(),
+            journal::Record::Joined { .. } => self.after_join(),
             journal::Record::Ended { end } => self.after_ending(end),
             _ => {}
+        }
+    }
+
+    fn after_join(&self) {
+        if let Some((Moment::AfterJoin(seconds), due)) = self.record().interruption.clone() {
+            self.world.at(self.world.now() + Duration::from_secs(seconds), move |_| due.notify_one());
         }
     }
 

@@ -16,6 +16,7 @@ pub(crate) fn all() -> Vec<Case> {
         journal_fails_while_a_mark_is_taken_over,
         store_fails_in_each_run,
         own_journal_and_lock_fail_in_each_run,
+        late_repair_crashes_between_the_join_and_the_mark,
     ]
 }
 
@@ -96,4 +97,21 @@ fn own_journal_and_lock_fail_in_each_run() -> Sequence {
     }
 
     Sequence { setup: Setup { seed: 0, members: 4, features: vec![] }, actions }
+}
+
+/// The system ranges grow to five replicas meanwhile, and the new node takes some of their leases.
+fn late_repair_crashes_between_the_join_and_the_mark() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 4, features: vec![IdleRanges] },
+        actions: vec![
+            Inject(IsLost(NodeId(4))),
+            Wait(180),
+            Turn(Alice),
+            Plan(Replace(vec![NodeId(4)], vec![Host(5)]), vec![Gone]),
+            Start(Interrupted(InRecord { after: 5, is_stored: true }, Crash)),
+            Wait(80),
+            Turn(Alice),
+            Tell(0, Resume, Undisturbed),
+        ],
+    }
 }

@@ -712,7 +712,7 @@ fn successor_of_a_lost_node_is_lost_too() -> Sequence {
 
 fn host_of_a_stopped_repair_is_used_again() -> Sequence {
     Sequence {
-        setup: Setup { seed: 385, members: 5, features: vec![TimeSeries] },
+        setup: Setup { seed: 385, members: 5, features: vec![TimeSeries, FixedDeadTime] },
         actions: vec![
             Turn(Alice),
             Inject(Dies(NodeId(5))),
@@ -725,7 +725,7 @@ fn host_of_a_stopped_repair_is_used_again() -> Sequence {
             Turn(Alice),
             Plan(Replace(vec![NodeId(5)], vec![Host(7)]), vec![Gone, Drain, MoveAside, FullPace]),
             Wait(5),
-            Start(Interrupted(AfterActs(1), StopRequest)),
+            Start(Interrupted(AfterActs(3), StopRequest)),
             Wait(120),
             Turn(Alice),
             Plan(Add(vec![Host(6), Host(5)]), vec![AwaitBalance, MoveAside]),

@@ -154,6 +154,10 @@ fn start_cluster(setup: &Setup) -> World {
     if setup.has(Feature::ManyRanges) {
         world.cluster().create_table(TableSpec::new("app", "small", 200)).unwrap();
     }
+    if setup.has(Feature::IdleRanges) {
+        world.cluster().leave_idle("app", "rows");
+        world.cluster().leave_idle("app", "small");
+    }
     if setup.has(Feature::OddRate) {
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::name;
 use super::{Problem, truncated_list};
-use crate::assess::{Context, Remedy, Retry};
+use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
 use crate::fact::Fact;
 use crate::observation::Node;
 use crate::observation::gone::{is_down, seen_alive, unaware};
-use crate::policy::{MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
+use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::topology::{NodeClass, NodeId, format_node_ids};
 
 /// Returns the dead nodes, including those that are already marked if the request removes lost machines or
@@ -138,8 +138,7 @@ pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Reports the members that do not know the dead nodes' stores, and the time until which that delays the
-/// repair.
+/// Reports what it costs that members do not know the dead nodes' stores: a lowered setting, or a wait.
 pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() || cx.leaving.is_empty() {
         return Vec::new();
@@ -158,28 +157,25 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
 
-    if let Some(latest) = late.values().max() {
+    if lowers_dead_time(cx.obs, cx.change) {
+        let message = format!(
+            "{TIME_UNTIL_DEAD} is lowered to {LOW_TIME_UNTIL_DEAD_TEXT} during the repair: another member that \
+             is down for one to two minutes is rebuilt too"
+        );
+        let evidence =
+            "a node that starts after a failure counts the lost stores as dead only after that time";
+        found.push(Problem::new(message).evidence([evidence.to_owned()]));
+    } else if let Some(latest) = late.values().max() {
         let nodes = format_node_ids(&Vec::from_iter(late.keys().copied()));
         let until = latest.strftime("%Y-%m-%d %H:%M:%SZ");
-        let waits = if cx.change.add.is_empty() {
-            "nothing is marked before that"
-        } else {
-            "ranges with a lease there may have to wait for that"
-        };
-        let message = format!("{nodes} may not count the lost stores as dead until {until}: {waits}");
+        let message = format!(
+            "{nodes} may not count the lost stores as dead until {until}: the repair may wait for that"
+        );
         let evidence = format!(
             "a member that started after a failure, or less than a minute before it, waits for \
              {TIME_UNTIL_DEAD} after its start"
         );
         found.push(Problem::new(message).evidence([evidence]));
-    }
-
-    // A new node also starts after the failure.
-    if !cx.change.add.is_empty() {
-        found.push(Problem::new(format!(
-            "ranges whose lease moves to a new node may wait for {TIME_UNTIL_DEAD} (30 min by default), \
-             which the estimate leaves out"
-        )));
     }
     found
 }

@@ -314,7 +314,7 @@ static CATALOGUE: &[Check] = table! {
     "gone-unheard", [NO WARN WARN NO], [Cluster], [Plan Start], gone::find_silent_members,
         "before dead nodes are removed, every remaining member has reported its view of liveness", "the allocator counts members by each store's own cache (node_liveness.go)";
     "gone-known", [NO INFO INFO NO], [Cluster], [Plan Start], gone::find_unaware_members,
-        "every remaining member knows that the stores of dead nodes are dead; one that started later learns it after `server.time_until_store_dead`", "getStoreDetailLocked (store_pool.go)";
+        "every remaining member knows that the stores of dead nodes are dead; one that started later learns it after `server.time_until_store_dead`, which the plan then lowers", "getStoreDetailLocked (store_pool.go)";
     "gone-last-copy", [NO WARN WARN NO], [Cluster], [Plan Start], gone::warn_last_copy,
         "no dead node may hold the only copy of time-series rows", "ts.raft_log.sync_period (replica_raft.go, V3.2.1)";
     "none-draining", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, members::check_none_draining,

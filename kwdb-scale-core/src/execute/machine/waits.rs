@@ -60,6 +60,7 @@ fn usual_interval(state: &State) -> SignedDuration {
         Work::Empty(_) if !state.ledger.withdrawn.is_empty() => poll.max(scan_pause(state)),
         Work::Empty(work) if !work.guard.is_over => poll.min(NEAR_THE_END),
         Work::Empty(work) => interval_of_removal(&work.removal, poll),
+        Work::MarkGone(work) if !work.gate.reads_health => poll,
         Work::Repair(removal) => interval_of_removal(removal, poll),
         _ => poll.max(scan_pause(state)),
     }

@@ -11,6 +11,7 @@ use crate::fact::Fact;
 use crate::observation::{Observation, Store};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::rows::{MoveRow, Query, RangeKind};
+use crate::topology::NodeId;
 
 /// Returns the query for the settings that requests depend on. It belongs in the poll that lists the ranges.
 pub(super) fn settings_query() -> Query {
@@ -25,7 +26,7 @@ pub(super) fn may_request(sender: &Sender<'_>, row: &MoveRow) -> bool {
         RangeKind::Relational => true,
         RangeKind::TimeSeries => {
             sender.may_request_series
-                && switches_allow(sender.obs, row)
+                && switches_allow(sender.obs, &sender.gone, row)
                 && possible_receivers(sender.obs, row).all(|store| has_room(store, row))
         }
         RangeKind::Unknown => false,
@@ -38,7 +39,7 @@ pub(in crate::execute) fn is_balancing_series(obs: &Observation) -> bool {
 }
 
 /// Returns `true` if no switch keeps KWDB's own scanner from queueing a time-series range.
-fn switches_allow(obs: &Observation, row: &MoveRow) -> bool {
+fn switches_allow(obs: &Observation, gone: &[NodeId], row: &MoveRow) -> bool {
     let holders: Option<Vec<_>> = row.range.replicas.iter().map(|store| obs.node_of_store(*store)).collect();
     let Some(holders) = holders else { return false };
 
@@ -48,7 +49,8 @@ fn switches_allow(obs: &Observation, row: &MoveRow) -> bool {
     }
 
     // No switch stops a decommission.
-    is_balancing_series(obs) || holders.iter().any(|node| node.decommissioning == Fact::Known(true))
+    is_balancing_series(obs)
+        || holders.iter().any(|node| node.decommissioning == Fact::Known(true) || gone.contains(&node.id))
 }
 
 /// Tests the disk of a store. A separate time-series disk is tested by the plan, because KWDB does not report it.

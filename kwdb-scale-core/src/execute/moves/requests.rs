@@ -171,6 +171,8 @@ pub(in crate::execute) struct Sender<'a> {
     pub via: Gateway,
     /// The plan allows requests for time-series ranges.
     pub may_request_series: bool,
+    /// The dead nodes that the plan removes. They count as marked while their mark waits.
+    pub gone: Vec<NodeId>,
     /// The policy's interval between polls.
     pub poll: SignedDuration,
     /// Messages for the caller.

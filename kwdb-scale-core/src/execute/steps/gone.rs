@@ -20,10 +20,10 @@ use crate::execute::work::{Moves, Removal};
 use crate::fact::Fact;
 use crate::health::{needed, range_health};
 use crate::journal::StopReason;
-use crate::observation::gone::{dead_for_all, seen_alive, unaware};
+use crate::observation::gone::{count_as_dead, dead_for_all, is_dead_time_high, seen_alive, unaware};
 use crate::observation::zone::ZoneSet;
 use crate::observation::{Node, Observation};
-use crate::policy::TIME_UNTIL_DEAD;
+use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, TIME_UNTIL_DEAD};
 use crate::request::Pace;
 use crate::rows::{Query, RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
@@ -35,8 +35,15 @@ const SCANNER_ROUND: SignedDuration = SignedDuration::from_mins(20);
 /// Time without progress after which the wait names the member that may be delaying the repair.
 const EXPLAIN_IDLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
-pub(super) fn time_until_dead_query() -> Query {
-    Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()])
+/// Tells the caller how to shorten a wait for unaware members, which this operation has not done itself.
+pub(super) fn warn_of_high_dead_time(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
+    let Fact::Known(Some(value)) = ctx.obs.setting(TIME_UNTIL_DEAD) else { return };
+    ctx.note(format!(
+        "warning: a member that started after {} died may not repair its ranges for {value}, and may drop live \
+         replicas; run SET CLUSTER SETTING {TIME_UNTIL_DEAD} = '{LOW_TIME_UNTIL_DEAD_TEXT}'; and set it back after \
+         the repair",
+        names(&ctx.state.ledger, nodes)
+    ));
 }
 
 /// Describes the wait for the last member to consider the dead nodes' stores dead. Returns `None` if all
@@ -86,12 +93,27 @@ pub(super) fn build_repair_poll(state: &State, work: &Removal, at: Timestamp, no
     } else {
         vec![Query::Liveness, Query::Nodes, Query::Stores]
     };
-    first.push(time_until_dead_query());
+    first.push(Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()]));
 
     let mut look = emptiness::build_poll(state, work, at, nodes, first);
     let stores = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     work.moves.query_lease_holders(at, &state.gateways(at), &state.run.sleepers, stores, &mut look);
     look
+}
+
+/// Requests the ranges of dead nodes while their mark waits, and reports the progress.
+pub(super) fn repair_without_mark(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) {
+    let stores = planned_stores(&ctx.plan(), nodes);
+    let counts = Counts::read(ctx, work, &stores);
+    let ranges = Ranges::read(ctx, &stores);
+
+    if count_as_dead(ctx.obs, nodes) {
+        let is_hindered = find_hindrance(ctx, nodes, counts.was_asked).is_some();
+        request_repairs(ctx, &mut work.moves, nodes, &ranges, &counts, is_hindered);
+    }
+    if counts.left().is_some() {
+        counts.record_progress(ctx, work, nodes);
+    }
 }
 
 pub(super) fn decide_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Verdict {
@@ -244,15 +266,15 @@ fn stores_of_unaware_members(obs: &Observation, gone: &[NodeId]) -> BTreeSet<Sto
     members.flat_map(|member| member.stores.keys().copied()).collect()
 }
 
+fn is_any_on_unaware_member(obs: &Observation, ranges: &[RangeRow], gone: &[NodeId]) -> bool {
+    let stores = stores_of_unaware_members(obs, gone);
+    ranges.iter().flat_map(|range| &range.replicas).any(|store| stores.contains(store))
+}
+
 /// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
 /// dead nodes stay marked meanwhile.
 fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
-    let mut why = problems_of_other_members(ctx, nodes);
-    if scanned {
-        why.extend(majority_problems(ctx));
-    }
-    let first = why.first()?.clone();
-
+    let first = find_hindrance(ctx, nodes, scanned)?;
     ctx.note(format!(
         "{first}, so the repair continues at KWDB's own pace; if a member does not come back, add a new \
          host. {} {} marked",
@@ -260,6 +282,14 @@ fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Optio
         verb(nodes, "stays", "stay"),
     ));
     Some(format!("the other members to be healthy: {first}"))
+}
+
+fn find_hindrance(ctx: &Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
+    let mut why = problems_of_other_members(ctx, nodes);
+    if scanned {
+        why.extend(majority_problems(ctx));
+    }
+    why.into_iter().next()
 }
 
 /// Describes the members that are down, draining or not live, and the nodes that the gateway does not know.
@@ -307,14 +337,14 @@ fn wait_unless_stalled(
 
     // Most repairs finish before the last member considers the stores dead, so mention that member only when
     // replicas have stopped moving.
-    let unaware = || {
-        if idle >= EXPLAIN_IDLE_AFTER.min(limit / 2) {
-            describe_last_unaware_member(ctx, nodes)
-        } else {
-            None
-        }
-    };
-    let waiting = match hindered.clone().or_else(unaware) {
+    let is_idle = idle >= EXPLAIN_IDLE_AFTER.min(limit / 2);
+    let is_held_by_member = is_idle && is_any_on_unaware_member(ctx.obs, &ranges.on_dead, nodes);
+    if is_held_by_member && is_dead_time_high(ctx.obs) {
+        warn_of_high_dead_time(ctx, nodes);
+    }
+
+    let unaware = if is_held_by_member { describe_last_unaware_member(ctx, nodes) } else { None };
+    let waiting = match hindered.clone().or(unaware) {
         Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
         None => stall::wait_for_replicas(ctx, moves, nodes, left),
     };

@@ -18,6 +18,7 @@ pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
         Some(Step::AwaitEmpty { .. } | Step::MarkGone { .. } | Step::AwaitRepair { .. }) => {
             empty_deadline(state)
         }
+        Some(step) if step.lowers_dead_time() => empty_deadline(state),
         Some(Step::Stop { .. }) => {
             policy.stop_deadline.saturating_add(policy.removed_deadline).saturating_add(policy.stall_after)
         }

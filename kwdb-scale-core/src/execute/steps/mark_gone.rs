@@ -2,41 +2,47 @@
 //!
 //! A dead node is marked only if no member sees it live, its host shows no process, and every range has a
 //! live majority.
+//!
+//! A mark can lower the number of replicas that ranges need. A member that is [`unaware`] of the dead stores would
+//! then drop live replicas and keep the dead one. So such a mark waits until every member counts the stores as dead,
+//! and the step before it lowers `server.time_until_store_dead` to keep that wait short.
 
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::gone::{describe_last_unaware_member, majority_problems, time_until_dead_query};
+use super::gone::{self, describe_last_unaware_member, majority_problems};
 use super::leave::changed_identity;
-use super::names::{names, verb};
+use super::names::{name, names, verb};
+use super::setting;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, health_queries, mark_state, member_problems, poll_gateways, successor};
+use crate::assess::mark_lowers_need;
 use crate::execute::event::Look;
 use crate::execute::state::State;
-use crate::execute::work::Gate;
+use crate::execute::work::{Gate, Marking};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
-use crate::observation::gone::{seen_alive, unaware};
+use crate::observation::gone::{is_dead_time_high, seen_alive, unaware};
+use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, TIME_UNTIL_DEAD};
 use crate::ports::ProcessState;
 use crate::rows::Query;
 use crate::topology::NodeId;
 
-/// Time to wait after a failed mark command, in case the liveness table shows that the mark was set anyway.
-const MARK_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
+/// Time within which a mark or a setting shows, even if its command has failed.
+const ACT_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
 
-pub(super) fn build_mark_poll(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let mut first = vec![Query::Liveness, Query::Nodes, Query::Stores];
-    if gate.reads_health {
-        first = health_queries().to_vec();
+pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[NodeId]) -> Look {
+    if !work.gate.reads_health {
+        return gone::build_repair_poll(state, &work.removal, at, nodes);
     }
-    first.push(time_until_dead_query());
+
+    let mut first = health_queries().to_vec();
+    first.extend(setting::queries(vec![TIME_UNTIL_DEAD.to_owned()]));
 
     let mut look = poll_gateways(state, at, &first, &[Query::Liveness]);
-    if gate.reads_health {
-        ask_every_member(state, &mut look);
-        look.processes.extend(nodes.iter().filter_map(|n| state.stop_target(*n, at)));
-    }
+    ask_every_member(state, &mut look);
+    look.processes.extend(nodes.iter().filter_map(|node| state.stop_target(*node, at)));
     look
 }
 
@@ -50,63 +56,84 @@ pub(super) fn ask_every_member(state: &State, look: &mut Look) {
     }
 }
 
-pub(super) fn decide_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
+/// Decides on the step that lowers the setting.
+pub(super) fn decide_lowering(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Verdict {
+    if let Some(verdict) = block_unless_gone(ctx, work, nodes).or_else(|| lower_dead_time(ctx, work, nodes)) {
+        return verdict;
+    }
+
+    match ctx.obs.setting(TIME_UNTIL_DEAD) {
+        Fact::Known(Some(value)) => Verdict::Done(format!("{TIME_UNTIL_DEAD} is {value}")),
+        _ => Verdict::Done(format!("{TIME_UNTIL_DEAD} could not be read")),
+    }
+}
+
+pub(super) fn decide_mark(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Verdict {
+    // The setting is lowered again if it was restored before this run.
+    let obstacle = confirm_mark(ctx, nodes)
+        .or_else(|| block_unless_gone(ctx, work, nodes))
+        .or_else(|| lower_dead_time(ctx, work, nodes))
+        .or_else(|| await_aware_members(ctx, work, nodes))
+        .or_else(|| block_unless_healthy(ctx, &mut work.gate, nodes));
+    if let Some(verdict) = obstacle {
+        return verdict;
+    }
+
+    let what = format!("marking {}", names(&ctx.state.ledger, nodes));
+    verdict::attempt(ctx, Act::MarkGone { nodes: nodes.to_vec() }, &what)
+}
+
+/// Ends the step once the members see our mark. Returns `None` if the nodes have yet to be marked.
+fn confirm_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
     let list = names(&ctx.state.ledger, nodes);
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
     if marks.iter().all(|b| *b == MarkState::Set) && ours {
-        return Verdict::Done(format!(
-            "{list} {} marked (confirmed by {needed} members)",
-            verb(nodes, "is", "are")
-        ));
+        let is = verb(nodes, "is", "are");
+        return Some(Verdict::Done(format!("{list} {is} marked (confirmed by {needed} members)")));
     }
     if marks.contains(&MarkState::Unclear) {
-        return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
+        return Some(Verdict::Wait(format!("{needed} members to agree on which nodes are marked")));
     }
 
-    let lately =
-        ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < MARK_SHOWS_WITHIN);
     match &ctx.state.ledger.last {
         Some((Act::MarkGone { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
-            return Verdict::Wait(format!("{needed} members to see the mark of {list}"));
+            Some(Verdict::Wait(format!("{needed} members to see the mark of {list}")))
         }
         // The server can return an error after it has set the mark.
-        Some((Act::MarkGone { .. }, ActResult::Failed { .. })) if lately => {
-            return Verdict::Wait(format!(
-                "the mark of {list} to appear, in case the failed command has set it"
-            ));
-        }
-        _ => {}
+        Some((Act::MarkGone { .. }, ActResult::Failed { .. })) if has_just_acted(ctx) => Some(Verdict::Wait(
+            format!("the mark of {list} to appear, in case the failed command has set it"),
+        )),
+        _ => None,
     }
-
-    if let Some(verdict) = stop_if_alive(ctx, nodes) {
-        return verdict;
-    }
-    if let Some(why) = changed_identity(ctx, nodes) {
-        return Verdict::stop(StopReason::GateClosed, why);
-    }
-    if let Some(verdict) = await_stores_counted_dead(ctx, nodes) {
-        return verdict;
-    }
-
-    if !gate.reads_health {
-        gate.reads_health = true;
-        return Verdict::Again;
-    }
-    let leaving: BTreeSet<NodeId> = nodes.iter().copied().collect();
-    let mut why = member_problems(ctx, &leaving);
-    why.extend(majority_problems(ctx));
-    if !why.is_empty() {
-        return verdict::await_preconditions(ctx, why);
-    }
-    verdict::attempt(ctx, Act::MarkGone { nodes: nodes.to_vec() }, &format!("marking {list}"))
 }
 
-/// Returns a verdict if a supposedly dead node is running: a member sees it live, or its host shows its
-/// process.
-fn stop_if_alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+fn has_just_acted(ctx: &Ctx<'_>) -> bool {
+    ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < ACT_SHOWS_WITHIN)
+}
+
+/// Returns a verdict if a supposedly dead node is running, or is no longer the node that the plan means.
+fn block_unless_gone(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
+    if work.signs_of_life.is_empty() {
+        work.signs_of_life = find_signs_of_life(ctx, nodes);
+    }
+    if work.signs_of_life.is_empty() {
+        return changed_identity(ctx, nodes).map(|why| Verdict::stop(StopReason::GateClosed, why));
+    }
+    if ctx.state.has_changed_nothing() {
+        return Some(Verdict::Unfit(work.signs_of_life.clone()));
+    }
+
+    // The poll after the restore counts the replicas.
+    work.gate.reads_health = true;
+    let restoring = setting::unless_done(setting::ensure_restored(ctx, TIME_UNTIL_DEAD));
+    Some(restoring.unwrap_or_else(|| stop_for_return(ctx, work, nodes)))
+}
+
+/// Describes the members that see a node live, and the hosts that show its process.
+fn find_signs_of_life(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
     let by = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
         by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
@@ -115,43 +142,121 @@ fn stop_if_alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
             lines.push(format!("{id} is running on its host, or its port is in use"));
         }
     }
-
-    if lines.is_empty() {
-        return None;
-    }
-    if ctx.state.has_changed_nothing() {
-        return Some(Verdict::Unfit(lines));
-    }
-
-    let list = names(&ctx.state.ledger, nodes);
-    Some(Verdict::stop_with(
-        StopReason::GateClosed,
-        format!(
-            "{list} {} stated to be gone, but still {}; nothing was marked",
-            verb(nodes, "was", "were"),
-            verb(nodes, "runs", "run")
-        ),
-        lines,
-        vec![
-            format!("leave {list} in the cluster: nothing has changed"),
-            "or stop the process permanently, then resume the operation".to_owned(),
-        ],
-    ))
+    lines
 }
 
-/// Unless a new host has joined, waits until every member considers the dead nodes' stores dead. Before that,
-/// a member would remove live replicas instead of dead ones.
-fn await_stores_counted_dead(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
-    if !ctx.state.ledger.plan.change.add.is_empty() {
+fn stop_for_return(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> Verdict {
+    let list = names(&ctx.state.ledger, nodes);
+    let message = format!(
+        "{list} {} stated to be gone, but still {}; nothing was marked",
+        verb(nodes, "was", "were"),
+        verb(nodes, "runs", "run")
+    );
+
+    let mut evidence = Vec::new();
+    if ctx.state.ledger.saved.contains_key(TIME_UNTIL_DEAD) {
+        evidence.push(describe_moved_replicas(ctx, work, nodes));
+    }
+    evidence.extend_from_slice(&work.signs_of_life);
+
+    let next = vec![
+        format!("to keep {list} in the cluster, undo the operation"),
+        "or stop the process permanently, then resume the operation".to_owned(),
+    ];
+    Verdict::stop_with(StopReason::GateClosed, message, evidence, next)
+}
+
+fn describe_moved_replicas(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> String {
+    let list = names(&ctx.state.ledger, nodes);
+    let left: Option<u64> = nodes.iter().map(|id| ctx.obs.nodes.get(id)?.replicas.known()).sum();
+    // Only the moves of this run were counted.
+    let before = work.removal.moves.watch.highest_count();
+
+    let moved = match left {
+        Some(left) if left < before => {
+            format!(
+                "at least {} replicas of {list} were rebuilt elsewhere, and {left} are left",
+                before - left
+            )
+        }
+        Some(left) => format!("replicas of {list} may have been rebuilt elsewhere, and {left} are left"),
+        None => format!("replicas of {list} may have been rebuilt elsewhere"),
+    };
+    format!("{TIME_UNTIL_DEAD} is restored; while it was low, {moved}")
+}
+
+/// Lowers the setting if the plan says so and a member is unaware. Returns `None` when there is nothing more to
+/// try, because a failure must not stop the repair.
+fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
+    let is_needed = is_dead_time_high(ctx.obs) && !unaware(ctx.obs, nodes).is_empty();
+    if !is_needed || !ctx.state.ledger.plan.lowers_dead_time() || work.has_tried_lowering {
+        return None;
+    }
+    if let Some(verdict) = block_unless_healthy(ctx, &mut work.gate, nodes) {
+        return Some(verdict);
+    }
+
+    let was_set = matches!(ctx.state.ledger.last, Some((Act::SetSetting { .. }, ActResult::Done(_))));
+    let failure = match setting::ensure_set(ctx, TIME_UNTIL_DEAD, LOW_TIME_UNTIL_DEAD_TEXT) {
+        Verdict::Stop(stopped) => stopped.message,
+        Verdict::Wait(_) if was_set && !has_just_acted(ctx) => {
+            format!("someone else has raised {TIME_UNTIL_DEAD}")
+        }
+        verdict => return setting::unless_done(verdict),
+    };
+
+    // The mark gets retries of its own.
+    ctx.state.pacing.tries = 0;
+    ctx.state.pacing.failing_since = None;
+    work.has_tried_lowering = true;
+    ctx.note(failure);
+    None
+}
+
+/// Waits until every member counts the dead nodes' stores as dead, if the mark makes ranges drop replicas.
+fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
+    if ctx.obs.zones.known().is_some() {
+        work.keeps_need = !mark_lowers_need(ctx.obs, nodes);
+    }
+    let members = unaware(ctx.obs, nodes);
+    if members.is_empty() {
         return None;
     }
 
-    for (node, until) in unaware(ctx.obs, nodes) {
-        if let Fact::Unknown(why) = until {
-            let dead = names(&ctx.state.ledger, nodes);
-            let waiting = format!("{node} to report when it counts the stores of {dead} as dead ({why})");
-            return Some(verdict::wait_or_time_out(ctx, waiting));
+    if is_dead_time_high(ctx.obs) {
+        if !work.keeps_need || ctx.state.ledger.plan.lowers_dead_time() {
+            gone::warn_of_high_dead_time(ctx, nodes);
+        }
+        // Nothing would be copied to a new node for half an hour.
+        if !ctx.state.ledger.plan.change.add.is_empty() {
+            return None;
         }
     }
+    if work.keeps_need {
+        return None;
+    }
+
+    work.gate.reads_health = false;
+    if let Some((node, why)) = members.iter().find_map(|(node, until)| Some((node, until.why_unknown()?))) {
+        let member = name(&ctx.state.ledger, *node);
+        let dead = names(&ctx.state.ledger, nodes);
+        let waiting = format!("{member} to report when it counts the stores of {dead} as dead ({why})");
+        return Some(verdict::wait_or_time_out(ctx, waiting));
+    }
+
+    gone::repair_without_mark(ctx, &mut work.removal, nodes);
     describe_last_unaware_member(ctx, nodes).map(Verdict::Wait)
+}
+
+/// Returns a verdict unless this poll shows healthy members, and a live majority for every range.
+fn block_unless_healthy(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Option<Verdict> {
+    if !gate.reads_health {
+        gate.reads_health = true;
+        return Some(Verdict::Again);
+    }
+
+    let leaving: BTreeSet<NodeId> = nodes.iter().copied().collect();
+    let mut why = member_problems(ctx, &leaving);
+    why.extend(majority_problems(ctx));
+    (!why.is_empty()).then(|| verdict::await_preconditions(ctx, why))
 }

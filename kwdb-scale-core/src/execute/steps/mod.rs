@@ -59,6 +59,7 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
         (_, Work::Undo(work)) => undo::build_poll(state, work, at),
         (_, Work::Suspend) => suspend::build_poll(state, at),
         (_, Work::Continue { is_checked, .. }) => suspend::build_continuation_poll(state, *is_checked, at),
+        (_, Work::MarkGone(work)) => mark_gone::build_poll(state, work, at, &state.ledger.plan.gone()),
         (Some(Step::SetSetting { name, .. } | Step::RestoreSetting { name }), _) => {
             setting::build_poll(state, at, name)
         }
@@ -70,9 +71,6 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::build_poll(state, work, at),
         (Some(Step::Mark { .. }), Work::Gated(gate)) => leave::build_mark_poll(state, gate, at),
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::build_poll(state, work, at, nodes),
-        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => {
-            mark_gone::build_mark_poll(state, gate, at, nodes)
-        }
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => {
             gone::build_repair_poll(state, work, at, nodes)
         }
@@ -100,6 +98,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (_, Work::Undo(work)) => undo::decide(ctx, work),
         (_, Work::Suspend) => suspend::decide(ctx),
         (_, Work::Continue { polls, is_checked }) => suspend::decide_continuation(ctx, polls, is_checked),
+        (Some(Step::SetSetting { .. }), Work::MarkGone(work)) => {
+            mark_gone::decide_lowering(ctx, work, &plan.gone())
+        }
         (Some(Step::SetSetting { name, value }), _) => setting::ensure_set(ctx, name, value),
         (Some(Step::RestoreSetting { name }), _) => setting::ensure_restored(ctx, name),
         (Some(Step::ClearData { host, nodes, stores, directories }), _) => {
@@ -117,7 +118,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::decide(ctx, work),
         (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::decide_mark(ctx, gate, nodes),
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::decide(ctx, work, nodes),
-        (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => mark_gone::decide_mark(ctx, gate, nodes),
+        (Some(Step::MarkGone { nodes }), Work::MarkGone(work)) => mark_gone::decide_mark(ctx, work, nodes),
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::decide_repair(ctx, work, nodes),
         (Some(Step::Drain { node }), Work::Gated(gate)) => stop::decide_drain(ctx, gate, *node),
         (Some(Step::Stop { node }), Work::Gated(gate)) => stop::decide(ctx, gate, *node),

@@ -125,6 +125,7 @@ impl Ctx<'_> {
             obs: self.obs,
             via,
             may_request_series: self.state.ledger.plan.may_request_series(),
+            gone: self.state.ledger.plan.gone(),
             poll: self.state.policy().poll,
             requests: &mut self.state.run.requests,
             notes: Vec::new(),
