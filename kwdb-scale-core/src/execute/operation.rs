@@ -247,6 +247,12 @@ impl Operation {
         self.driver.make_way = Mutex::new(Some(undo));
     }
 
+    /// Makes a repair take over the setting that a [displaced](Self::displace) repair has lowered.
+    #[doc(hidden)]
+    pub fn inherit_from_displaced(&mut self, observation: &Observation) {
+        self.driver.machine.inherit_from_displaced(observation);
+    }
+
     /// Returns the durable state.
     pub fn ledger(&self) -> &Ledger {
         self.driver.machine.ledger()

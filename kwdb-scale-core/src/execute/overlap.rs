@@ -5,7 +5,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::journal::{End, Ledger, StopReason};
+use crate::fact::Fact;
+use crate::journal::{Act, ActResult, End, Ledger, Record, SavedSetting, StopReason};
+use crate::observation::Observation;
+use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::{HostName, NodeId};
 
 /// Something that an operation has changed, or may have.
@@ -65,10 +68,41 @@ impl Ledger {
             .collect()
     }
 
-    /// Returns the settings that this operation has changed for good: it is done, and did not restore them.
+    /// Returns the settings that the undo of an older operation must leave alone: those that this one has changed
+    /// for good, and the one that it still needs as a repair.
     #[doc(hidden)]
     pub fn lasting_settings(&self) -> impl Iterator<Item = &String> {
-        self.saved.keys().filter(|name| self.is_done() && self.keeps_setting(name))
+        self.saved.keys().filter(|name| match &self.ended {
+            Some(End::Done(_)) => self.keeps_setting(name),
+            Some(End::Undone(_)) => false,
+            Some(End::Stopped(_)) | None => *name == TIME_UNTIL_DEAD && !self.restored.contains(*name),
+        })
+    }
+
+    /// Returns the record of `server.time_until_store_dead` if this repair has lowered it, and it is still low.
+    #[doc(hidden)]
+    pub fn lowered_dead_time(&self, observation: &Observation) -> Option<SavedSetting> {
+        let saved = self.restorable().remove(TIME_UNTIL_DEAD)?;
+        (observation.setting(TIME_UNTIL_DEAD) == Fact::Known(Some(&saved.ours))).then_some(saved)
+    }
+
+    /// Returns the records with which this repair takes `server.time_until_store_dead` over from one that it
+    /// displaces. If that one restored it, members would be unaware of the dead stores again.
+    pub(super) fn inherit_dead_time(&self, older: &Ledger, observation: &Observation) -> Option<Vec<Record>> {
+        if !self.plan.lowers_dead_time() || self.saved.contains_key(TIME_UNTIL_DEAD) {
+            return None;
+        }
+        let SavedSetting { old, ours } = older.lowered_dead_time(observation)?;
+        let name = TIME_UNTIL_DEAD.to_owned();
+
+        let mut records = Vec::new();
+        if let Some(stored) = older.stored.get(&name) {
+            records.push(Record::SettingFound { name: name.clone(), stored: stored.clone() });
+        }
+        let result = ActResult::Done(format!("{name} is taken over from plan {}", older.plan.id));
+        records.push(Record::Intent { step: self.cursor, act: Act::SetSetting { name, value: ours, old } });
+        records.push(Record::Outcome { step: self.cursor, result });
+        Some(records)
     }
 
     /// A finished operation has restored the values that it found, unless they were to stay.

@@ -94,6 +94,8 @@ pub(super) struct Run {
     /// The operations to undo once this repair passes its preflight. The preflight assumes that they are
     /// already undone.
     pub displaced: Vec<Ledger>,
+    /// The records of what this repair takes over from them. They precede the first step.
+    pub inheritance: Vec<Record>,
     /// The settings that an undo leaves alone, because newer operations have changed them for good.
     pub ceded_settings: BTreeSet<String>,
     /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for it.
@@ -231,7 +233,10 @@ impl State {
 
     /// Returns `true` while the operation can still be refused, because it has changed nothing.
     pub(super) fn has_changed_nothing(&self) -> bool {
-        self.ledger.cursor == 0 && !self.ledger.attempted && self.run.displaced.is_empty()
+        self.ledger.cursor == 0
+            && !self.ledger.attempted
+            && self.ledger.saved.is_empty()
+            && self.run.displaced.is_empty()
     }
 
     pub(super) fn current_step(&self) -> Option<&Step> {

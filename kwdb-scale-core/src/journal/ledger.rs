@@ -11,7 +11,7 @@ use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record,
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
-use crate::policy::RATE_SETTINGS;
+use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD};
 use crate::request::{Certificates, Goal, Streams};
 use crate::topology::{Gateway, HostName, NodeClass, NodeId};
 
@@ -521,7 +521,9 @@ impl Ledger {
             | Act::Drain { .. } => {}
         }
 
-        self.attempted |= self.suspended.is_none();
+        // A repair takes this setting over before its first step.
+        let is_dead_time = matches!(act, Act::SetSetting { name, .. } if name == TIME_UNTIL_DEAD);
+        self.attempted |= self.suspended.is_none() && !is_dead_time;
         if !self.begun.contains(act) {
             self.begun.push(act.clone());
         }

@@ -62,6 +62,7 @@ impl Cluster {
             notes
         };
         repair.displace(ledgers, undo.boxed());
+        repair.inherit_from_displaced(observation);
     }
 
     /// Undoes an operation, and returns a note about it. A failure does not stop the repair.

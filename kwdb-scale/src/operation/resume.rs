@@ -204,7 +204,7 @@ impl Cluster {
         let ledger = past.ledger();
         let journal = self.open_journal(past.id()).await?;
 
-        // Settings that a newer operation has changed for good must not be restored.
+        // Settings that a newer operation has changed for good, or has taken over, must not be restored.
         let mut ceded = Vec::new();
         if !ledger.saved.is_empty() {
             ceded = self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());

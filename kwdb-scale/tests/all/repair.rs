@@ -282,3 +282,22 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
     assert!(ranges_on_n3(&world).len() > 50, "the mark has waited");
     assert!(notes.contains("SET CLUSTER SETTING server.time_until_store_dead = '2m0s';"), "{notes}");
 }
+
+#[tokio::test]
+async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
+    for is_undone in [false, true] {
+        let world = lose_n3(settled(4));
+        world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
+        let cluster = Cluster::simulated(&world);
+        waiting_for_mark(&world, &cluster).await.stop().await.unwrap_err();
+
+        let later = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
+        until(&later, |_| !later.ledger().started.is_empty()).await;
+        assert_eq!(dead_time(&world), "2m0s");
+
+        let result = if is_undone { later.undo().await } else { later.wait().await };
+        result.unwrap();
+        assert_eq!(dead_time(&world), "20m0s");
+        assert!(cluster.unfinished().await.unwrap().is_empty());
+    }
+}

@@ -140,6 +140,12 @@ impl Machine {
         self.must_make_way = true;
     }
 
+    pub(super) fn inherit_from_displaced(&mut self, observation: &Observation) {
+        let State { ledger, run, .. } = &mut self.state;
+        let records = run.displaced.iter().find_map(|older| ledger.inherit_dead_time(older, observation));
+        run.inheritance = records.unwrap_or_default();
+    }
+
     pub(super) fn ledger(&self) -> &Ledger {
         &self.state.ledger
     }

@@ -118,6 +118,10 @@ impl Transition<'_> {
         self.state.enter(stage, self.at);
 
         if stage == Stage::Step && self.state.current_step().is_some() {
+            for record in std::mem::take(&mut self.state.run.inheritance) {
+                self.record(record);
+            }
+
             let ledger = &self.state.ledger;
             self.notify(Progress::StepStarted {
                 step: ledger.cursor + 1,
