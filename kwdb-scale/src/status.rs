@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::execute::SavedSetting;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
-use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::policy::{Policy, TIME_UNTIL_DEAD};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
@@ -63,7 +64,7 @@ pub struct Status {
     /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there is no such operation. Alert if it
     /// is long ago.
     pub last_progress: Option<Timestamp>,
-    /// Differences between the configuration and the cluster.
+    /// Differences between the configuration and the cluster, and warnings about its settings.
     pub findings: Vec<Finding>,
     /// Set if ranges are dropping replicas while no operation guards them.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -153,7 +154,7 @@ impl Cluster {
     pub async fn status_of(&self, observation: &Observation) -> Status {
         let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
         self.add_operations(&mut status, observation).await;
-        status.findings = self.compare_configuration(observation, None).await;
+        status.findings.extend(self.compare_configuration(observation, None).await);
 
         // An outage was already reported with the journals.
         if let Some(store) = self.store()
@@ -189,6 +190,10 @@ impl Cluster {
         if elsewhere.is_some() && self.store().is_none() {
             status.unknown.push(format!("progress within the current step: {NOT_SHARED}"));
         }
+
+        let unfinished = history.unfinished();
+        let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
+        status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
 
         status.last = elsewhere.or(history.last()).cloned();
         status.last_progress = match &running {
@@ -249,6 +254,15 @@ impl Status {
             store: None,
         }
     }
+}
+
+fn low_dead_time_finding(saved: &SavedSetting) -> Finding {
+    let message = format!(
+        "a repair has lowered {TIME_UNTIL_DEAD} to {}, so any member that is down for one to two minutes is rebuilt",
+        saved.ours
+    );
+    Finding::new("gone-known", Severity::Warn, message)
+        .cure("restart no member until that repair has ended or is undone")
 }
 
 /// The facts that could not be read, each with the reason.

@@ -6,6 +6,7 @@ use super::work::Work;
 use crate::hook::Hook;
 use crate::journal::{Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;
+use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::NodeId;
 
 impl Ledger {
@@ -28,7 +29,9 @@ impl Ledger {
         lines.extend(self.describe_leaving_hooks());
         for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
             let old = saved.old.as_deref().unwrap_or("no value");
-            lines.push(format!("{name} was changed from {old} to {}", saved.ours));
+            let price =
+                if name == TIME_UNTIL_DEAD { ", so a member that is down that long is rebuilt" } else { "" };
+            lines.push(format!("{name} was changed from {old} to {}{price}", saved.ours));
         }
         lines
     }

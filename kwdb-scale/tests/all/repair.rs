@@ -301,3 +301,19 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
         assert!(cluster.unfinished().await.unwrap().is_empty());
     }
 }
+
+#[tokio::test]
+async fn stop_and_status_say_that_the_dead_time_is_low() {
+    let world = lose_n3(settled(4));
+    let cluster = Cluster::simulated(&world);
+    let is_reported =
+        async || cluster.status().await.unwrap().findings.iter().any(|finding| finding.check == "gone-known");
+
+    let operation = waiting_for_mark(&world, &cluster).await;
+    let stopped = operation.stop().await.unwrap_err();
+    assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
+    assert!(is_reported().await);
+
+    operation.undo().await.unwrap();
+    assert!(!is_reported().await);
+}
