@@ -22,6 +22,7 @@ use crate::failure::{Exit, Failure};
 use crate::lab;
 use crate::signals::StopSignals;
 use crate::ui::Ui;
+use load::Percentiles;
 use rig::Rig;
 
 /// Number of hosts. The last one leaves or joins.
@@ -127,9 +128,17 @@ fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
     }
 }
 
-fn latencies(theirs: Option<f64>, ours: Option<f64>) -> String {
-    let [theirs, ours] = [theirs, ours].map(|p99| p99.map_or("-".to_owned(), |ms| format!("{ms:.0} ms")));
+fn latencies(theirs: Percentiles, ours: Percentiles) -> String {
     format!(
-        "99th percentile of a client's latency: {theirs} with the documented commands, {ours} with kwscale"
+        "99th percentile of a client's reads: {} with the documented commands, {} with kwscale\n\
+         99th percentile of its writes: {} with the documented commands, {} with kwscale",
+        milliseconds(theirs.read_p99_ms),
+        milliseconds(ours.read_p99_ms),
+        milliseconds(theirs.write_p99_ms),
+        milliseconds(ours.write_p99_ms),
     )
+}
+
+fn milliseconds(value: Option<f64>) -> String {
+    value.map_or("-".to_owned(), |ms| format!("{ms:.0} ms"))
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kwdb_scale_sim::lab::{Lab, LabError};
+use serde::Serialize;
 use tokio::time::sleep;
 
 use super::LONGEST;
@@ -82,17 +83,40 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
     Ok(())
 }
 
-/// The start and the duration of each statement of the client.
+/// The start and the duration of a statement of the client.
+type Sample = (Instant, Duration);
+
 #[derive(Default)]
-pub(super) struct Latencies(Vec<(Instant, Duration)>);
+pub(super) struct Latencies {
+    writes: Vec<Sample>,
+    reads: Vec<Sample>,
+}
+
+/// The 99th percentiles of the client's latency. They are not measured on a secure cluster.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Percentiles {
+    /// Of reads and writes together.
+    client_p99_ms: Option<f64>,
+    pub read_p99_ms: Option<f64>,
+    pub write_p99_ms: Option<f64>,
+}
 
 impl Latencies {
-    /// Returns the 99th percentile of the statements that began before `end`, in milliseconds.
-    pub(super) fn p99_ms(mut self, end: Option<Instant>) -> Option<f64> {
-        self.0.retain(|(at, _)| end.is_none_or(|end| *at < end));
-        self.0.sort_by_key(|(_, took)| *took);
-        self.0.get(self.0.len() * 99 / 100).map(|(_, took)| took.as_secs_f64() * 1000.0)
+    /// Returns the percentiles of the statements that began before `end`.
+    pub(super) fn until(&self, end: Option<Instant>) -> Percentiles {
+        Percentiles {
+            client_p99_ms: p99_ms(self.reads.iter().chain(&self.writes), end),
+            read_p99_ms: p99_ms(self.reads.iter(), end),
+            write_p99_ms: p99_ms(self.writes.iter(), end),
+        }
     }
+}
+
+fn p99_ms<'a>(samples: impl Iterator<Item = &'a Sample>, end: Option<Instant>) -> Option<f64> {
+    let in_time = samples.filter(|(at, _)| end.is_none_or(|end| *at < end));
+    let mut durations: Vec<Duration> = in_time.map(|(_, took)| *took).collect();
+    durations.sort();
+    durations.get(durations.len() * 99 / 100).map(|took| took.as_secs_f64() * 1000.0)
 }
 
 /// Alternately writes and reads a row until `is_over` is set. Returns the number of rows written, and the latencies.
@@ -104,16 +128,16 @@ pub(super) async fn client(
     let mut latencies = Latencies::default();
     let mut rounds = 0;
     while !is_over.load(Ordering::Relaxed) {
-        let statements = match sensors {
+        let [write, read] = match sensors {
             Some(sensors) => sensors.client_round(rounds),
             None => {
                 ["UPSERT INTO client VALUES (1, 1)", "SELECT v FROM client WHERE k = 1"].map(str::to_owned)
             }
         };
-        for statement in statements {
+        for (statement, samples) in [(write, &mut latencies.writes), (read, &mut latencies.reads)] {
             let begun = Instant::now();
             session.run(&statement).await?;
-            latencies.0.push((begun, begun.elapsed()));
+            samples.push((begun, begun.elapsed()));
             sleep(THINKING).await;
         }
         rounds += 1;

@@ -7,6 +7,7 @@ use kwdb_scale_core::rows::RangeRow;
 use kwdb_scale_core::words::size;
 use serde::Serialize;
 
+use super::load::Percentiles;
 use super::program::{Finished, finished};
 use super::rig::Rig;
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
@@ -32,8 +33,9 @@ struct Measurement {
     fewest_replicas: Option<usize>,
     /// Replicas on the leaving node at the beginning.
     replicas: Option<u64>,
-    /// The 99th percentile of a client's latency until the node was empty. Not measured on a secure cluster.
-    client_p99_ms: Option<f64>,
+    /// A client's latency until the node was empty.
+    #[serde(flatten)]
+    latency: Percentiles,
     /// The plan's forecast.
     #[serde(skip_serializing_if = "Option::is_none")]
     forecast: Option<Forecast>,
@@ -103,7 +105,7 @@ impl Report {
     }
 
     fn details(&self) -> String {
-        let latencies = latencies(self.documented.client_p99_ms, self.kwscale.client_p99_ms);
+        let latencies = latencies(self.documented.latency, self.kwscale.latency);
         let bytes = self.bytes.map_or("an unknown amount".to_owned(), size);
         let forecast = self.kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
         format!("\n{latencies}\nthe node held {bytes}, uncompressed; the plan said:\n{forecast}")
@@ -137,7 +139,7 @@ async fn watched(
     let ((told, ended), latencies) = rig.watch(work, see).await?;
     let since = |at: Instant| at.duration_since(begun).as_secs_f64();
     Ok(Measurement {
-        client_p99_ms: latencies.p99_ms(empty),
+        latency: latencies.until(empty),
         forecast: None,
         empty_s: empty.map(since),
         noticed_s: told.noticed.map(since),

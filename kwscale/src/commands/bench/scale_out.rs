@@ -11,6 +11,7 @@ use kwdb_scale_core::words::{parse_size, size};
 use kwdb_scale_sim::lab::Lab;
 use serde::Serialize;
 
+use super::load::Percentiles;
 use super::rig::{Rig, settle};
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::commands::lab::blocking;
@@ -33,8 +34,9 @@ struct Measurement {
     bytes: Option<u64>,
     /// The time that those bytes take at the rate limit for balancing. Time-series data has none.
     limit_s: Option<f64>,
-    /// The 99th percentile of a client's latency until the data was spread. Not measured on a secure cluster.
-    client_p99_ms: Option<f64>,
+    /// A client's latency until the data was spread.
+    #[serde(flatten)]
+    latency: Percentiles,
     #[serde(skip_serializing_if = "Option::is_none")]
     forecast: Option<Forecast>,
 }
@@ -93,7 +95,7 @@ impl Report {
             line("documented command", cells(theirs)),
             line(&rig.our_name(), cells(ours)),
             line("ratio", ratios),
-            latencies(theirs.client_p99_ms, ours.client_p99_ms),
+            latencies(theirs.latency, ours.latency),
             ours.forecast.as_ref().map(ToString::to_string).unwrap_or_default(),
         )
     }
@@ -141,7 +143,7 @@ async fn watched<T>(
         moves,
         bytes,
         limit_s: bytes.zip(rate).map(|(bytes, rate)| bytes as f64 / rate as f64),
-        client_p99_ms: latencies.p99_ms(spread),
+        latency: latencies.until(spread),
         forecast: None,
     })
 }
