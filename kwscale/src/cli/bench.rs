@@ -15,6 +15,14 @@ pub(crate) enum BenchCommand {
     ScaleIn(BenchArgs),
     /// Scale a real cluster out from three nodes to four, once with the documented command and once with kwscale.
     ScaleOut(BenchArgs),
+    /// Replace a dead node of a real cluster, once with the documented commands and once with kwscale.
+    Repair {
+        /// The number of nodes before one dies.
+        #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=6))]
+        members: u8,
+        #[command(flatten)]
+        args: BenchArgs,
+    },
 }
 
 /// The options of a benchmark.
@@ -26,12 +34,12 @@ pub(crate) struct BenchArgs {
     /// A new or empty directory. Its contents are deleted at the end.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Create a table with this many ranges.
-    #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) ranges: u32,
-    /// Create this many time-series tables of sensor rows instead, with five ranges each, and count the rows of every
+    /// Create a table with this many idle ranges [default: 600, or none with --ts-tables].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    ranges: Option<u32>,
+    /// Create this many time-series tables of sensor rows, with five ranges each, and count the rows of every
     /// replica after each run. Needs V3.2.0 or newer.
-    #[arg(long, value_name = "N", conflicts_with_all = ["ranges", "secure"], value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, value_name = "N", conflicts_with = "secure", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) ts_tables: Option<u32>,
     /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of all but one in twelve, or of three
     /// time-series ranges in four.
@@ -55,6 +63,11 @@ pub(crate) struct BenchArgs {
 }
 
 impl BenchArgs {
+    /// Returns the number of ranges of the relational table.
+    pub(crate) fn ranges(&self) -> u32 {
+        self.ranges.unwrap_or(if self.ts_tables.is_some() { 0 } else { 600 })
+    }
+
     /// Returns `--range-size`, unless it applies to time-series tables.
     pub(crate) fn relational_range_size(&self) -> Option<u64> {
         if self.ts_tables.is_some() { None } else { self.range_size }

@@ -6,6 +6,7 @@
 
 mod load;
 mod program;
+mod repair;
 mod rig;
 mod scale_in;
 mod scale_out;
@@ -25,7 +26,7 @@ use crate::ui::Ui;
 use load::Percentiles;
 use rig::Rig;
 
-/// Number of hosts. The last one leaves or joins.
+/// Number of hosts of a scale-in or a scale-out. The last one leaves or joins.
 const HOSTS: usize = 4;
 /// Deadline for the cluster to settle, and for one change.
 const LONGEST: Duration = Duration::from_secs(3600);
@@ -35,14 +36,18 @@ pub(crate) async fn run(ui: &Ui, command: &BenchCommand) -> Result<Exit, Failure
     let (args, members) = match command {
         BenchCommand::ScaleIn(args) => (args, HOSTS),
         BenchCommand::ScaleOut(args) => (args, HOSTS - 1),
+        BenchCommand::Repair { members, args } => (args, usize::from(*members)),
     };
+    let has_spare = !matches!(command, BenchCommand::ScaleIn(_));
+
     let mut signals = StopSignals::watch()?;
     make_lab(ui, args, members, &mut signals).await?;
     let measuring = async {
-        let rig = Rig::prepare(ui, args, members).await?;
+        let rig = Rig::prepare(ui, args, members, has_spare).await?;
         match command {
             BenchCommand::ScaleIn(_) => scale_in::measure(ui, &rig).await,
             BenchCommand::ScaleOut(_) => scale_out::measure(ui, &rig).await,
+            BenchCommand::Repair { .. } => repair::measure(ui, &rig).await,
         }
     };
     let measured = tokio::select! {
@@ -65,7 +70,7 @@ async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSig
     }
     let options = LabOptions {
         nodes,
-        ranges: if args.range_size.is_some() || args.ts_tables.is_some() { 0 } else { args.ranges },
+        ranges: if args.relational_range_size().is_some() { 0 } else { args.ranges() },
         secure: args.secure,
         kwbase: Some(args.kwbase.clone()),
         deadline: LONGEST,

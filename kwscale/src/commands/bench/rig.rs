@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::program::{Finished, finished};
 use super::series::Sensors;
 use super::session::Session;
-use super::{HOSTS, LONGEST, POLL, load};
+use super::{LONGEST, POLL, load};
 use crate::cli::{BenchArgs, change_line};
 use crate::commands::lab::blocking;
 use crate::failure::Failure;
@@ -40,7 +40,7 @@ pub(super) struct Rig<'a> {
     pub first: LabHost,
     pub last: LabHost,
     /// Number of nodes before the change.
-    members: usize,
+    pub members: usize,
     /// Number of ranges.
     pub ranges: usize,
     /// The uncompressed bytes on the last node before the change.
@@ -48,15 +48,21 @@ pub(super) struct Rig<'a> {
 }
 
 impl<'a> Rig<'a> {
-    /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores.
-    pub(super) async fn prepare(ui: &Ui, args: &'a BenchArgs, members: usize) -> Result<Self, Failure> {
+    /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores. With `has_spare`, adds a
+    /// host that can join.
+    pub(super) async fn prepare(
+        ui: &Ui,
+        args: &'a BenchArgs,
+        members: usize,
+        has_spare: bool,
+    ) -> Result<Self, Failure> {
         let dir = args.dir.clone();
-        let count = args.ranges;
+        let count = args.ranges();
         let range_size = args.relational_range_size();
         let info = blocking(move || {
             let mut lab = Lab::open(&dir)?;
             load::fill(&lab, count, range_size)?;
-            if members < HOSTS {
+            if has_spare {
                 lab::add(&mut lab)?;
             }
             Ok(lab.info().clone())
@@ -105,11 +111,27 @@ impl<'a> Rig<'a> {
         start(&self.info, &self.cluster, self.members).await?;
         if let Some(range_size) = self.args.relational_range_size() {
             let dir = self.info.dir.clone();
-            let count = self.args.ranges;
+            let count = self.args.ranges();
             blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
         }
-        let change = if self.members < HOSTS { "scale-out" } else { "scale-in" };
+        let change = if self.members < self.info.hosts.len() { "scale-out" } else { "scale-in" };
         self.kwscale(&["check", "--wait-healthy", FIT, change, self.last.name.as_str()]).await.map(drop)
+    }
+
+    /// Runs `kwbase` with the flag for the cluster's security.
+    pub(super) async fn kwbase(&self, arguments: &[&str]) -> Result<Finished, Failure> {
+        let security = match &self.info.certs_dir {
+            Some(dir) => format!("--certs-dir={}", dir.display()),
+            None => "--insecure".to_owned(),
+        };
+        finished(&self.info.kwbase, &[arguments, &[security.as_str()]].concat()).await
+    }
+
+    /// Runs `kwbase start --join` on the last host.
+    pub(super) async fn start_last(&self) -> Result<(), Failure> {
+        let dir = self.info.dir.clone();
+        let name = self.last.name.clone();
+        blocking(move || Lab::open(&dir)?.restart(name.as_str())).await
     }
 
     /// Runs this program on the cluster.

@@ -8,7 +8,7 @@ use kwdb_scale_core::words::size;
 use serde::Serialize;
 
 use super::load::Percentiles;
-use super::program::{Finished, finished};
+use super::program::Finished;
 use super::rig::Rig;
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::failure::Failure;
@@ -154,17 +154,10 @@ async fn watched(
 async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let host = format!("--host={}", rig.first.address);
     let leaving = format!("--host={}", rig.last.address);
-    let security = match &rig.info.certs_dir {
-        Some(dir) => format!("--certs-dir={}", dir.display()),
-        None => "--insecure".to_owned(),
-    };
-    let run = async |arguments: &[&str]| {
-        finished(&rig.info.kwbase, &[arguments, &[security.as_str()]].concat()).await
-    };
     let work = async {
-        let told = run(&["node", "decommission", &HOSTS.to_string(), &host]).await?;
-        run(&["node", "status", "--decommission", &host]).await?;
-        run(&["quit", &leaving]).await?;
+        let told = rig.kwbase(&["node", "decommission", &HOSTS.to_string(), &host]).await?;
+        rig.kwbase(&["node", "status", "--decommission", &host]).await?;
+        rig.kwbase(&["quit", &leaving]).await?;
         Ok(told)
     };
     watched(rig, work).await

@@ -8,13 +8,11 @@ use kwdb_scale_core::policy::REBALANCE_RATE;
 use kwdb_scale_core::rows::RangeRow;
 use kwdb_scale_core::topology::StoreId;
 use kwdb_scale_core::words::{parse_size, size};
-use kwdb_scale_sim::lab::Lab;
 use serde::Serialize;
 
 use super::load::Percentiles;
 use super::rig::{Rig, settle};
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
-use crate::commands::lab::blocking;
 use crate::failure::Failure;
 use crate::ui::Ui;
 
@@ -150,9 +148,7 @@ async fn watched<T>(
 
 /// Runs the step of KWDB's manual: `kwbase start --join`.
 async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
-    let dir = rig.info.dir.clone();
-    let name = rig.last.name.clone();
-    watched(rig, None, blocking(move || Lab::open(&dir)?.restart(name.as_str()))).await
+    watched(rig, None, rig.start_last()).await
 }
 
 async fn ours(rig: &Rig<'_>) -> Result<Measurement, Failure> {

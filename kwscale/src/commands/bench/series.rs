@@ -5,6 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
 use kwdb_scale::Cluster;
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::rows::{RangeKind, RangeRow};
 use kwdb_scale_core::topology::StoreId;
 use tokio::time::sleep;
@@ -128,10 +129,19 @@ impl Sensors {
     }
 }
 
+/// Returns the time-series ranges, without their replicas on nodes that are down.
 async fn series_ranges(cluster: &Cluster) -> Result<Vec<RangeRow>, Failure> {
     let observation = cluster.observe().await?;
     let ranges = observation.ranges.known().ok_or_else(|| Failure::other("the ranges cannot be listed"))?;
-    Ok(ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries).cloned().collect())
+
+    let mut ranges =
+        Vec::from_iter(ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries).cloned());
+    for node in observation.nodes.values().filter(|node| node.is_available == Fact::Known(false)) {
+        for range in &mut ranges {
+            range.replicas.retain(|store| !node.stores.contains_key(store));
+        }
+    }
+    Ok(ranges)
 }
 
 /// Gives each of the four nodes about three quarters of the ranges. KWDB alone may leave the last one with hardly any.

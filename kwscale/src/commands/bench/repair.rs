@@ -1,0 +1,253 @@
+//! `bench repair`: kills the last member, and replaces it once gossip has forgotten its store.
+
+use std::time::{Duration, Instant};
+
+use kwdb_scale::Change;
+use kwdb_scale_core::rows::{MoveRow, Query, RangeRow, Rows};
+use kwdb_scale_core::topology::StoreId;
+use kwdb_scale_sim::lab::Lab;
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use super::load::Percentiles;
+use super::rig::Rig;
+use super::{POLL, compare, latencies, ratio, seconds};
+use crate::commands::lab::blocking;
+use crate::failure::Failure;
+use crate::ui::Ui;
+
+/// The time for which the members run before the death, so that all have heard of every store.
+const UPTIME: Duration = Duration::from_secs(60);
+/// The time from the death until the change. A store's gossip lasts two minutes.
+const DEAD_FOR: Duration = Duration::from_secs(150);
+/// The documented commands are given up after this long.
+const LONGEST_BASELINE: Duration = Duration::from_secs(15 * 60);
+/// A range with fewer live replicas is at risk.
+const SAFE_REPLICAS: usize = 3;
+
+/// The measurements of one repair. Times are in seconds since its start.
+#[derive(Clone, Debug, Serialize)]
+struct Measurement {
+    /// The time from which every range had three live replicas. `None` if the commands were given up before.
+    at_risk_s: Option<f64>,
+    /// When the commands ended, or were given up.
+    whole_s: f64,
+    /// Number of leases that the node held when it died.
+    leases: usize,
+    /// A client's latency during the time at risk.
+    #[serde(flatten)]
+    latency: Percentiles,
+}
+
+impl Measurement {
+    /// Returns the time at risk, or its lower bound.
+    fn least_at_risk_s(&self) -> f64 {
+        self.at_risk_s.unwrap_or(self.whole_s)
+    }
+
+    fn table_row(&self, name: &str) -> String {
+        let over = if self.at_risk_s.is_none() { "over " } else { "" };
+        let at_risk = format!("{over}{}", seconds(Some(self.least_at_risk_s())));
+        format!("{name:<24}{at_risk:>14}{:>14}{:>14}", seconds(Some(self.whole_s)), self.leases)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    schema: &'static str,
+    members: usize,
+    ranges: usize,
+    documented: Measurement,
+    kwscale: Measurement,
+    /// Ratio of the times at risk. It is an upper bound if the documented commands were given up.
+    ratio: Option<f64>,
+    /// The documented commands and kwscale in each run.
+    runs: Vec<(Measurement, Measurement)>,
+}
+
+pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
+    let key = Measurement::least_at_risk_s;
+    let (documented, kwscale, runs) =
+        compare(ui, rig, async || documented(ui, rig).await, async || ours(ui, rig).await, key).await?;
+
+    let ratio = kwscale.at_risk_s.map(|ours| ours / documented.least_at_risk_s());
+    let schema = "kwscale.bench-repair/v1";
+    let report =
+        Report { schema, members: rig.members, ranges: rig.ranges, documented, kwscale, ratio, runs };
+    if ui.json() {
+        return ui.print_json(&report);
+    }
+    ui.print(report.text(rig));
+    Ok(())
+}
+
+impl Report {
+    fn text(&self, rig: &Rig<'_>) -> String {
+        let lines = [
+            format!("{} ranges, one of {} nodes is replaced\n", self.ranges, self.members),
+            format!("{:<24}{:>14}{:>14}{:>14}", "", "at risk", "commands", "lost leases"),
+            self.documented.table_row("documented commands"),
+            self.kwscale.table_row(&rig.our_name()),
+            format!(
+                "{:<24}{:>14}\n",
+                "ratio",
+                ratio(self.kwscale.at_risk_s, Some(self.documented.least_at_risk_s()))
+            ),
+            latencies(self.documented.latency, self.kwscale.latency),
+        ];
+        lines.join("\n") + "\n"
+    }
+}
+
+/// Runs the steps of KWDB's manual: `start --join` and `node decommission`.
+async fn documented(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
+    let leases = kill_last_member(ui, rig).await?;
+
+    let host = format!("--host={}", rig.first.address);
+    let commands = async {
+        rig.start_last().await?;
+        rig.kwbase(&["node", "decommission", &rig.members.to_string(), &host]).await.map(drop)
+    };
+    watched(rig, leases, async { timeout(LONGEST_BASELINE, commands).await.unwrap_or(Ok(())) }).await
+}
+
+async fn ours(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
+    let before = rig.cluster.observe().await?.settings;
+    let leases = kill_last_member(ui, rig).await?;
+
+    let change = Change::replace([rig.members.to_string().as_str()], [rig.last.name.as_str()]).gone();
+    let (_, apply) = rig.plan(change).await?;
+    let measurement = watched(rig, leases, apply).await?;
+
+    let after = rig.cluster.observe().await?.settings;
+    if after != before {
+        return Err(Failure::other(format!(
+            "the repair has changed the settings from {before:?} to {after:?}"
+        )));
+    }
+    Ok(measurement)
+}
+
+/// In a lab, a store has the id of its node.
+fn last_store(rig: &Rig<'_>) -> StoreId {
+    StoreId(rig.members as u32)
+}
+
+/// Gives the last member its share of the leases, kills it, and waits. Returns the number of its leases.
+async fn kill_last_member(ui: &Ui, rig: &Rig<'_>) -> Result<usize, Failure> {
+    let uptime = sleep(UPTIME);
+    share_leases(rig).await?;
+    uptime.await;
+    top_up_leases(rig).await?;
+    let leases = count_leases(rig, &ranges_on_last_member(rig).await?);
+
+    let dir = rig.info.dir.clone();
+    let name = format!("n{}", rig.members);
+    ui.say(format_args!("killing {name} with {leases} leases, and waiting {} s …", DEAD_FOR.as_secs()));
+    blocking(move || Lab::open(&dir)?.kill(&name)).await?;
+    sleep(DEAD_FOR).await;
+
+    ui.say("replacing it …");
+    Ok(leases)
+}
+
+/// Touches each range through one of its holders. After a restart, the first replica to be asked often takes the
+/// lease. No statement moves that of a time-series range.
+async fn share_leases(rig: &Rig<'_>) -> Result<(), Failure> {
+    let observation = rig.cluster.observe().await?;
+    let all = observation.ranges.known().ok_or_else(|| Failure::other("the ranges cannot be listed"))?;
+
+    for (host, store) in rig.info.hosts.iter().take(rig.members).zip((1..).map(StoreId)) {
+        let share = all.iter().filter(|range| chosen_holder(range) == Some(store));
+        let ranges = share.map(|range| range.range_id).collect();
+        let touch = Query::Touch { stores: Vec::new(), ranges, limit: u32::MAX };
+        rig.cluster
+            .ports()
+            .facts
+            .fetch(&host.sql_address, &touch)
+            .await
+            .map_err(|e| Failure::other(e.chain()))?;
+    }
+    Ok(())
+}
+
+fn chosen_holder(range: &RangeRow) -> Option<StoreId> {
+    let turn = (range.range_id.0 as usize).checked_rem(range.replicas.len())?;
+    range.replicas.get(turn).copied()
+}
+
+/// Moves leases of the lab's idle table to the last member, until that has its share.
+async fn top_up_leases(rig: &Rig<'_>) -> Result<(), Failure> {
+    let store = last_store(rig);
+    let rows = ranges_on_last_member(rig).await?;
+    let missing = (rig.ranges / rig.members).saturating_sub(count_leases(rig, &rows));
+
+    let movable =
+        rows.iter().filter(|row| row.lease_store != Some(store) && row.range.table.as_deref() == Some("kv"));
+    let keys = movable.filter_map(|row| Some(row.range.start_key.split_once("/1/")?.1));
+    let moves = Vec::from_iter(keys.take(missing).map(|key| format!("({}, {key})", store.0)));
+    if moves.is_empty() {
+        return Ok(());
+    }
+
+    let statement = format!("ALTER TABLE app.kv EXPERIMENTAL_RELOCATE LEASE VALUES {}", moves.join(", "));
+    rig.kwbase(&["sql", &format!("--host={}", rig.first.address), "-e", &statement]).await?;
+    // The leadership follows the lease, and then the range is idle again.
+    sleep(POLL * 3).await;
+    Ok(())
+}
+
+async fn ranges_on_last_member(rig: &Rig<'_>) -> Result<Vec<MoveRow>, Failure> {
+    let query = Query::Moves { stores: vec![last_store(rig)], ranges: Vec::new(), limit: u32::MAX };
+    let answer = rig.cluster.ports().facts.fetch(&rig.first.sql_address, &query).await;
+    let Rows::Moves(mut rows) = answer.map_err(|e| Failure::other(e.chain()))?.rows else {
+        return Err(Failure::other("the leases cannot be listed"));
+    };
+
+    rows.retain(|row| row.range.learners.is_empty());
+    Ok(rows)
+}
+
+fn count_leases(rig: &Rig<'_>, rows: &[MoveRow]) -> usize {
+    rows.iter().filter(|row| row.lease_store == Some(last_store(rig))).count()
+}
+
+/// Runs `work`, and counts the live replicas of each range meanwhile.
+async fn watched<T>(
+    rig: &Rig<'_>,
+    leases: usize,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<Measurement, Failure> {
+    let dead = last_store(rig);
+    let begun = Instant::now();
+
+    let mut safe_since = None;
+    let see = |ranges: &[RangeRow]| {
+        // A range can be at risk again, if it drops live replicas.
+        if ranges.iter().any(|range| is_at_risk(range, dead)) {
+            safe_since = None;
+        } else {
+            safe_since.get_or_insert_with(Instant::now);
+        }
+        POLL
+    };
+    let work = async {
+        work.await?;
+        let whole = begun.elapsed();
+        // The last list of ranges must be newer than the commands' end.
+        sleep(POLL * 2).await;
+        Ok(whole)
+    };
+
+    let (whole, latencies) = rig.watch(work, see).await?;
+    Ok(Measurement {
+        at_risk_s: safe_since.map(|at| at.duration_since(begun).as_secs_f64()),
+        whole_s: whole.as_secs_f64(),
+        leases,
+        latency: latencies.until(safe_since),
+    })
+}
+
+fn is_at_risk(range: &RangeRow, dead: StoreId) -> bool {
+    range.replicas.iter().filter(|store| **store != dead).count() < SAFE_REPLICAS
+}
