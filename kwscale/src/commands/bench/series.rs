@@ -24,7 +24,7 @@ const ROWS_AT_ONCE: u64 = 250;
 const WAVEFORM: u64 = 4000;
 /// The time of the first row, in milliseconds since 1970.
 const FIRST_READING: u64 = 1_760_000_000_000;
-/// Deadline for the replicas to agree.
+/// Deadline for the replicas to agree, and for a range to be placed.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Tables of sensor readings.
@@ -158,9 +158,12 @@ async fn place_evenly(session: &Session, cluster: &Cluster) -> Result<(), Failur
              WHERE range_id = {} AND {from} = ANY (replicas) AND {to} <> ALL (replicas || learner_replicas)",
             range.range_id.0
         );
-        if session.run(&statement).await.is_err() {
+        let begun = Instant::now();
+        while let Err(failure) = session.run(&statement).await {
+            if begun.elapsed() > PATIENCE {
+                return Err(failure);
+            }
             sleep(POLL).await;
-            session.run(&statement).await?;
         }
     }
     Ok(())
