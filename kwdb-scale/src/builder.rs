@@ -152,6 +152,8 @@ impl ClusterBuilder {
     }
 
     /// Sets in-memory credentials, so that the configuration does not need to name credential files.
+    ///
+    /// The admin RPC needs the client certificate of `root`. It takes that from the configured directory, or else from here.
     pub fn credentials(mut self, given: Secure) -> Self {
         self.credentials = Some(given);
         self

@@ -255,10 +255,15 @@ impl Real {
     }
 
     /// Returns the credentials for the admin RPC, which needs root's client certificate regardless of the SQL
-    /// user.
+    /// user. The configured directory may exist only on the hosts.
     fn rpc_credentials(&self) -> Option<Secure> {
         let Some(dir) = &self.resolved.certs else { return self.credentials.clone() };
-        let secure = Secure::certs_dir(dir, "root");
+        let in_directory = Secure::certs_dir(dir, "root");
+        let secure = match &self.credentials {
+            Some(given) if !is_usable(&in_directory) && is_root(given) => given.clone(),
+            _ => in_directory,
+        };
+
         Some(match &self.resolved.sql.server_name {
             Some(name) => secure.server_name(name.clone()),
             None => secure,
@@ -286,6 +291,16 @@ impl Real {
             .check_key_is_readable()
             .map_err(|why| Error::Spec(self.resolved.error(format!("[certificates]: {why}"))))
     }
+}
+
+fn is_usable(credentials: &Secure) -> bool {
+    credentials.client_config().is_ok()
+}
+
+fn is_root(credentials: &Secure) -> bool {
+    credentials
+        .client_certificate()
+        .is_some_and(|certificate| certificate.common_name.as_deref() == Some("root"))
 }
 
 fn build_sql_source(
@@ -377,6 +392,34 @@ mod simulated {
     impl Simulated {
         pub(super) fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
             Ports { journal, lock: Arc::new(self.world.lock()), ..self.world.ports() }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kwdb_scale_sim::certs;
+
+    use crate::{Cluster, ClusterSpec, HostSpec, Secure};
+
+    #[tokio::test]
+    async fn rpc_uses_the_given_certificate_of_root_if_the_directory_has_none() {
+        let base = tempfile::tempdir().unwrap();
+        let [given, other, missing] = ["given", "other", "missing"].map(|name| base.path().join(name));
+        for directory in [&given, &other] {
+            std::fs::create_dir(directory).unwrap();
+            certs::create(directory, &["127.0.0.1"], &["root", "app"]).unwrap();
+        }
+
+        for (configured, user, expected) in
+            [(&missing, "root", &given), (&other, "root", &other), (&missing, "app", &missing)]
+        {
+            let spec = ClusterSpec::secure("north", configured, [HostSpec::local("n1", "127.0.0.1:1")]);
+            let builder = Cluster::builder(spec).directory(base.path());
+            let cluster = builder.credentials(Secure::certs_dir(&given, user)).build().await.unwrap();
+
+            let used = cluster.0.access.real().unwrap().rpc_credentials().unwrap();
+            assert_eq!(used.client_fingerprint(), Secure::certs_dir(expected, "root").client_fingerprint());
         }
     }
 }
