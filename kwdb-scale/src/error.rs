@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::cure::Cure;
 use crate::spec::SpecError;
 
-/// An error from a call on a cluster. The cluster was not changed.
+/// An error from a call on a cluster. The cluster was not changed, except by a
+/// [recommission](crate::Cluster::recommission) that has failed half-way.
 ///
 /// `Display` prints the input, the reason and the cure on one line. `Debug` prints the same, because that is what `main` shows.
 #[non_exhaustive]

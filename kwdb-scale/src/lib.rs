@@ -182,6 +182,8 @@ pub use kwdb_scale_core::request::{
 };
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::words::in_words;
+#[doc(hidden)]
+pub use operation::check_recommission;
 pub use operation::{Leftover, Operation, Proof, ResumeOptions, Stopped, Unfinished};
 pub use plan::{Plan, Start};
 pub use progress::{Event, Events, Snapshot};

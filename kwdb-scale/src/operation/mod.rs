@@ -15,5 +15,6 @@ mod unfinished;
 
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
+pub use recommission::check_recommission;
 pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

@@ -4,13 +4,15 @@ use jiff::Timestamp;
 use kwdb_scale_core::execute::{Owed, hook_node};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
-use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::ports::{Clock, Gateway, HookRunner, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use crate::access::no_journal;
+use crate::change::Change;
 use crate::cluster::Cluster;
+use crate::cure::Cure;
 use crate::error::Error;
 
 impl Cluster {
@@ -28,7 +30,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while an operation runs. Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for a removed node, which would become a dead member.
+    /// Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
     /// policy's deadline for actions. It also returns that if the hook fails, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         // A broken lock must not prevent a recommission. A running operation stops when it sees the cleared
@@ -52,6 +55,8 @@ impl Cluster {
     async fn clear_marks(&self, nodes: &[NodeId]) -> Result<(), Error> {
         let ports = self.ports();
         let observation = self.observe().await?;
+        check_recommission(&observation, &self.inventory(), nodes)?;
+
         let Some(gateway) = choose_gateway(&observation, &self.inventory(), nodes) else {
             let why = "no other live member is known";
             return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
@@ -109,6 +114,44 @@ impl Cluster {
         let what = "the nodes are recommissioned, but the joined hook failed, so do its work by hand";
         Err(Error::port(what, PortError::new(PortErrorKind::CommandFailed, failed.join("; "))))
     }
+}
+
+/// Refuses to recommission a node that is removed, or whose state is unknown.
+///
+/// `kwscale` also asks this before it undoes the operation that set a mark.
+#[doc(hidden)]
+pub fn check_recommission(
+    observation: &Observation,
+    inventory: &Inventory,
+    nodes: &[NodeId],
+) -> Result<(), Error> {
+    for node in nodes.iter().filter_map(|id| observation.nodes.get(id)) {
+        if node.class == NodeClass::Removed {
+            let message = format!(
+                "{} is removed: it holds nothing and its process is gone; without its mark it would count as a \
+                 dead member",
+                node.id
+            );
+            let advice = "let its host join as a new node";
+            let cure = match HostMap::new(observation, inventory).host_of(node) {
+                Some(host) => Cure::Plan(Change::add([host.clone()])),
+                None => Cure::Person(advice.to_owned()),
+            };
+            return Err(Error::refused("recommission", &message, advice, vec![cure]));
+        }
+
+        if let Fact::Unknown(why) = &node.decommissioning {
+            let message = format!("whether {} is marked is unknown: {why}", node.id);
+            let advice = "try again when its liveness can be read";
+            return Err(Error::refused(
+                "recommission",
+                &message,
+                advice,
+                vec![Cure::Person(advice.to_owned())],
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Chooses a healthy member other than `excluded`. Prefers one on a configured host, then the lowest id.

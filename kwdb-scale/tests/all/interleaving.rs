@@ -165,3 +165,14 @@ async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
         "{undone}"
     );
 }
+
+#[tokio::test]
+async fn removed_node_is_not_recommissioned() {
+    let world = World::started(4);
+    elsewhere(&world, Change::remove(["n4"])).await;
+
+    let cluster = Cluster::simulated(&world);
+    let refusal = cluster.recommission(&[NodeId(4)]).await.unwrap_err();
+    assert!(matches!(refusal.cures()[..], [Cure::Plan(_)]), "{refusal}");
+    assert_eq!(cluster.observe().await.unwrap().counted_members(), 3);
+}

@@ -67,7 +67,8 @@ impl Generator {
             0..2 => Vec::from_iter(self.choose_fault(scene).map(Action::Inject)),
             2..6 if !scene.listed.is_empty() => vec![self.choose_command(scene)],
             2 => {
-                let node = self.random.pick(&scene.ids(Node::is_leaving));
+                // For a removed node, the call comes too late.
+                let node = self.random.pick(&scene.ids(|node| node.is_leaving() || node.is_removed()));
                 Vec::from_iter(node.map(Action::Recommission))
             }
             10 => vec![Action::RestartInTurn(scene.ids(Node::is_member))],

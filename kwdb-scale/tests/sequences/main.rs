@@ -18,6 +18,7 @@
 //! 11. A stop that `ok_to_stop` has allowed halts no writes (`restarts.rs`).
 //! 12. A holder of the lock that was replaced begins nothing but the guard's recommission (`store.rs`).
 //! 13. While a range names a gone store, it drops no live replica that it needs (`repairs.rs`).
+//! 14. A recommission that comes too late does not turn a removed node into a dead member.
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!

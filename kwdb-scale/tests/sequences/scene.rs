@@ -88,7 +88,13 @@ impl Scene {
                 let operation = self.listed.get(index).ok_or("the operation to tell is not unfinished")?;
                 self.tell(self.operator, &operation.past().clone(), command, course).await?;
             }
-            Action::Recommission(node) => self.recommission(self.operator, &[node]).await,
+            Action::Recommission(node) => {
+                let before = self.node(node);
+                self.recommission(self.operator, &[node]).await;
+                if before.is_removed() && !before.has_fresh_fault && self.node(node).is_dead() {
+                    return Err(format!("14: the removed {node} was recommissioned"));
+                }
+            }
             Action::RestartInTurn(nodes) => self.restart_in_turn(self.operator, &nodes).await?,
         }
 

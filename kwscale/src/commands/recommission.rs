@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kwdb_scale::{Change, Cluster, Past};
+use kwdb_scale::{Cluster, Cure, Error, Past, check_recommission};
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
@@ -29,7 +29,9 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     let mut named: BTreeSet<NodeId> = BTreeSet::new();
     for name in &args.nodes {
         let node = find_node(&observation, &inventory, name)?;
-        must_be_recommissionable(global, &cluster, &observation, node).await?;
+        if let Err(refusal) = check_recommission(&observation, &inventory, &[node.id]) {
+            return Err(explain_refusal(global, &cluster, refusal).await);
+        }
         named.insert(node.id);
     }
 
@@ -161,35 +163,16 @@ fn undo_and_result_texts(undone: &[String], recommissioned: &[NodeId]) -> [Optio
     ]
 }
 
-/// Fails if the node is removed or its state is unknown. A removed node would count as a dead member once
-/// recommissioned.
-async fn must_be_recommissionable(
-    global: &Global,
-    cluster: &Cluster,
-    observation: &Observation,
-    node: &Node,
-) -> Result<(), Failure> {
-    let refuse = |why: String| Err(Failure::new(Exit::Refused, why));
-    match (node.class, &node.decommissioning) {
-        (NodeClass::Removed, _) => {
-            let mut why = format!(
-                "{} is removed: it holds nothing and its process is gone; without its mark it would \
-                 count as a dead member; cure: let its host join as a new node",
-                node.id
-            );
-            if let Some(host) = HostMap::new(observation, &cluster.inventory()).host_of(node).cloned()
-                && let Some(plan) = plan(global, cluster, Change::add([host]), None).await
-            {
-                why.push_str(&format!(", with {plan}"));
-            }
-            refuse(why)
-        }
-        (_, Fact::Unknown(why)) => refuse(format!(
-            "whether node {} is marked is unknown: {why}; cure: try again when its liveness can be read",
-            node.id.0
-        )),
-        _ => Ok(()),
+/// Adds the command for its cure to a refusal.
+async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> Failure {
+    let cure = refusal.cures().pop();
+    let mut failure = Failure::from(refusal);
+    if let Some(Cure::Plan(change)) = cure
+        && let Some(command) = plan(global, cluster, change, None).await
+    {
+        failure.message.push_str(&format!("; do that with {command}"));
     }
+    failure
 }
 
 /// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if
