@@ -188,7 +188,7 @@ pub use operation::{Leftover, Operation, Proof, ResumeOptions, Stopped, Unfinish
 pub use plan::{Plan, Start};
 pub use progress::{Event, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
-pub use safety::{Answer, StopRequest};
+pub use safety::{Answer, StopRequest, Untested};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,

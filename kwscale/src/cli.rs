@@ -112,6 +112,9 @@ pub(crate) enum Command {
         /// Wait up to this time (30s, 10m, 1h) for a yes.
         #[arg(long, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
         wait: Option<SignedDuration>,
+        /// Answer no if it cannot be tested whether the other replicas have caught up.
+        #[arg(long)]
+        require_proof: bool,
         /// Answer yes although a stream is enabled. Its target will miss rows.
         #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
         streams: Option<String>,

@@ -100,8 +100,8 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
-        Command::OkToStop { nodes, wait, streams } => {
-            commands::safety::ok_to_stop(ui, global, nodes, *wait, streams.is_some()).await
+        Command::OkToStop { nodes, wait, streams, require_proof } => {
+            commands::safety::ok_to_stop(ui, global, nodes, *wait, streams.is_some(), *require_proof).await
         }
         Command::SafeToWipe { nodes } => commands::safety::safe_to_wipe(ui, global, nodes).await,
 

@@ -16,7 +16,7 @@ use kwdb_scale_core::rows::{Query, RangeRow};
 use kwdb_scale_core::safety::Answer;
 use kwdb_scale_core::topology::{Address, NodeClass, NodeId, RangeId, StoreId};
 
-use super::objection;
+use super::{Untested, objection};
 use crate::access::no_journal;
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -32,7 +32,12 @@ const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Objects unless every range of the nodes in `answer` keeps a quorum of replicas that have caught up.
-    pub(super) async fn prove_caught_up(&self, answer: &mut Answer, observation: &Observation) {
+    /// Returns `Some` if that cannot be tested.
+    pub(super) async fn prove_caught_up(
+        &self,
+        answer: &mut Answer,
+        observation: &Observation,
+    ) -> Option<Untested> {
         let stores = LiveStores::new(observation, &answer.nodes);
 
         // A node that has just restarted votes before its liveness is renewed, so one that seems down counts too.
@@ -41,7 +46,7 @@ impl Cluster {
         let ranges: Vec<&RangeRow> =
             all_ranges.filter(|range| stopping.iter().any(|node| has_voter_on(range, node))).collect();
         if ranges.is_empty() {
-            return;
+            return None;
         }
 
         match self.find_lag(observation, &stores, &ranges).await {
@@ -59,6 +64,7 @@ impl Cluster {
                 answer
                     .evidence
                     .push(format!("whether the other replicas have caught up was not tested: {why}"));
+                return Some(Untested::CatchingUp);
             }
             Err(ReadFailure::Failed(why)) => {
                 let message = format!("whether the other replicas have caught up is unknown: {why}");
@@ -66,6 +72,7 @@ impl Cluster {
                 answer.objections.push(objection(message).cure(cure));
             }
         }
+        None
     }
 
     async fn find_lag(

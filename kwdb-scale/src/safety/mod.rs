@@ -27,15 +27,39 @@ use crate::error::Error;
 ///
 /// Dereferences to core's [`Answer`](CoreAnswer), which has [`is_yes`](CoreAnswer::is_yes), the objections and the evidence.
 #[derive(Clone, Serialize)]
-#[serde(transparent)]
 #[must_use = "the answer may be no"]
 pub struct Answer {
+    yes: bool,
+    #[serde(flatten)]
     answer: CoreAnswer,
+    untested: Vec<Untested>,
     #[serde(skip)]
     observation: Observation,
 }
 
+/// A test that an [`Answer`] has had to do without. Its evidence says why.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Untested {
+    /// The remaining replicas may not have caught up. [`StopRequest::require_proof`] makes that a no.
+    CatchingUp,
+    /// A stream may be enabled.
+    Streams,
+    /// A process may still use the directories of a node, whose host is not configured.
+    Directories,
+}
+
 impl Answer {
+    fn new(answer: CoreAnswer, untested: Vec<Untested>, observation: Observation) -> Self {
+        Self { yes: answer.is_yes(), answer, untested, observation }
+    }
+
+    /// Returns the tests that were not possible. After an objection, further tests are neither tried nor listed.
+    pub fn untested(&self) -> &[Untested] {
+        &self.untested
+    }
+
     /// Returns the state of the cluster that the answer is about.
     pub fn observation(&self) -> &Observation {
         &self.observation

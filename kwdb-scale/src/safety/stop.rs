@@ -13,7 +13,7 @@ use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::safety::{Question, ok_to_stop, ok_to_stop_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-use super::{Answer, objection};
+use super::{Answer, Untested, objection};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::review::OnWait;
@@ -23,6 +23,7 @@ use crate::review::OnWait;
 pub struct StopRequest<'a> {
     nodes: Vec<NodeRef>,
     ignores_streams: bool,
+    requires_proof: bool,
     patience: Duration,
     on_wait: OnWait<'a>,
 }
@@ -31,7 +32,13 @@ impl<'a> StopRequest<'a> {
     /// Creates a request that does not wait. The nodes are taken to stop together.
     pub fn new<N: Into<NodeRef>>(nodes: impl IntoIterator<Item = N>) -> Self {
         let nodes = nodes.into_iter().map(Into::into).collect();
-        Self { nodes, ignores_streams: false, patience: Duration::ZERO, on_wait: Box::new(|_| {}) }
+        Self {
+            nodes,
+            ignores_streams: false,
+            requires_proof: false,
+            patience: Duration::ZERO,
+            on_wait: Box::new(|_| {}),
+        }
     }
 
     /// Asks again for up to `patience` while the answer is no or no node answers. An objection that time does not
@@ -43,6 +50,11 @@ impl<'a> StopRequest<'a> {
     /// Calls `on_wait` with the objections before each pause.
     pub fn on_wait(self, on_wait: impl FnMut(&[Finding]) + Send + 'a) -> Self {
         Self { on_wait: Box::new(on_wait), ..self }
+    }
+
+    /// Answers no if it cannot be tested whether the other replicas have caught up. Use it to restart nodes in turn.
+    pub fn require_proof(self) -> Self {
+        Self { requires_proof: true, ..self }
     }
 
     /// Allows a yes although a stream is enabled. Its target will miss rows.
@@ -62,6 +74,7 @@ impl fmt::Debug for StopRequest<'_> {
         f.debug_struct("StopRequest")
             .field("nodes", &self.nodes)
             .field("ignores_streams", &self.ignores_streams)
+            .field("requires_proof", &self.requires_proof)
             .field("patience", &self.patience)
             .finish_non_exhaustive()
     }
@@ -74,7 +87,7 @@ impl Cluster {
     ///
     /// A replica counts towards a quorum only if its leader sees it caught up. That test needs the admin RPC. It is
     /// skipped with `control = "command-line"`, if the RPC denies the credentials, or if a port of your own lacks
-    /// [`raft_progress`](kwdb_scale_core::ports::DecommissionControl::raft_progress). The evidence then says so.
+    /// [`raft_progress`](kwdb_scale_core::ports::DecommissionControl::raft_progress). [`Answer::untested`] then says so.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -83,7 +96,7 @@ impl Cluster {
     ///
     /// println!("{}", cluster.ok_to_stop(["n2"]).await?);
     ///
-    /// let request = StopRequest::new(["n2"]).patience(Duration::from_secs(600));
+    /// let request = StopRequest::new(["n2"]).patience(Duration::from_secs(600)).require_proof();
     /// if cluster.ok_to_stop(request).await?.is_yes() {
     ///     // Drain and restart n2.
     /// }
@@ -94,12 +107,12 @@ impl Cluster {
     /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is not
     /// configured or has no node.
     pub async fn ok_to_stop<'a>(&self, request: impl Into<StopRequest<'a>>) -> Result<Answer, Error> {
-        let StopRequest { nodes, ignores_streams, patience, mut on_wait } = request.into();
+        let StopRequest { nodes, ignores_streams, requires_proof, patience, mut on_wait } = request.into();
         let clock = self.ports().clock;
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
 
         loop {
-            let objections = match self.ok_to_stop_now(&nodes, ignores_streams).await {
+            let objections = match self.ok_to_stop_now(&nodes, ignores_streams, requires_proof).await {
                 result if clock.now() >= until => return result,
                 Ok(answer) if may_become_yes(&answer) => answer.answer.objections,
                 Err(Error::Unreadable(error)) if error.kind().is_transient() => {
@@ -112,22 +125,36 @@ impl Cluster {
         }
     }
 
-    async fn ok_to_stop_now(&self, names: &[NodeRef], ignores_streams: bool) -> Result<Answer, Error> {
+    async fn ok_to_stop_now(
+        &self,
+        names: &[NodeRef],
+        ignores_streams: bool,
+        requires_proof: bool,
+    ) -> Result<Answer, Error> {
         let observation = self.observe().await?;
         let nodes = self.nodes_in_question(Question::OkToStop, names, &observation)?;
 
+        let mut untested = Vec::new();
         let mut answer = if ignores_streams {
             ok_to_stop(&observation, &nodes)
         } else {
-            ok_to_stop_with(&observation, &self.details(&observation).await, &nodes)
+            let details = self.details(&observation).await;
+            if details.streams.is_none() {
+                untested.push(Untested::Streams);
+            }
+            ok_to_stop_with(&observation, &details, &nodes)
         };
+
         if answer.is_yes() {
             answer.objections = self.object_to_silent_members(&observation, &nodes).await;
         }
         if answer.is_yes() {
-            self.prove_caught_up(&mut answer, &observation).await;
+            untested.extend(self.prove_caught_up(&mut answer, &observation).await);
         }
-        Ok(Answer { answer, observation })
+        if requires_proof && untested.contains(&Untested::CatchingUp) {
+            answer.objections.push(missing_proof());
+        }
+        Ok(Answer::new(answer, untested, observation))
     }
 
     /// Returns an objection for each other member that fails to answer a query. A member that has just died
@@ -147,6 +174,14 @@ async fn object_if_silent(facts: &dyn FactSource, node: &Node) -> Option<Finding
     };
     let cure = "wait 15 s, after which the cluster knows whether it is down, and try again";
     Some(objection(format!("{} does not answer: {why}", node.id)).cure(cure))
+}
+
+fn missing_proof() -> Finding {
+    objection(
+        "a proof is required, but it cannot be tested whether the other replicas have caught up".to_owned(),
+    )
+    .cure("allow the admin RPC, with the client certificate of root in a secure cluster")
+    .retry(Retry::NeedsPerson)
 }
 
 fn may_become_yes(answer: &Answer) -> bool {

@@ -11,7 +11,7 @@ use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
 use kwdb_scale_core::topology::NodeClass;
 
-use super::Answer;
+use super::{Answer, Untested};
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -40,15 +40,21 @@ impl Cluster {
         let nodes = self.nodes_in_question(Question::SafeToWipe, &names, &observation)?;
 
         let mut answer = safe_to_wipe_with(&observation, &self.details(&observation).await, &nodes);
+        let mut untested = Vec::new();
         if answer.is_yes() {
-            answer = self.confirm_on_hosts(answer, &observation).await;
+            answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
         }
-        Ok(Answer { answer, observation })
+        Ok(Answer::new(answer, untested, observation))
     }
 
     /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
     /// cut off from the network may run although the cluster considers it removed.
-    async fn confirm_on_hosts(&self, mut answer: CoreAnswer, observation: &Observation) -> CoreAnswer {
+    async fn confirm_on_hosts(
+        &self,
+        mut answer: CoreAnswer,
+        untested: &mut Vec<Untested>,
+        observation: &Observation,
+    ) -> CoreAnswer {
         let inventory = self.inventory();
         let via =
             observation.of_class(NodeClass::Member).find_map(|node| observation.gateway_of(node, &inventory));
@@ -65,6 +71,7 @@ impl Cluster {
             let address = node.and_then(|node| node.address.known());
             let host = node.and_then(|node| hosts.host_of(node));
             let Some((address, host)) = address.zip(host) else {
+                *untested = vec![Untested::Directories];
                 answer.evidence.push(format!(
                     "no host is configured for {id}: it is unknown whether a process still uses its data \
                      directories"

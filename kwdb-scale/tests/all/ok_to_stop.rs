@@ -6,7 +6,7 @@ use std::time::Duration;
 use kwdb_scale::core::ports::{DecommissionControl, PortErrorKind, Ports};
 use kwdb_scale::core::rows::{RangeKind, Rows};
 use kwdb_scale::sim::{Call, Fault, Faulty, Which, World};
-use kwdb_scale::{Answer, Cluster, ClusterBuilder, NodeId, StopRequest};
+use kwdb_scale::{Answer, Cluster, ClusterBuilder, NodeId, StopRequest, Untested};
 use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::{PATIENCE, world};
@@ -92,6 +92,7 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
         ask_with_failure(&world, Which::All, PortErrorKind::Authentication).await,
     ] {
         assert!(answer.is_yes() && answer.to_string().contains("caught up was not tested"), "{answer}");
+        assert_eq!(answer.untested(), [Untested::CatchingUp]);
     }
 }
 
@@ -150,4 +151,21 @@ async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
 
     let answer = builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap();
     assert!(!answer.is_yes(), "{answer}");
+}
+
+#[tokio::test]
+async fn required_proof_that_is_impossible_means_no_at_once() {
+    let world = World::started(3);
+    let request =
+        || StopRequest::new(["n2"]).require_proof().patience(PATIENCE).on_wait(|why| panic!("{why:?}"));
+    assert!(Cluster::simulated(&world).ok_to_stop(request()).await.unwrap().is_yes());
+
+    let control = Arc::new(world.control().without_status());
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { control: control.clone(), ..ports });
+    let answer = builder.build().await.unwrap().ok_to_stop(request()).await.unwrap();
+
+    let json = serde_json::to_value(&answer).unwrap();
+    assert_eq!(json.get("yes"), Some(&false.into()));
+    assert_eq!(json.get("untested"), Some(&["catching_up"].into()));
 }

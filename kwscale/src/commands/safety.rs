@@ -15,7 +15,6 @@ use crate::ui::Ui;
 #[derive(Debug, Serialize)]
 struct JsonAnswer<'a> {
     schema: &'static str,
-    yes: bool,
     #[serde(flatten)]
     answer: &'a Answer,
 }
@@ -26,11 +25,15 @@ pub(crate) async fn ok_to_stop(
     nodes: &[String],
     wait: Option<SignedDuration>,
     ignores_streams: bool,
+    requires_proof: bool,
 ) -> Result<Exit, Failure> {
     let patience = wait.unwrap_or_default().unsigned_abs();
     let mut request = StopRequest::new(nodes).patience(patience).on_wait(report_waiting(ui));
     if ignores_streams {
         request = request.ignore_streams();
+    }
+    if requires_proof {
+        request = request.require_proof();
     }
 
     let cluster = open(global).await?;
@@ -44,7 +47,7 @@ pub(crate) async fn safe_to_wipe(ui: &Ui, global: &Global, nodes: &[String]) -> 
 
 fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Failure> {
     if ui.json() {
-        ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", yes: answer.is_yes(), answer })?;
+        ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", answer })?;
     } else {
         let names =
             ui.stdout_size().map(|_| Names::from_observation(answer.observation(), &cluster.inventory()));

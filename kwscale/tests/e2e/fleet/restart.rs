@@ -20,7 +20,7 @@ pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
         .unwrap();
     let out = fleet.ops("sh /run/kwdb-lab/restart.sh").exit(0).says(&["waiting:"]);
 
-    assert_eq!(out.stdout.matches("leaders confirm").count(), 5);
+    assert_eq!(out.stdout.matches("leaders confirm").count(), 4);
     assert_eq!(out.stdout.lines().filter(|line| *line == "ok").count(), 3, "each drain succeeds");
     assert!(before.iter().zip(processes()).all(|(before, after)| *before != after));
     assert_eq!(fleet.ops("kwscale status").exit(0).stdout.matches(" member ").count(), 3);
