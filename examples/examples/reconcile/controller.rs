@@ -95,7 +95,13 @@ impl Controller {
                 Why::Running => return Ok(None),
                 // The repair below undoes any other operation first.
                 _ if needs_new_repair(&status, past) => {}
-                _ if may_resume_unattended(why) => return Ok(Some(self.cluster.resume(past).await?)),
+                _ if may_resume_unattended(why) => {
+                    // A person may have paused it since. `Unfinished::resume` never ends such a pause.
+                    let mut listed = self.cluster.unfinished().await?.into_iter();
+                    let unchanged = listed.find(|now| now.past().id() == past.id() && now.why() == why);
+                    let Some(unfinished) = unchanged else { return Ok(None) };
+                    return Ok(Some(unfinished.resume().await?));
+                }
                 _ => return Err(format!("a person has to continue or undo the {past}").into()),
             }
         }

@@ -49,9 +49,10 @@ impl Cluster {
     /// listed as [interrupted](Why::Interrupted), even if it was paused before.
     ///
     /// ```no_run
-    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
-    /// if let Some(unfinished) = cluster.unfinished().await?.first() {
-    ///     cluster.resume(unfinished.past()).await?.wait().await?;
+    /// # async fn example(cluster: kwdb_scale::Cluster, id: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// // A person has asked to resume the operation `id`.
+    /// if let Some(past) = cluster.history().await?.get(id) {
+    ///     cluster.resume(past).await?.wait().await?;
     /// }
     /// # Ok(()) }
     /// ```
