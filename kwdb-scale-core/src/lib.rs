@@ -77,6 +77,7 @@
 //! | [`certs`] | issuing or copying certificates for a joining host, and installing them |
 //! | [`canonical`], [`schema`] | canonical JSON (equal values give equal bytes), and format compatibility |
 //! | [`hook`] | the moments of an operation at which its caller acts |
+//! | [`warning`] | what a person should know about an operation, even if it succeeds |
 //! | [`ports`] | the I/O traits that other crates implement |
 //!
 //! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] → [`topology`]. The modules that run
@@ -125,6 +126,7 @@ mod testing;
 pub mod topology;
 mod util;
 pub mod version;
+pub mod warning;
 pub mod words;
 
 pub use assess::safety;

@@ -181,6 +181,7 @@ pub use kwdb_scale_core::request::{
     Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Streams,
 };
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
+pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;
 #[doc(hidden)]
 pub use operation::check_recommission;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::{Operation, Plan, Snapshot, in_words};
+use kwdb_scale::{Operation, Plan, Snapshot, Warning, in_words};
 use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
 use serde::Serialize;
 
@@ -35,6 +35,7 @@ struct Outcome<'a> {
     marked: Vec<u32>,
     /// Nodes that we stopped.
     stopped: Vec<u32>,
+    warnings: Vec<Warning>,
     /// Commands that resume or undo the operation.
     next: Vec<String>,
 }
@@ -70,6 +71,7 @@ pub(crate) fn show(
         joined: ledger.joined.iter().map(|(h, n)| (h.to_string(), n.0)).collect(),
         marked: nodes_left_marked(ledger, end),
         stopped: ledger.stopped.iter().map(|n| n.0).collect(),
+        warnings: operation.warnings(),
         next: actions.commands(),
     })
 }
@@ -103,6 +105,7 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
             joined: Default::default(),
             marked: Vec::new(),
             stopped: Vec::new(),
+            warnings: Vec::new(),
             next: Vec::new(),
         })?;
     }

@@ -130,6 +130,8 @@ impl TerminalDisplay {
                 self.activity = None;
             }
             Progress::Detail { .. } if !self.verbose => {}
+            // A note or the result tells the same.
+            Progress::Warning { .. } => {}
             // The title of the step already says this.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}
             // The bar shows the bytes of the copy.
@@ -225,7 +227,7 @@ impl PlainDisplay {
             Progress::Waiting { .. } if text == self.wait_reason => {}
             Progress::Detail { .. } if !self.ui.verbose => {}
             Progress::Waiting { .. } => self.say_throttled(&text, &text, false),
-            Progress::Ended { .. } => {}
+            Progress::Ended { .. } | Progress::Warning { .. } => {}
             _ => self.ui.say(format_args!("      {text}")),
         }
     }

@@ -52,8 +52,8 @@ pub(super) struct Driver {
     pub listeners: Vec<mpsc::UnboundedSender<Progress>>,
     pub hook_runner: Option<Arc<dyn HookRunner>>,
     pub caller: Option<Arc<dyn Caller>>,
-    /// Undoes the displaced operations, and returns notes about them. The mutex only makes the future `Sync`.
-    pub make_way: Mutex<Option<BoxFuture<'static, Vec<String>>>>,
+    /// Undoes the displaced operations, and returns notes and warnings. The mutex only makes the future `Sync`.
+    pub make_way: Mutex<Option<BoxFuture<'static, Vec<Progress>>>>,
     ports: Ports,
     lock: Box<dyn LockGuard>,
     recorder: Recorder,

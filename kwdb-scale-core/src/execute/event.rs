@@ -18,6 +18,7 @@ use crate::request::Request;
 use crate::rows::Query;
 use crate::schema::{self, ReadError};
 use crate::topology::{Address, HostName, NodeId, RangeId};
+use crate::warning::Warning;
 
 /// Schema id of an event's JSON form.
 pub const EVENT_SCHEMA: &str = "kwdb-scale.event/v1";
@@ -326,9 +327,21 @@ pub enum Progress {
         /// `true` if their compression is unknown, so that far less may be sent.
         is_upper_bound: bool,
     },
+    /// Something that a person should know. A display can skip it, because a [`Note`](Self::Note), the evidence of
+    /// the step or the result tells the same.
+    Warning {
+        /// The warning.
+        warning: Warning,
+    },
 }
 
 impl Progress {
+    /// Returns the events that report a warning: a note for displays, and the warning itself.
+    #[doc(hidden)]
+    pub fn from_warning(warning: Warning) -> [Self; 2] {
+        [Self::Note { text: warning.to_string() }, Self::Warning { warning }]
+    }
+
     /// Returns `true` if a wait is only for what [`Progress::Replicas`] or [`Progress::Spread`] counts, such as `31 replicas to move`.
     #[deprecated(note = "use `Progress::WaitReason`")]
     pub fn is_count(waiting_for: &str) -> bool {

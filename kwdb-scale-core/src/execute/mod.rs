@@ -27,6 +27,7 @@ mod steps;
 mod summary;
 mod suspension;
 mod text;
+mod warnings;
 mod work;
 
 pub use crate::journal::{

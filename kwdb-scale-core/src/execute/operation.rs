@@ -242,7 +242,7 @@ impl Operation {
     /// Makes a repair await `undo` after its preflight has passed, and before its first step. `undo` must make `others`
     /// [give way](Purpose::GiveWay). A repair that is refused leaves them alone.
     #[doc(hidden)]
-    pub fn displace(&mut self, others: Vec<Ledger>, undo: BoxFuture<'static, Vec<String>>) {
+    pub fn displace(&mut self, others: Vec<Ledger>, undo: BoxFuture<'static, Vec<Progress>>) {
         self.driver.machine.displace(others);
         self.driver.make_way = Mutex::new(Some(undo));
     }

@@ -102,6 +102,8 @@ pub struct Ledger {
     pub(crate) goal: Goal,
     /// Hosts on which we may have installed something, each with the report of its removal once that is done.
     pub(crate) installed: BTreeMap<HostName, Option<String>>,
+    /// Hosts whose unit could not be enabled.
+    pub(crate) not_enabled: BTreeSet<HostName>,
     /// The hooks that were started, in order.
     pub(crate) hooks: Vec<HookRun>,
     /// Nodes that were marked before the operation took them over, and still have that mark.
@@ -151,6 +153,7 @@ impl Ledger {
             stored: BTreeMap::new(),
             found: None,
             gives_way: false,
+            not_enabled: BTreeSet::new(),
             hooks: Vec::new(),
             adopted: BTreeSet::new(),
             is_outdated: false,
@@ -410,6 +413,10 @@ impl Ledger {
     }
 
     fn finish_step(&mut self, note: &str) {
+        if let Some((Act::Enable { host }, ActResult::Failed { .. })) = &self.last {
+            self.not_enabled.insert(host.clone());
+        }
+
         self.cursor += 1;
         self.gateways = self.plan.gateways_at(self.cursor, &self.joined);
         self.pending = None;

@@ -34,6 +34,7 @@ use kwdb_scale_core::request::{
 use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
+use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -464,6 +465,7 @@ fn events() -> Vec<Progress> {
         Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
         Progress::Note { text: "t".into() },
         Progress::Detail { text: "t".into() },
+        Progress::Warning { warning: Warning::new(WarningKind::NodeDown, "t").with_node(NodeId(4)) },
         Progress::Bytes { left: 1 << 30, of: 1 << 40, eta: None },
         Progress::TimeSeriesBytes { left: 1 << 30, of: 1 << 40, is_upper_bound: false },
         Progress::StepDone { step: 1, note: "n".into() },

@@ -5,6 +5,7 @@ use std::fmt;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Record, StopReason};
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
+use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
 
 use super::journal_id::initiator_in_id;
@@ -142,6 +143,12 @@ impl Past {
     /// Returns the state that its journal records.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
+    }
+
+    /// Returns the warnings that its journal preserves: failed hooks, units that are not enabled, and streams that may
+    /// lack rows.
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.ledger.warnings()
     }
 
     /// Returns its start time.

@@ -9,6 +9,7 @@ use kwdb_scale_core::execute::{
 };
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Clock, Means};
+use kwdb_scale_core::warning::Warning;
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tracing::Instrument as _;
@@ -27,6 +28,7 @@ use crate::progress::{self, Backlog, Event, Events, LiveProgress, SharedRun, Sna
 pub struct Proof {
     lines: Vec<String>,
     is_undo: bool,
+    warnings: Vec<Warning>,
 }
 
 impl Proof {
@@ -35,9 +37,14 @@ impl Proof {
         &self.lines
     }
 
-    /// Returns a JSON object with `undone` and `lines`.
+    /// Returns the [warnings](Operation::warnings) of the operation.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
+    /// Returns a JSON object with `undone`, `lines` and `warnings`.
     pub fn to_json(&self) -> Value {
-        json!({ "undone": self.is_undo, "lines": self.lines })
+        json!({ "undone": self.is_undo, "lines": self.lines, "warnings": self.warnings })
     }
 }
 
@@ -59,6 +66,7 @@ pub struct Stopped {
     id: String,
     end: End,
     outlook: Arc<Outlook>,
+    warnings: Arc<[Warning]>,
     /// The error that kept an undo from starting.
     cause: Option<Arc<Error>>,
 }
@@ -105,9 +113,20 @@ impl Stopped {
         &self.outlook
     }
 
-    /// Returns a JSON object with `id`, `message`, `cures` and `end`.
+    /// Returns the [warnings](Operation::warnings) of the operation.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
+    /// Returns a JSON object with `id`, `message`, `cures`, `end` and `warnings`.
     pub fn to_json(&self) -> Value {
-        json!({ "id": self.id, "message": self.to_string(), "cures": self.cures(), "end": self.end })
+        json!({
+            "id": self.id,
+            "message": self.to_string(),
+            "cures": self.cures(),
+            "end": self.end,
+            "warnings": self.warnings(),
+        })
     }
 }
 
@@ -176,7 +195,7 @@ pub(crate) struct Run {
     pub(crate) progressed: Timestamp,
     pub(crate) by: String,
     /// Messages to publish before the operation's first event.
-    pub(crate) notes: Vec<String>,
+    pub(crate) notes: Vec<Progress>,
 }
 
 impl Operation {
@@ -300,6 +319,15 @@ impl Operation {
         self.0.shared.live().snapshot.clone()
     }
 
+    /// Returns the warnings of this run so far, followed by those that the [journal](crate::Past::warnings) has from
+    /// earlier runs.
+    pub fn warnings(&self) -> Vec<Warning> {
+        let live = self.0.shared.live();
+        let mut earlier = live.ledger.warnings();
+        earlier.retain(|warning| !live.snapshot.warnings.contains(warning));
+        [live.snapshot.warnings.clone(), earlier].concat()
+    }
+
     /// Returns the state that the journal records: marked nodes, joined hosts and changed settings.
     pub fn ledger(&self) -> Arc<Ledger> {
         self.0.shared.live().ledger.clone()
@@ -336,8 +364,10 @@ impl Operation {
     /// Returns [`Stopped`] if it stopped early, or was undone although it was not started as an undo.
     pub async fn wait(&self) -> Result<Proof, Stopped> {
         match self.await_end().await {
-            End::Done(lines) => Ok(Proof { lines, is_undo: false }),
-            End::Undone(lines) if self.0.shared.is_undo => Ok(Proof { lines, is_undo: true }),
+            End::Done(lines) => Ok(Proof { lines, is_undo: false, warnings: self.warnings() }),
+            End::Undone(lines) if self.0.shared.is_undo => {
+                Ok(Proof { lines, is_undo: true, warnings: self.warnings() })
+            }
             end => Err(self.explain_stop(end).await),
         }
     }
@@ -459,7 +489,7 @@ impl Operation {
         let undo_has_begun = self.ledger().cancel == Some(Cancel::Undo) && was_running;
 
         match end {
-            End::Undone(lines) => Ok(Proof { lines, is_undo: true }),
+            End::Undone(lines) => Ok(Proof { lines, is_undo: true, warnings: self.warnings() }),
             // The task stopped without taking the request, so the undo needs a run of its own.
             End::Stopped(ref stopped) if !undo_has_begun && !stopped.reason.is_final() => {
                 match self.start_undo().await {
@@ -497,7 +527,7 @@ impl Operation {
     async fn explain_stop(&self, end: End) -> Stopped {
         let id = self.id();
         let outlook = self.0.outlook.get_or_init(|| self.read_outlook(&id, &end)).await.clone();
-        Stopped { id, end, outlook, cause: None }
+        Stopped { id, end, outlook, warnings: self.warnings().into(), cause: None }
     }
 
     /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be read.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use kwdb_scale_core::execute::{Remains, clean_certificates};
 use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -73,21 +74,36 @@ pub struct Leftover {
     pub why: Option<String>,
 }
 
+impl Leftover {
+    /// Returns a warning if the files remain.
+    pub(super) fn warning(&self) -> Option<Warning> {
+        let why = self.why.as_ref()?;
+        let text = format!(
+            "of the certificates that plan {} made for host {}, {} is left, with private keys: {why}",
+            self.by.ledger().plan.id,
+            self.host,
+            self.paths()
+        );
+        Some(Warning::new(WarningKind::KeysLeft, text))
+    }
+
+    fn paths(&self) -> String {
+        if self.what.is_empty() { "unknown files".to_owned() } else { self.what.join(", ") }
+    }
+}
+
 impl fmt::Display for Leftover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plan = &self.by.ledger().plan.id;
-        let host = &self.host;
-        let what = if self.what.is_empty() { "unknown files".to_owned() } else { self.what.join(", ") };
-
-        match &self.why {
-            None => {
-                write!(f, "removed what plan {plan} had left for the certificates of host {host}: {what}")
-            }
-            Some(why) => write!(
-                f,
-                "warning: of the certificates that plan {plan} made for host {host}, {what} is left, \
-                 with private keys: {why}"
-            ),
+        if let Some(warning) = self.warning() {
+            return warning.fmt(f);
         }
+
+        let plan = &self.by.ledger().plan.id;
+        write!(
+            f,
+            "removed what plan {plan} had left for the certificates of host {}: {}",
+            self.host,
+            self.paths()
+        )
     }
 }

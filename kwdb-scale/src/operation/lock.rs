@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kwdb_scale_core::execute::ExecuteError;
+use kwdb_scale_core::execute::{ExecuteError, Progress};
 use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind};
+use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -91,12 +92,12 @@ impl Cluster {
     }
 
     /// Keeps trying to hold the store's lock for a repair that bypasses the store, and reports each change.
-    pub(super) async fn keep_others_out(&self, note: impl Fn(String)) -> Infallible {
+    pub(super) async fn keep_others_out(&self, publish: impl Fn(Progress)) -> Infallible {
         let Some(claim) = self.0.extras.store.as_ref().and_then(Store::claim) else {
             return pending().await;
         };
 
-        let mut reported = OTHERS_ARE_OUT;
+        let mut reported = None;
         loop {
             // The store could not be identified while it was down.
             self.identify_store().await;
@@ -104,17 +105,13 @@ impl Cluster {
                 return pending().await;
             };
 
-            let state = match claim.hold_lock(&**store).await {
-                Ok(()) => OTHERS_ARE_OUT,
-                Err(error) if error.kind() == PortErrorKind::Denied => {
-                    "warning: another process has the store's lock, and may change the cluster; \
-                     this repair continues"
+            let warning = claim.hold_lock(&**store).await.err().map(|error| lock_warning(&error));
+            if warning != reported {
+                match warning.clone() {
+                    Some(warning) => Progress::from_warning(warning).into_iter().for_each(&publish),
+                    None => publish(Progress::Note { text: OTHERS_ARE_OUT.to_owned() }),
                 }
-                Err(_) => "warning: the store cannot be used, so only this machine is locked",
-            };
-            if state != reported {
-                note(state.to_owned());
-                reported = state;
+                reported = warning;
             }
             tokio::time::sleep(CLAIM_RETRY).await;
         }
@@ -150,4 +147,14 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Returns the warning for a repair that cannot take the store's lock.
+fn lock_warning(error: &PortError) -> Warning {
+    let text = if error.kind() == PortErrorKind::Denied {
+        "another process has the store's lock, and may change the cluster; this repair continues"
+    } else {
+        "the store cannot be used, so only this machine is locked"
+    };
+    Warning::new(WarningKind::NotLocked, text)
 }

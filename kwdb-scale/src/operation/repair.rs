@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use kwdb_scale_core::execute::{End, Operation as CoreOperation, Purpose};
+use futures_util::{FutureExt as _, StreamExt as _};
+use kwdb_scale_core::execute::{End, Operation as CoreOperation, Progress, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
 
 use super::lock::HeldLock;
@@ -57,7 +58,7 @@ impl Cluster {
         let undo = async move {
             let mut notes = Vec::new();
             for past in others {
-                notes.push(cluster.undo_for_repair(&past, lock.clone()).await);
+                notes.extend(cluster.undo_for_repair(&past, lock.clone()).await);
             }
             notes
         };
@@ -65,24 +66,35 @@ impl Cluster {
         repair.inherit_from_displaced(observation);
     }
 
-    /// Undoes an operation, and returns a note about it. A failure does not stop the repair.
-    async fn undo_for_repair(&self, past: &Past, lock: Arc<HeldLock>) -> String {
+    /// Undoes an operation, and returns its warnings and a note about it. A failure does not stop the repair.
+    async fn undo_for_repair(&self, past: &Past, lock: Arc<HeldLock>) -> Vec<Progress> {
+        let mut report = Vec::new();
         let undo = async {
             let mut undo = self.reopen(past, Some(Purpose::GiveWay), &operator(), lock).await?.operation;
             if let Some(hooks) = self.0.extras.hooks.clone() {
                 undo.set_hooks(Arc::new(hooks.with_deadline_at_most(HOOK_DEADLINE)));
             }
-            Ok::<_, Error>(undo.run().await)
+
+            let events = undo.events();
+            let end = undo.run().await;
+            report = events.collect().await;
+            report.retain(|progress| matches!(progress, Progress::Warning { .. }));
+            Ok::<_, Error>(end)
         };
 
         let failure = match tokio::time::timeout(UNDO_DEADLINE, undo).await {
             Ok(Ok(End::Undone(lines))) => {
-                return format!("the {} was ended first: {}", past.goal(), lines.join("; "));
+                let text = format!("the {} was ended first: {}", past.goal(), lines.join("; "));
+                report.push(Progress::Note { text });
+                return report;
             }
             Ok(Ok(end)) => end.to_string(),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("it took longer than {UNDO_DEADLINE:?}; resume it after the repair"),
         };
-        format!("warning: the {} could not be undone completely: {failure}", past.goal())
+
+        let text = format!("the {} could not be undone completely: {failure}", past.goal());
+        report.extend(Progress::from_warning(Warning::new(WarningKind::OtherOperation, text)));
+        report
     }
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::execute::Operation as CoreOperation;
+use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
+use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
 
 use super::handle::{Operation, Run};
@@ -60,15 +61,20 @@ impl Cluster {
 
     /// Removes the files that older operations left, and creates the executor.
     async fn create_run(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
-        let leftovers = self.remove_leftovers(history).await;
-        let mut notes: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
+        let mut notes = Vec::new();
+        for leftover in self.remove_leftovers(history).await {
+            notes.push(Progress::Note { text: leftover.to_string() });
+            notes.extend(leftover.warning().map(|warning| Progress::Warning { warning }));
+        }
+
         // Any other change than a repair has been refused for this.
         if let Err(damaged) = history.newest_unfinished() {
-            notes.push(format!(
-                "warning: the journal {} cannot be read, so check by hand what its operation has changed; \
-                 this repair continues",
+            let text = format!(
+                "the journal {} cannot be read, so check by hand what its operation has changed; this repair \
+                 continues",
                 damaged.id
-            ));
+            );
+            notes.extend(Progress::from_warning(Warning::new(WarningKind::OtherOperation, text)));
         }
 
         let Start { plan, consent, by } = order;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::SignedDuration;
-use kwdb_scale_core::execute::{Advance, End, EventStream, Operation, Progress};
+use kwdb_scale_core::execute::{Advance, End, EventStream, Operation, Progress, StopReason};
 use kwdb_scale_core::ports::Clock;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::lock::HeldLock;
 use super::pause_request;
 use crate::cluster::Cluster;
-use crate::progress::SharedRun;
+use crate::progress::{SharedRun, Snapshot};
 
 /// The time for which the executor runs before it yields to other tasks.
 const TIME_SLICE: Duration = Duration::from_millis(200);
@@ -36,15 +36,15 @@ pub(super) struct Task {
 
 impl Task {
     /// Publishes `notes`, runs the operation, and sends its end to `ended`.
-    pub(super) async fn drive(mut self, notes: Vec<String>, ended: watch::Sender<Option<End>>) {
-        for text in notes {
-            self.publish(Progress::Note { text });
+    pub(super) async fn drive(mut self, notes: Vec<Progress>, ended: watch::Sender<Option<End>>) {
+        for note in notes {
+            self.publish(note);
         }
 
         let shared = self.shared.clone();
         let clock = self.clock.clone();
         let cluster = self.cluster.clone();
-        let locking = cluster.keep_others_out(|text| shared.publish(clock.now(), Progress::Note { text }));
+        let locking = cluster.keep_others_out(|progress| shared.publish(clock.now(), progress));
 
         let store = cluster.store().map(Arc::as_ref);
         let ask_store_now = Notify::new();
@@ -133,13 +133,26 @@ impl Task {
         drop(self.operation);
         drop(self.lock);
 
-        let took = snapshot.duration().map(|took| took.as_secs());
-        tracing::info!(operation = %snapshot.id, ended = ?snapshot.ended, seconds = took, "{snapshot}");
+        trace_end(&snapshot);
         await_last_write(self.local_log).await;
     }
 
     fn publish(&self, progress: Progress) {
         self.shared.publish(self.clock.now(), progress);
+    }
+}
+
+/// Traces the end of a run, at WARN if it is a stop that nobody has asked for.
+fn trace_end(snapshot: &Snapshot) {
+    const REQUESTED: [StopReason; 3] = [StopReason::Cancelled, StopReason::Suspended, StopReason::Shutdown];
+
+    let Snapshot { id: operation, ended, .. } = snapshot;
+    let seconds = snapshot.duration().map(|took| took.as_secs());
+    match &snapshot.end {
+        Some(End::Stopped(stopped)) if !REQUESTED.contains(&stopped.reason) => {
+            tracing::warn!(%operation, ?ended, seconds, reason = ?stopped.reason, "{snapshot}");
+        }
+        _ => tracing::info!(%operation, ?ended, seconds, "{snapshot}"),
     }
 }
 

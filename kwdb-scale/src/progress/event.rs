@@ -8,12 +8,15 @@ use futures_util::Stream;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{End, Progress, WaitReason};
 use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::warning::Warning;
 use kwdb_scale_core::words::{about, size};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::text;
+
+const MOST_WARNINGS: usize = 100;
 
 /// The progress of an operation.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -66,6 +69,9 @@ pub struct Snapshot {
     /// The reason for the current wait, if data moves as expected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_reason: Option<WaitReason>,
+    /// The warnings of this run so far, without repeats. At most the latest 100 are kept.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Warning>,
     /// Its result.
     pub end: Option<End>,
 }
@@ -94,6 +100,7 @@ impl Snapshot {
             eta: None,
             waiting_for: None,
             wait_reason: None,
+            warnings: Vec::new(),
             end: None,
         }
     }
@@ -116,6 +123,7 @@ impl Snapshot {
                 self.doing = Some(what.clone());
                 self.clear_step_progress();
             }
+            Progress::Warning { warning } => self.add_warning(warning),
             Progress::Acting { .. } => self.waiting_for = None,
             Progress::Replicas { left, of, eta, .. } => {
                 self.replicas = Some((*left, *of));
@@ -144,6 +152,15 @@ impl Snapshot {
 
         // A reason is kept only while it describes the current wait.
         self.wait_reason.take_if(|reason| self.waiting_for != Some(reason.to_string()));
+    }
+
+    fn add_warning(&mut self, warning: &Warning) {
+        if !self.warnings.contains(warning) {
+            self.warnings.push(warning.clone());
+        }
+        if self.warnings.len() > MOST_WARNINGS {
+            self.warnings.remove(0);
+        }
     }
 
     /// Returns `true` if the event ends a step, or shows that data has moved.
@@ -232,6 +249,14 @@ pub enum Event {
 }
 
 impl Event {
+    /// Returns the warning, if the event is one.
+    pub fn warning(&self) -> Option<&Warning> {
+        match self {
+            Self::Progress { progress: Progress::Warning { warning }, .. } => Some(warning),
+            _ => None,
+        }
+    }
+
     /// Returns a JSON object with the fields of the snapshot, or those of the change and `at`.
     pub fn to_json(&self) -> Value {
         match self {
@@ -332,6 +357,7 @@ mod tests {
             eta: None,
             waiting_for: None,
             wait_reason: None,
+            warnings: Vec::new(),
             end: None,
         }
     }

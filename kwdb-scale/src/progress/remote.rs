@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::Progress;
 use kwdb_scale_core::ports::{PortError, SharedStore};
+use kwdb_scale_core::warning::{Warning, WarningKind};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -138,9 +139,10 @@ impl Reader {
     }
 }
 
-fn outage_warning(error: &PortError) -> Event {
-    let text = format!("warning: no progress can be shown until the store answers ({})", error.chain());
-    Event::Progress { at: Timestamp::now(), progress: Progress::Note { text } }
+fn outage_warning(error: &PortError) -> [Event; 2] {
+    let text = format!("no progress can be shown until the store answers ({})", error.chain());
+    let warning = Warning::new(WarningKind::StoreDown, text);
+    Progress::from_warning(warning).map(|progress| Event::Progress { at: Timestamp::now(), progress })
 }
 
 impl Source for Reader {
@@ -151,7 +153,7 @@ impl Source for Reader {
                 sleep(RETRY_PAUSE).await;
                 let warning = self.failing_since.is_none().then(|| outage_warning(&error));
                 let outage = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-                return (Vec::from_iter(warning), outage < self.patience);
+                return (warning.into_iter().flatten().collect(), outage < self.patience);
             }
         };
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Canceller, End, Ledger, Progress};
 use kwdb_scale_core::ports::Means;
+use kwdb_scale_core::warning::Warning;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -71,6 +72,10 @@ impl SharedRun {
     /// Updates the snapshot and sends the event to all subscribers. Both happen under one lock, so that no
     /// subscriber misses an event or sees it twice.
     pub(crate) fn publish(&self, at: Timestamp, progress: Progress) {
+        if let Progress::Warning { warning } = &progress {
+            trace_warning(warning);
+        }
+
         let mut live = self.live();
         live.snapshot.apply(at, &progress);
 
@@ -85,4 +90,10 @@ impl SharedRun {
         live.listeners.retain(|listener| listener.send(event.clone()).is_ok());
         live.record(&event);
     }
+}
+
+pub(crate) fn trace_warning(warning: &Warning) {
+    let node = warning.node.map(|node| node.0);
+    let hook = warning.hook.map(tracing::field::display);
+    tracing::warn!(kind = ?warning.kind, node, hook, setting = warning.setting, "{}", warning.text);
 }

@@ -89,11 +89,11 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let mut events = followed.unwrap().expect("the holder runs an operation");
 
     site.store.fail_during(site.next_seconds(3600));
-    let mut warnings = 0;
+    let mut warnings = Vec::new();
     while let Some(event) = events.next().await {
-        warnings += event.to_json().to_string().matches("until the store answers").count();
+        warnings.extend(event.warning().map(|warning| warning.kind));
     }
-    assert_eq!(warnings, 1);
+    assert_eq!(warnings, [kwdb_scale::WarningKind::StoreDown]);
 }
 
 #[tokio::test(start_paused = true)]

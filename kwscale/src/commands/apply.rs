@@ -4,7 +4,9 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use jiff::Timestamp;
-use kwdb_scale::{Cluster, Error, History, HostName, Operation, Outlook, Past, Plan, ResumeOptions};
+use kwdb_scale::{
+    Cluster, Error, History, HostName, Operation, Outlook, Past, Plan, ResumeOptions, WarningKind,
+};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::host_facts::CONTAINER;
 use kwdb_scale_core::plan::Plan as CorePlan;
@@ -589,9 +591,7 @@ async fn run_and_report(
 
     if let Some(until) = args.until
         && let End::Stopped(stopped) = &end
-        && stopped.reason != StopReason::Suspended
-        && !stopped.reason.is_final()
-        && !operation.ledger().is_outdated
+        && operation.warnings().iter().any(|warning| warning.kind == WarningKind::PauseMissed)
     {
         let when =
             if stopped.reason == StopReason::Journal { "once the journal can be written," } else { "now" };

@@ -32,7 +32,7 @@ impl Machine {
             }
             Input::Event(Event::Acted(result)) => self.accept_outcome(result),
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
-            Input::MadeWay(notes) => self.begin_repair(at, notes),
+            Input::MadeWay(report) => self.begin_repair(at, report),
 
             Input::Event(Event::Cancel(Cancel::Leave)) | Input::Shutdown if self.outage.is_some() => {
                 self.give_up_on_store("it was asked to stop while the store was down".to_owned());
@@ -92,9 +92,9 @@ impl Machine {
         self.state.ledger.withdrawn.clear();
     }
 
-    fn begin_repair(&mut self, at: Timestamp, notes: Vec<String>) {
-        for text in notes {
-            self.notify_now(Progress::Note { text });
+    fn begin_repair(&mut self, at: Timestamp, report: Vec<Progress>) {
+        for progress in report {
+            self.notify_now(progress);
         }
         self.state.enter(Stage::Step, at);
     }

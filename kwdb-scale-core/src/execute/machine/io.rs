@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::assess::Assessment;
-use crate::execute::event::{Effect, Event, Looked};
+use crate::execute::event::{Effect, Event, Looked, Progress};
 use crate::hook::Hook;
 use crate::journal::End;
 use crate::observation::Observation;
@@ -21,7 +21,7 @@ pub(in crate::execute) enum Input {
     Shutdown,
     HookEnded(Result<(), String>),
     /// The operations that blocked a repair are undone. Contains a note about each.
-    MadeWay(Vec<String>),
+    MadeWay(Vec<Progress>),
     Journal(JournalState),
     /// The result of [`LockGuard::lapses`](crate::ports::LockGuard::lapses).
     Lease(Result<u32, PortError>),

@@ -11,9 +11,11 @@ use super::{Machine, Turn};
 use crate::execute::event::{Effect, Event, Order, Progress};
 use crate::execute::state::Stage;
 use crate::execute::summary;
+use crate::execute::warnings;
 use crate::journal::{ActResult, Stopped};
 use crate::ports::{PortError, PortErrorKind};
 use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
 
 impl Machine {
     pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
@@ -71,10 +73,12 @@ impl Machine {
             Some(_) => {}
             None => {
                 let text = format!(
-                    "warning: the store is down; nothing is begun until it returns, for up to {limit:#} ({})",
+                    "the store is down; nothing is begun until it returns, for up to {limit:#} ({})",
                     failure.describe()
                 );
-                self.notify_now(Progress::Note { text });
+                for progress in Progress::from_warning(Warning::new(WarningKind::StoreDown, text)) {
+                    self.notify_now(progress);
+                }
                 self.outage = Some(Outage { since: at, failure, next_poll: at });
             }
         }
@@ -158,6 +162,9 @@ impl Machine {
 
     /// Ends the run without a record.
     pub(super) fn end_without_record(&mut self, stopped: Stopped) {
+        if let Some(warning) = warnings::missed_pause(&self.state, stopped.reason) {
+            self.notify_now(Progress::Warning { warning });
+        }
         let end = summary::with_evidence(&self.state, stopped);
 
         self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();

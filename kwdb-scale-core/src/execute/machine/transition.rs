@@ -18,6 +18,7 @@ use crate::execute::steps::names::name;
 use crate::execute::steps::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::{self, guard, hook, limits};
 use crate::execute::summary;
+use crate::execute::warnings;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
@@ -25,6 +26,7 @@ use crate::observation::Observation;
 use crate::rows::Query;
 use crate::topology::NodeId;
 use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
 
 /// One change of the state, at one time, with the queue for its effects.
 pub(super) struct Transition<'a> {
@@ -256,7 +258,7 @@ impl Transition<'_> {
 
     fn pause_instead_of(&mut self, verdict: Verdict) {
         if let Verdict::Stop(stopped) = verdict {
-            self.note(format!("warning: {}", stopped.message));
+            self.warn(Warning::new(WarningKind::StopDeferred, stopped.message));
         }
 
         self.state.run.requests.withdraw();
@@ -432,13 +434,12 @@ impl Transition<'_> {
         let (hook, node) = self.state.run.hooks.remove(0);
         self.record(Record::HookEnded { hook, node, error: result.err() });
 
-        // No step of a repair waits for the result, so report a failure here.
         let ledger = &self.state.ledger;
-        if self.state.stage == Stage::Step
-            && self.state.is_repair()
-            && let Some(warning) = ledger.hook(hook, node).and_then(|run| hook::describe_failure(ledger, run))
-        {
-            self.note(warning);
+        let failure = ledger.hook(hook, node).and_then(|run| hook::failure_warning(ledger, run));
+        match failure {
+            // No step of a repair waits for the result, so nothing else would show it now.
+            Some(warning) if self.state.stage == Stage::Step && self.state.is_repair() => self.warn(warning),
+            failure => self.warn_without_note(failure),
         }
     }
 
@@ -477,6 +478,9 @@ impl Transition<'_> {
             return self.await_hook();
         }
 
+        self.warn_without_note(steps::undo::final_warnings(self.state));
+        self.warn_without_note(warnings::stream_gaps(&self.state.ledger));
+
         let mut notes = steps::undo::summary(self.state, note);
         notes.extend(self.state.ledger.stream_gaps.iter().map(ToString::to_string));
 
@@ -492,6 +496,8 @@ impl Transition<'_> {
             return self.await_hook();
         }
 
+        self.warn_without_note(warnings::stream_gaps(&self.state.ledger));
+
         let ledger = &self.state.ledger;
         let mut notes = ledger.notes.clone();
         notes.append(&mut self.state.run.shares);
@@ -502,6 +508,7 @@ impl Transition<'_> {
     }
 
     pub(super) fn stop(&mut self, stopped: Stopped) {
+        self.warn_without_note(warnings::missed_pause(self.state, stopped.reason));
         self.end(summary::with_evidence(self.state, stopped));
     }
 
@@ -516,6 +523,17 @@ impl Transition<'_> {
 
     fn note(&mut self, text: String) {
         self.notify(Progress::Note { text });
+    }
+
+    fn warn(&mut self, warning: Warning) {
+        self.effects.extend(Progress::from_warning(warning).map(Effect::Notify));
+    }
+
+    /// Sends warnings that the result of the operation describes.
+    fn warn_without_note(&mut self, warnings: impl IntoIterator<Item = Warning>) {
+        for warning in warnings {
+            self.notify(Progress::Warning { warning });
+        }
     }
 
     fn notify(&mut self, progress: Progress) {

@@ -12,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::names::name;
 use super::spread;
+use super::stall;
 use super::targets::{RANGE_TOLERANCE, Threshold, count_by_factor, need_factors, target_range_counts};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::poll_gateways;
@@ -24,6 +25,7 @@ use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::Query;
 use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
 
 /// Nodes publish their counts every ten seconds, so samples that are closer together would be identical.
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
@@ -235,6 +237,10 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
     }
 
+    if let Some(copies) = &work.stalled {
+        stall::warn_of_failing_copies(ctx, copies);
+    }
+
     let policy = ctx.state.policy();
     let idle = time_without_progress(ctx, work, unevenness(levels.clone()));
     let failure = failed_copies(ctx, work);
@@ -249,27 +255,21 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
         }
         if let Some(failure) = failure {
-            return Verdict::Done(format!(
-                "warning: not balanced, because {failure}; check its disks and its log: {figures}"
-            ));
+            return end_unbalanced(ctx, &format!("{failure}; check its disks and its log"), &figures);
+        }
+        if is_off && !is_near {
+            return end_unbalanced(ctx, &format!("{REBALANCE_THRESHOLD} is {}", configured.0), &figures);
         }
 
-        if is_off && !is_near {
-            return Verdict::Done(format!(
-                "warning: not balanced, because {REBALANCE_THRESHOLD} is {}: {figures}",
-                configured.0
-            ));
-        }
         let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
         let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
         return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}{leases}"));
     }
 
     if is_late {
-        return Verdict::Done(format!(
-            "uneven after {:#}, and KWDB keeps balancing: {figures}",
-            policy.balance_deadline
-        ));
+        let text = format!("uneven after {:#}, and KWDB keeps balancing: {figures}", policy.balance_deadline);
+        ctx.warn_without_note(Warning::new(WarningKind::NotBalanced, &text));
+        return Verdict::Done(text);
     }
     if let Some(failure) = failure {
         return Verdict::Wait(format!("an even spread, but {failure}"));
@@ -278,6 +278,12 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         Some(reason) => Verdict::Moving(reason),
         None => Verdict::Wait(format!("an even spread ({figures})")),
     }
+}
+
+fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
+    let warning = Warning::new(WarningKind::NotBalanced, format!("not balanced, because {cause}: {figures}"));
+    ctx.warn_without_note(warning.clone());
+    Verdict::Done(warning.to_string())
 }
 
 /// Records an even spread as a sample. Returns the number of samples once there are enough, and otherwise

@@ -1,8 +1,9 @@
 //! Enables the unit of a node that has joined.
 
 use super::verdict::{self, Ctx, Verdict};
-use crate::journal::{Act, ActResult};
+use crate::journal::{Act, ActResult, Ledger};
 use crate::topology::HostName;
+use crate::warning::{Warning, WarningKind};
 
 /// A failure does not stop the operation: the node runs, and a repair may be waiting.
 pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
@@ -17,8 +18,15 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
                 stopped.message
             );
             ctx.note(text.clone());
+            ctx.warn_without_note(warning(&ctx.state.ledger, host));
             Verdict::Done(text)
         }
         verdict => verdict,
     }
+}
+
+/// Returns the warning for a unit that could not be enabled.
+pub(in crate::execute) fn warning(ledger: &Ledger, host: &HostName) -> Warning {
+    let text = format!("the node on {host} will not start at boot; run systemctl enable for its unit there");
+    Warning::new(WarningKind::StartAtBoot, text).with_node(ledger.joined.get(host).copied())
 }

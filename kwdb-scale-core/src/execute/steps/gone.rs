@@ -28,6 +28,7 @@ use crate::request::Pace;
 use crate::rows::{Query, RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
 
 /// One round of the servers' scanners, plus jitter. The repair may begin this long after a store counts as
 /// dead.
@@ -38,12 +39,13 @@ const EXPLAIN_IDLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
 /// Tells the caller how to shorten a wait for unaware members, which this operation has not done itself.
 pub(super) fn warn_of_high_dead_time(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let Fact::Known(Some(value)) = ctx.obs.setting(TIME_UNTIL_DEAD) else { return };
-    ctx.note(format!(
-        "warning: a member that started after {} died may not repair its ranges for {value}, and may drop live \
+    let text = format!(
+        "a member that started after {} died may not repair its ranges for {value}, and may drop live \
          replicas; run SET CLUSTER SETTING {TIME_UNTIL_DEAD} = '{LOW_TIME_UNTIL_DEAD_TEXT}'; and set it back after \
          the repair",
         names(&ctx.state.ledger, nodes)
-    ));
+    );
+    ctx.warn(Warning::new(WarningKind::SlowRepair, text).with_setting(TIME_UNTIL_DEAD));
 }
 
 /// Describes the wait for the last member to consider the dead nodes' stores dead. Returns `None` if all
@@ -275,12 +277,13 @@ fn is_any_on_unaware_member(obs: &Observation, ranges: &[RangeRow], gone: &[Node
 /// dead nodes stay marked meanwhile.
 fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
     let first = find_hindrance(ctx, nodes, scanned)?;
-    ctx.note(format!(
+    let text = format!(
         "{first}, so the repair continues at KWDB's own pace; if a member does not come back, add a new \
          host. {} {} marked",
         names(&ctx.state.ledger, nodes),
         verb(nodes, "stays", "stay"),
-    ));
+    );
+    ctx.warn(Warning::new(WarningKind::NodeDown, text));
     Some(format!("the other members to be healthy: {first}"))
 }
 
@@ -313,11 +316,12 @@ fn describe_if_unhealthy(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
 fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let back: BTreeSet<NodeId> = seen_alive(ctx.obs, nodes).into_iter().map(|(id, _)| id).collect();
     for id in back {
-        ctx.note(format!(
+        let text = format!(
             "{} was stated to be gone, but is running again: it stays marked, and KWDB moves its replicas \
              elsewhere. Stop it yourself when it is empty",
             name(&ctx.state.ledger, id)
-        ));
+        );
+        ctx.warn(Warning::new(WarningKind::NodeReturned, text).with_node(id));
     }
 }
 

@@ -35,6 +35,7 @@ use crate::rows::{Query, RangeRow};
 use crate::shrinking::{Shrinking, shrinking_from, time_to_shrink};
 use crate::topology::{NodeId, RangeId};
 use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
 
 /// Time after the start of the step during which ranges are counted more often. Ranges that we send to the
 /// replicate queues have dropped their replicas by then.
@@ -287,22 +288,28 @@ fn recommission_live_nodes(
     let live: Vec<NodeId> =
         nodes.iter().copied().filter(|n| can_come_back.contains(n) && is_up(ctx, *n)).collect();
     if live.is_empty() {
-        ctx.note(format!(
+        let text = format!(
             "{why} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member \
              again, or add a host if it does not come back",
             names(&ctx.state.ledger, nodes),
             verb(nodes, "leaves", "leave"),
             verb(nodes, "is", "are"),
             verb(nodes, "stays", "stay"),
-        ));
+        );
+        ctx.warn(Warning::new(WarningKind::NodeDown, text));
         return None;
     }
 
+    for node in &live {
+        let text = format!(
+            "{why} while ranges drop replicas, and KWDB would drop live ones: {} is recommissioned until \
+             all members are up",
+            names(&ctx.state.ledger, [node])
+        );
+        ctx.warn(Warning::new(WarningKind::Recommissioned, text).with_node(*node));
+    }
+
     let list = names(&ctx.state.ledger, &live);
-    ctx.note(format!(
-        "{why} while ranges drop replicas, and KWDB would drop live ones: {list} is recommissioned until \
-         all members are up"
-    ));
     *guard = Guard::default();
     ctx.state.pacing.gate_since = None;
     Some(verdict::attempt(ctx, Act::Recommission { nodes: live }, &format!("recommissioning {list}")))

@@ -22,6 +22,7 @@ use crate::plan::Step;
 use crate::request::NodeRef;
 use crate::rows::Query;
 use crate::topology::NodeId;
+use crate::warning::{Warning, WarningKind};
 
 fn resolve_node(ledger: &Ledger, node: &NodeRef) -> Option<NodeId> {
     match node {
@@ -55,7 +56,7 @@ fn owed_hook(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
 }
 
 /// Starts a planned hook, or skips it if it no longer matches the node's state.
-fn start_or_skip(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
+fn start_or_skip(ctx: &mut Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
     let ledger = &ctx.state.ledger;
     let reason = match owed_hook(ctx, node) {
         Err(waiting) => return waiting,
@@ -71,7 +72,10 @@ fn start_or_skip(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
         }
         Ok(Owed::Nothing { successor }) => format!("{successor} has its address now"),
     };
-    Verdict::Done(format!("the {hook} hook for {} was skipped: {reason}", name(ledger, node)))
+
+    let text = format!("the {hook} hook for {} was skipped: {reason}", name(ledger, node));
+    ctx.warn_without_note(Warning::new(WarningKind::HookSkipped, &text).with_node(node).with_hook(hook));
+    Verdict::Done(text)
 }
 
 /// Returns `true` if this operation has started `node`, and has yet to run `joined` for it.
@@ -181,13 +185,12 @@ fn has_yet_to_start(state: &State, hook: Hook, node: NodeId) -> bool {
 }
 
 /// Returns a warning if this run of a hook has failed.
-pub(in crate::execute) fn describe_failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
+pub(in crate::execute) fn failure_warning(ledger: &Ledger, run: &HookRun) -> Option<Warning> {
     let error = run.result.as_ref()?.as_ref().err()?;
-    Some(format!(
-        "warning: the {} hook for {} failed, so do its work by hand: {error}",
-        run.hook,
-        name(ledger, run.node)
-    ))
+    let cure =
+        if continues_past_failures(ledger) { "so do its work by hand" } else { "and a resume repeats it" };
+    let text = format!("the {} hook for {} failed, {cure}: {error}", run.hook, name(ledger, run.node));
+    Some(Warning::new(WarningKind::HookFailed, text).with_node(run.node).with_hook(run.hook))
 }
 
 impl Ledger {
@@ -196,9 +199,17 @@ impl Ledger {
     /// Omits a `leaving` hook that was followed by `joined`, and a hook that was skipped when the operation
     /// was resumed.
     pub fn failed_hooks(&self) -> Vec<String> {
-        let relevant = self.hooks.iter().filter(|run| !is_superseded(self, run) && !was_skipped(self, run));
-        relevant.filter_map(|run| describe_failure(self, run)).collect()
+        failures(self).map(|warning| warning.to_string()).collect()
     }
+}
+
+pub(in crate::execute) fn failures(ledger: &Ledger) -> impl Iterator<Item = Warning> {
+    let relevant = ledger.hooks.iter().filter(|run| !is_superseded(ledger, run) && !was_skipped(ledger, run));
+    relevant.filter_map(|run| failure_warning(ledger, run))
+}
+
+fn continues_past_failures(ledger: &Ledger) -> bool {
+    ledger.plan.request.operation.is_gone() || ledger.cancel == Some(Cancel::Undo)
 }
 
 fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {
@@ -207,7 +218,7 @@ fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {
 
 /// Only a repair and an undo continue past a failed hook. Any other operation that is past one has skipped it.
 fn was_skipped(ledger: &Ledger, run: &HookRun) -> bool {
-    if ledger.plan.request.operation.is_gone() || ledger.cancel == Some(Cancel::Undo) {
+    if continues_past_failures(ledger) {
         return false;
     }
     ledger.plan.steps.iter().take(ledger.cursor).any(|step| match step {

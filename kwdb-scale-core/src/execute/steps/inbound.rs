@@ -16,6 +16,7 @@ use crate::host_facts::{HostFacts, PortState};
 use crate::observation::{Reach, Service};
 use crate::topology::{Address, HostName};
 use crate::version::Capabilities;
+use crate::warning::{Warning, WarningKind};
 
 /// Adds the connections from the members' hosts to a poll, until they are proven.
 pub(super) fn add_connection_tests(
@@ -59,7 +60,8 @@ pub(super) fn await_open(ctx: &mut Ctx<'_>, work: &mut Joining, host: &HostName)
 
     let mut connections = facts.into_iter().flat_map(|facts| &facts.setup.inbound);
     if !connections.any(|connection| connection.state.known().is_some()) {
-        ctx.note(format!("warning: it could not be tested whether the members can connect to host {host}"));
+        let text = format!("it could not be tested whether the members can connect to host {host}");
+        ctx.warn(Warning::new(WarningKind::Untested, text));
     }
     work.is_inbound_done = true;
     None
@@ -79,10 +81,11 @@ fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) 
             work.blocked.remove(&key);
         } else if let Some(symptom) = symptom(facts, connection) {
             let port = format!("the {service} port {to} ({symptom})");
-            ctx.note(format!(
-                "warning: host {from} cannot reach {port}, so {}; open that port",
+            let text = format!(
+                "host {from} cannot reach {port}, so {}; open that port",
                 effect_of_blocked_port(*service)
-            ));
+            );
+            ctx.warn(Warning::new(WarningKind::PortBlocked, text));
             work.blocked.insert(key, format!("host {from} to reach {port}"));
         }
     }

@@ -9,6 +9,7 @@ use crate::installation::{InstallAction, Installation};
 use crate::journal::{Act, ActResult, Ledger, StopReason};
 use crate::request::{Goal, Options, Request};
 use crate::topology::HostName;
+use crate::warning::{Warning, WarningKind};
 
 fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
     verdict::attempt(ctx, Act::Install { host: host.clone(), action }, &format!("'{action}' on host {host}"))
@@ -59,6 +60,9 @@ pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verd
         findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
     for warning in warnings.iter().filter(|warning| !plan.findings.contains(warning)) {
         ctx.note(warning.to_string());
+        if warning.severity == Severity::Warn {
+            ctx.warn_without_note(Warning::new(WarningKind::HostCheck, &warning.message));
+        }
     }
 
     let message = format!("{}; the node was not started", refusals.first()?.message);

@@ -21,6 +21,7 @@ use crate::journal::{Act, Record, StopReason};
 use crate::plan::Step;
 use crate::ports::{BegunMark, BegunWork, ClearData};
 use crate::topology::{Address, HostName, NodeId};
+use crate::warning::{Warning, WarningKind};
 
 /// Returns the actions that may still be running. In an undo this includes every start whose node has not
 /// joined, because the node can still join after its start command has returned.
@@ -162,10 +163,11 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
             _ => format!("{what} to end"),
         })),
         Fact::Unknown(why) if is_late => {
-            ctx.note(format!(
+            let text = format!(
                 "cannot check if {} is still in progress ({why}); assuming that it ended within {limit:#}",
                 describe_act(ctx, act)
-            ));
+            );
+            ctx.warn(Warning::new(WarningKind::Untested, text));
             Ok(Some(why))
         }
         Fact::Unknown(why) => {

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::names::{names, verb};
+use super::stall;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{
     count_usable_members, describe_replication, gateway_views, health_queries, poll_gateways,
@@ -435,6 +436,7 @@ fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdic
     let (trouble, short) = range_problems_with_ids(ctx, count_usable_members(ctx));
     let Some(first) = trouble.first() else { return Ok(()) };
     speed_up_replication(ctx, moves, short);
+    stall::warn_of_failing_copies(ctx, moves.watch.copies());
 
     let mut waiting = format!("every range to have its replicas: {first}");
     if let Some((range, times, store)) = moves.watch.copies().failing().next() {

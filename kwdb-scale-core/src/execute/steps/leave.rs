@@ -20,6 +20,7 @@ use crate::journal::{Act, ActResult, StopReason};
 use crate::request::Pace;
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
+use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_mark_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
     let first = if gate.reads_health {
@@ -205,25 +206,21 @@ fn wait_unless_stalled(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes:
 /// Reports nodes that went down or restarted. Neither ends the wait.
 fn note_outages_and_restarts(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let plan = ctx.plan();
-    let mut notes = Vec::new();
     for node in ctx.obs.nodes.values() {
         let name = name(&ctx.state.ledger, node.id);
         if nodes.contains(&node.id) {
             if node.is_available == Fact::Known(false) {
-                notes.push(format!("{name}, which is leaving, is down; KWDB still moves its replicas"));
+                let text = format!("{name}, which is leaving, is down; KWDB still moves its replicas");
+                ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node.id));
             }
             if let Some(now) = node.started_at.known()
                 && let Some(planned) = plan.leaving(node.id)
                 && *now != planned.started_at
             {
-                notes.push(format!("{name}, which is leaving, was restarted at {now}"));
+                ctx.note(format!("{name}, which is leaving, was restarted at {now}"));
             }
         } else if node.class == NodeClass::Dead && plan.fingerprint.nodes.contains_key(&node.id) {
-            notes.push(format!("{name} is down"));
+            ctx.warn(Warning::new(WarningKind::NodeDown, format!("{name} is down")).with_node(node.id));
         }
-    }
-
-    for note in notes {
-        ctx.note(note);
     }
 }

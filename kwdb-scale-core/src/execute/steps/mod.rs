@@ -6,7 +6,7 @@ pub(super) mod certify;
 mod clear;
 mod down;
 mod emptiness;
-mod enable;
+pub(super) mod enable;
 mod gone;
 pub(super) mod guard;
 pub(super) mod hook;

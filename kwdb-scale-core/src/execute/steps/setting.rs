@@ -9,6 +9,7 @@ use crate::execute::state::State;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::rows::Query;
+use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, at: Timestamp, name: &str) -> Look {
     poll_gateways(state, at, &queries(vec![name.to_owned()]), &[])
@@ -56,7 +57,7 @@ pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
         return Verdict::Done(format!("{name} was not changed"));
     };
     let Some(old) = saved.old else {
-        return Verdict::Done(format!("{name} had no value before, and stays {}", saved.ours));
+        return leave_unrestored(ctx, name, format!("{name} had no value before, and stays {}", saved.ours));
     };
 
     let Some(Some(now)) = current_value(ctx, name) else {
@@ -66,7 +67,7 @@ pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
         return Verdict::Done(format!("{name} is {old} again"));
     }
     if now != saved.ours {
-        return Verdict::Done(format!("{name} stays {now}: someone else changed it"));
+        return leave_unrestored(ctx, name, format!("{name} stays {now}: someone else changed it"));
     }
     if let Some((Act::RestoreSetting { name: set, .. }, ActResult::Done(_))) = &ctx.state.ledger.last
         && set == name
@@ -83,6 +84,11 @@ pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     };
     let act = Act::RestoreSetting { name: name.to_owned(), value };
     verdict::attempt(ctx, act, &format!("restoring {name}"))
+}
+
+fn leave_unrestored(ctx: &mut Ctx<'_>, name: &str, why: String) -> Verdict {
+    ctx.warn_without_note(Warning::new(WarningKind::SettingKept, &why).with_setting(name));
+    Verdict::Done(why)
 }
 
 /// Returns `None` for [`Verdict::Done`], and any other verdict unchanged.

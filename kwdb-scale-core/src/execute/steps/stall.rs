@@ -5,12 +5,14 @@ use jiff::SignedDuration;
 use super::names::{names, verb};
 use super::verdict::{Ctx, Verdict};
 use crate::execute::event::WaitReason;
+use crate::execute::moves::copies::Copies;
 use crate::execute::work::Moves;
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::policy::TS_DEAD_REBALANCE;
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId};
+use crate::warning::{Warning, WarningKind};
 
 /// Time without a drop in the replica count after which each count also lists the remaining ranges.
 const LISTED_AFTER: SignedDuration = SignedDuration::from_secs(20);
@@ -22,12 +24,14 @@ pub(super) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
 }
 
 /// Returns the wait for `left` replicas on `nodes`. If they move slowly, its text says why.
-pub(super) fn wait_for_replicas(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
+pub(super) fn wait_for_replicas(ctx: &mut Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
     if left == u64::MAX {
         return Verdict::Wait("the first count of replicas".to_owned());
     }
 
     let copies = moves.watch.copies();
+    warn_of_failing_copies(ctx, copies);
+
     let reason = WaitReason::Replicas { nodes: nodes.to_vec(), left };
     if let Some((range, _, store)) = copies.failing().next() {
         return Verdict::Wait(format!("{reason}; copies fail, such as that of {range} to {store}"));
@@ -144,4 +148,14 @@ fn range_line(range: &RangeRow) -> String {
         _ => String::new(),
     };
     format!("{} at {}{table} on {}", range.range_id, range.start_key, stores.join(", "))
+}
+
+/// Warns of each node to which KWDB keeps failing to copy ranges.
+pub(super) fn warn_of_failing_copies(ctx: &mut Ctx<'_>, copies: &Copies) {
+    for (_, _, store) in copies.failing() {
+        let Some(node) = ctx.obs.node_of_store(store) else { continue };
+        let name = names(&ctx.state.ledger, [&node.id]);
+        let text = format!("copies to {name} keep failing; check its disks and its log");
+        ctx.warn(Warning::new(WarningKind::CopiesFail, text).with_node(node.id));
+    }
 }

@@ -7,6 +7,7 @@ use crate::assess::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 use crate::fact::Fact;
 use crate::journal::{Record, StopReason, StreamGap};
 use crate::rows::StreamRow;
+use crate::warning::{Warning, WarningKind};
 
 /// Margin before the start of a gap. A stream also loses the rows of its last checkpoint interval, which is
 /// 10 s by default.
@@ -29,7 +30,7 @@ pub(super) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
     let message = enabled?;
     if is_ignored {
-        ctx.note(format!("warning: {message}"));
+        ctx.warn(Warning::new(WarningKind::StreamGap, message));
         return None;
     }
     let next = vec![

@@ -16,8 +16,10 @@ use crate::execute::work::{Undoing, Work};
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
+use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
+use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.temporary_settings().into_keys().collect();
@@ -66,6 +68,8 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         return verdict;
     }
 
+    warn_of_kept_marks(ctx);
+
     let gone = possibly_marked(ctx, &ctx.state.ledger.stopped);
     if gone.is_empty() {
         return Verdict::Done(describe_marks(ctx, &returning, &removed));
@@ -84,6 +88,15 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         "{back}{list} was already told to stop, so it stays marked and leaves{}",
         describe_failed_stops(ctx, work)
     ))
+}
+
+/// Warns of each node that stays marked because it was told to stop, or because its mark was taken over.
+fn warn_of_kept_marks(ctx: &mut Ctx<'_>) {
+    let kept = &ctx.state.ledger.stopped | &ctx.state.ledger.adopted;
+    for node in possibly_marked(ctx, &kept) {
+        let text = format!("{} stays marked after the undo, and leaves", name(&ctx.state.ledger, node));
+        ctx.warn_without_note(Warning::new(WarningKind::MarkKept, text).with_node(node));
+    }
 }
 
 /// Returns the nodes that become members again. An undo that gives way to a repair takes only those that the
@@ -183,7 +196,12 @@ fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
     for name in ctx.state.ledger.temporary_settings().keys().rev() {
         if ctx.state.run.ceded_settings.contains(name) {
-            work.settings.insert(0, format!("{name} stays as a newer operation has set it"));
+            let text = format!("{name} stays as a newer operation has set it");
+            // A newer repair restores the setting that it has taken over.
+            if name != TIME_UNTIL_DEAD {
+                ctx.warn_without_note(Warning::new(WarningKind::SettingKept, &text).with_setting(name));
+            }
+            work.settings.insert(0, text);
             continue;
         }
         match setting::ensure_restored(ctx, name) {
@@ -246,7 +264,8 @@ fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
     ctx.records.push(Record::Joined { host: host.clone(), node });
     if row.is_live == Some(false) {
-        ctx.note(format!("{host} ({node}) has joined and is down: restart it with its existing store"));
+        let text = format!("{host} ({node}) has joined and is down: restart it with its existing store");
+        ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node));
     }
     Some(Verdict::Again)
 }
@@ -270,6 +289,8 @@ fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]
         let what = format!("stopping {}", name(&ctx.state.ledger, node));
         match verdict::attempt(ctx, Act::Stop { node }, &what) {
             Verdict::Stop(stopped) => {
+                let text = format!("{}; disable its unit or container by hand", stopped.message);
+                ctx.warn_without_note(Warning::new(WarningKind::StartAtBoot, text).with_node(node));
                 work.stop_failed.insert(node, stopped.message);
             }
             verdict => return Some(verdict),
@@ -323,8 +344,8 @@ fn is_serving(views: &[GatewayView<'_>], node: NodeId, needed: usize) -> bool {
             .all(|(row, now)| row.expiration.is_some_and(|e| e > *now) && row.draining == Some(false))
 }
 
-/// Describes the live nodes whose mark the undo does not clear, unless they were stopped or taken over.
-fn describe_kept_marks(state: &State) -> impl Iterator<Item = String> {
+/// Returns a warning for each live node whose mark the undo does not clear, unless it was stopped or taken over.
+fn running_marked_nodes(state: &State) -> impl Iterator<Item = Warning> {
     let ledger = &state.ledger;
     let repaired = ledger.removed_gone();
     let live = ledger.marked.difference(&ledger.stopped).filter(|node| state.roster.is_leaving(**node));
@@ -336,11 +357,35 @@ fn describe_kept_marks(state: &State) -> impl Iterator<Item = String> {
         } else {
             return None;
         };
-        Some(format!(
-            "warning: {} {reason}, so it stays marked: stop it, or recommission it",
-            name(ledger, *node)
-        ))
+        let text =
+            format!("{} {reason}, so it stays marked: stop it, or recommission it", name(ledger, *node));
+        Some(Warning::new(WarningKind::MarkKept, text).with_node(*node))
     })
+}
+
+/// Returns the warnings with which an undo ends, apart from those of the ledger.
+pub(in crate::execute) fn final_warnings(state: &State) -> Vec<Warning> {
+    let ledger = &state.ledger;
+    let mut warnings = Vec::from_iter(running_marked_nodes(state));
+
+    if state.ending.gives_way() {
+        for node in ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node)) {
+            let name = name(ledger, node);
+            let text = format!("{name} is empty and drained, and stays marked: stop it with a scale-in");
+            warnings.push(Warning::new(WarningKind::MarkKept, text).with_node(node));
+        }
+    }
+
+    if ledger.goal.extra_options().hooks.contains(&Hook::Removed) {
+        for node in ledger.stopped.iter().filter(|node| state.roster.is_leaving(**node)) {
+            let name = name(ledger, *node);
+            let text =
+                format!("{name} is still running, so the removed hook did not run; stop it with a scale-in");
+            warnings
+                .push(Warning::new(WarningKind::HookSkipped, text).with_node(*node).with_hook(Hook::Removed));
+        }
+    }
+    warnings
 }
 
 /// Returns the report of the undo, one fact a line.
@@ -350,7 +395,7 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     report_unfinished_start(state, &mut lines);
     report_certificates(state, &mut lines);
     lines.extend(install::summary(&state.ledger));
-    report_hooks(state, &mut lines);
+    lines.extend(state.ledger.failed_hooks());
     report_settings(state, &mut lines);
     report_joined_nodes(state, &mut lines);
     lines
@@ -363,16 +408,7 @@ fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
             lines.push(format!("{} is down and holds no data: it stays removed", name(ledger, *node)));
         }
     }
-    lines.extend(describe_kept_marks(state));
-
-    if state.ending.gives_way() {
-        for node in ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node)) {
-            lines.push(format!(
-                "{} is empty and drained, and stays marked: stop it with a scale-in",
-                name(ledger, node)
-            ));
-        }
-    }
+    lines.extend(final_warnings(state).iter().map(ToString::to_string));
 }
 
 fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
@@ -414,20 +450,6 @@ fn report_certificates(state: &State, lines: &mut Vec<String>) {
         lines.push(format!(
             "no archive with the CA's private key is left on host {}, and no temporary file of its join",
             certification.host
-        ));
-    }
-}
-
-fn report_hooks(state: &State, lines: &mut Vec<String>) {
-    lines.extend(state.ledger.failed_hooks());
-    if !state.ledger.goal.extra_options().hooks.contains(&Hook::Removed) {
-        return;
-    }
-
-    for node in state.ledger.stopped.iter().filter(|node| state.roster.is_leaving(**node)) {
-        let name = name(&state.ledger, *node);
-        lines.push(format!(
-            "warning: {name} is still running, so the removed hook did not run; stop it with a scale-in"
         ));
     }
 }

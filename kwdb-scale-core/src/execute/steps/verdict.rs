@@ -17,6 +17,7 @@ use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
+use crate::warning::Warning;
 
 /// Number of attempts without a pause for an action that fails with a transient error.
 pub(super) const TRIES: u32 = 3;
@@ -108,6 +109,20 @@ impl Ctx<'_> {
         let text = text.into();
         if self.state.pacing.said.insert(text.clone()) {
             self.notify.push(Progress::Note { text });
+        }
+    }
+
+    /// Sends a warning and its note, unless this step has already sent them.
+    pub(in crate::execute) fn warn(&mut self, warning: Warning) {
+        if self.state.pacing.said.insert(warning.to_string()) {
+            self.notify.extend(Progress::from_warning(warning));
+        }
+    }
+
+    /// Like [`warn`](Self::warn), where the step's wait or evidence takes the place of the note.
+    pub(in crate::execute) fn warn_without_note(&mut self, warning: Warning) {
+        if self.state.pacing.said.insert(warning.to_string()) {
+            self.notify.push(Progress::Warning { warning });
         }
     }
 

@@ -1,0 +1,34 @@
+//! The warnings that outlast a step.
+
+use super::state::State;
+use super::steps::{enable, hook};
+use crate::journal::{Ledger, StopReason};
+use crate::warning::{Warning, WarningKind};
+
+impl Ledger {
+    /// Returns the warnings that the journal preserves: failed hooks, units that are not enabled, and streams that
+    /// may lack rows.
+    pub fn warnings(&self) -> Vec<Warning> {
+        let mut warnings = Vec::from_iter(hook::failures(self));
+        warnings.extend(self.not_enabled.iter().map(|host| enable::warning(self, host)));
+        if self.admitted {
+            warnings.extend(stream_gaps(self));
+        }
+        warnings
+    }
+}
+
+pub(super) fn stream_gaps(ledger: &Ledger) -> Vec<Warning> {
+    ledger.stream_gaps.iter().map(|gap| Warning::new(WarningKind::StreamGap, gap.to_string())).collect()
+}
+
+/// Returns a warning if a stop for `reason` takes the place of a requested pause.
+pub(super) fn missed_pause(state: &State, reason: StopReason) -> Option<Warning> {
+    let is_requested = state.ending.pause_time().is_some() || state.ending.is_pausing();
+    if !is_requested || reason == StopReason::Suspended || reason.is_final() || state.ledger.is_outdated {
+        return None;
+    }
+
+    let text = "the operation has stopped before its pause, so data can keep moving; pause it again";
+    Some(Warning::new(WarningKind::PauseMissed, text))
+}

@@ -1,0 +1,109 @@
+//! Warnings of an operation.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::hook::Hook;
+use crate::topology::NodeId;
+
+/// Something that a person should know about an operation, even if the operation succeeds.
+///
+/// Decide on the [`kind`](Self::kind). `Display` prints the text after `warning: `.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Warning {
+    /// What has happened.
+    pub kind: WarningKind,
+    /// The node that it concerns, if that is one node.
+    pub node: Option<NodeId>,
+    /// The hook that it concerns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook: Option<Hook>,
+    /// The cluster setting that it concerns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setting: Option<String>,
+    /// One line for a person. Its wording may change.
+    pub text: String,
+}
+
+/// The kind of a [`Warning`]. Treat a kind that you do not know as a reason to alert a person.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WarningKind {
+    /// A hook has failed. A repair and an undo continue without its work. Other operations stop.
+    HookFailed,
+    /// A hook did not run, and its work may still be needed.
+    HookSkipped,
+    /// A node is down.
+    NodeDown,
+    /// A node that was stated to be gone is running again.
+    NodeReturned,
+    /// A recommissioned node refuses clients until it is restarted.
+    NodeDrained,
+    /// A leaving node is recommissioned until all members are up, because KWDB would drop live replicas.
+    Recommissioned,
+    /// An undo leaves a node marked as decommissioning.
+    MarkKept,
+    /// A setting is not restored, because someone else has changed it.
+    SettingKept,
+    /// A repair could not lower `server.time_until_store_dead`, so it is slower and less safe.
+    SlowRepair,
+    /// KWDB keeps failing to copy ranges to a node.
+    CopiesFail,
+    /// A scale-out ends although the data is not spread evenly.
+    NotBalanced,
+    /// A member cannot connect to a port of a new node.
+    PortBlocked,
+    /// The operation continues although something could not be tested.
+    Untested,
+    /// A check warns about a host that the operation has installed.
+    HostCheck,
+    /// A new node will not start at boot, or a removed one may.
+    StartAtBoot,
+    /// The target of a stream may lack rows.
+    StreamGap,
+    /// The operation has stopped before a requested pause, so data can keep moving.
+    PauseMissed,
+    /// The operation pauses where it would have stopped. The cause may stop it after the pause.
+    StopDeferred,
+    /// The shared store is down.
+    StoreDown,
+    /// The lock does not keep other processes from changing the cluster.
+    NotLocked,
+    /// Another operation is left unfinished, or its journal cannot be read.
+    OtherOperation,
+    /// An older operation has left private keys on a host.
+    KeysLeft,
+    /// A kind from a newer release.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Warning {
+    /// Creates a warning that concerns no particular node.
+    pub fn new(kind: WarningKind, text: impl Into<String>) -> Self {
+        Self { kind, node: None, hook: None, setting: None, text: text.into() }
+    }
+
+    /// Sets the node.
+    #[must_use]
+    pub fn with_node(self, node: impl Into<Option<NodeId>>) -> Self {
+        Self { node: node.into(), ..self }
+    }
+
+    pub(crate) fn with_hook(self, hook: Hook) -> Self {
+        Self { hook: Some(hook), ..self }
+    }
+
+    pub(crate) fn with_setting(self, name: &str) -> Self {
+        Self { setting: Some(name.to_owned()), ..self }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "warning: {}", self.text)
+    }
+}
