@@ -7,6 +7,7 @@ use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
 use kwdb_scale_core::ports::{FromStore, PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cure::Cure;
@@ -68,7 +69,8 @@ pub enum Error {
 }
 
 /// The reason for an [`Error::Port`] that callers handle separately. Returned by [`Error::reason`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ErrorReason {
     /// The operation cannot be paused: it is a repair, it is being undone, or its process does not react.
@@ -82,6 +84,8 @@ pub enum ErrorReason {
     /// The shared [store](crate::ClusterBuilder::store) is down. Try again later. A wrong configuration never has this reason,
     /// except for an address at which nothing answers.
     StoreDown,
+    /// The nodes are [recommissioned](crate::Cluster::recommission), but their `joined` hook has failed.
+    HookFailed,
 }
 
 /// All findings of the checks, of which at least one is a refusal.
@@ -162,6 +166,24 @@ impl Error {
         }
     }
 
+    /// Returns `true` if the same call may succeed later, although nobody changes the call or the configuration.
+    ///
+    /// For example, another operation runs, no member answers, or all refusals wait for a fact to change. That
+    /// fact may need a person, like a full disk, so alert if the error lasts.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Busy(_) => true,
+            Self::Unreadable(error) | Self::Port { error, .. } => error.kind().is_transient(),
+            Self::Refused(refusal) => refusal.reasons().all(Finding::may_pass),
+            Self::Spec(_)
+            | Self::Unsound { .. }
+            | Self::OtherCluster { .. }
+            | Self::Consent { .. }
+            | Self::Unfinished { .. }
+            | Self::Ended(_) => false,
+        }
+    }
+
     /// Returns a short, stable name, such as `refused`.
     pub fn kind(&self) -> &'static str {
         match self {
@@ -178,9 +200,15 @@ impl Error {
         }
     }
 
-    /// Returns a JSON object with `kind`, `message` and `cures`, and `findings` for a refusal.
+    /// Returns a JSON object with `kind`, `reason`, `transient`, `message` and `cures`, and `findings` for a refusal.
     pub fn to_json(&self) -> Value {
-        let mut object = json!({ "kind": self.kind(), "message": self.to_string(), "cures": self.cures() });
+        let mut object = json!({
+            "kind": self.kind(),
+            "reason": self.reason(),
+            "transient": self.is_transient(),
+            "message": self.to_string(),
+            "cures": self.cures(),
+        });
         if let Self::Refused(refusal) = self
             && let Some(map) = object.as_object_mut()
         {

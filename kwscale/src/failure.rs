@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use kwdb_scale::ErrorReason;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use serde_json::Value;
 
@@ -53,11 +54,12 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// Extra data for JSON output.
     pub(crate) details: Option<Value>,
+    pub(crate) reason: Option<ErrorReason>,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), details: None }
+        Self { exit, message: message.into(), details: None, reason: None }
     }
 
     /// Creates an error for invalid usage, or for a missing or malformed file.
@@ -123,7 +125,7 @@ impl From<kwdb_scale::Error> for Failure {
             _ => Exit::Refused,
         };
 
-        let mut failure = Self::new(exit, error.to_string());
+        let mut failure = Self { reason: error.reason(), ..Self::new(exit, error.to_string()) };
         match &error {
             Error::Spec(e) if e.is_unreadable() => {
                 failure.message.push_str("; name the configuration file with --cluster or KWSCALE_CLUSTER");

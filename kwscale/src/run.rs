@@ -57,6 +57,7 @@ fn report_failure(ui: &Ui, command: &Command, failure: &Failure) {
             "schema": "kwscale.error/v1",
             "exit": failure.exit as u8,
             "kind": failure.exit.word(),
+            "reason": failure.reason,
             "message": failure.message,
         });
         if let Some(details) = &failure.details

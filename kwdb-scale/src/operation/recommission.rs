@@ -13,7 +13,7 @@ use crate::access::no_journal;
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
-use crate::error::Error;
+use crate::error::{Error, ErrorReason};
 
 impl Cluster {
     /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
@@ -112,7 +112,8 @@ impl Cluster {
             return Ok(());
         }
         let what = "the nodes are recommissioned, but the joined hook failed, so do its work by hand";
-        Err(Error::port(what, PortError::new(PortErrorKind::CommandFailed, failed.join("; "))))
+        let error = PortError::new(PortErrorKind::CommandFailed, failed.join("; "));
+        Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
     }
 }
 
