@@ -4,10 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use kwdb_scale::{Hook, NodeId};
-
-/// The ways in which an ending says that a node keeps its mark.
-const MARK_STAYS: [&str; 3] = ["still marked", "stays marked", "taken over stays on"];
+use kwdb_scale::{Hook, NodeId, Warning, WarningKind};
 
 #[derive(Debug, Default)]
 pub(crate) struct Excuses {
@@ -36,35 +33,28 @@ impl Excuses {
         self.hooks.retain(|(other, _)| *other != node);
     }
 
-    /// Grants the excuses that one line of an ending gives.
-    pub(crate) fn read_ending(&mut self, line: &str) {
-        for clause in line.split("; ") {
-            if MARK_STAYS.iter().any(|phrase| clause.contains(phrase)) {
-                self.marks.extend(named_nodes(clause));
-            }
-        }
+    pub(crate) fn grant_for_hook(&mut self, node: NodeId, hook: Hook) {
+        self.hooks.insert((node, hook));
+    }
 
-        for hook in [Hook::Joined, Hook::Leaving, Hook::Removed] {
-            if line.contains(&format!("the {hook} hook")) && line.contains("work by hand") {
-                self.hooks.extend(named_nodes(line).map(|node| (node, hook)));
+    /// Grants the excuse that a warning gives.
+    pub(crate) fn note_warning(&mut self, warning: &Warning) {
+        match warning.kind {
+            WarningKind::MarkKept => self.grant_for_mark(warning.node.unwrap()),
+            WarningKind::HookFailed | WarningKind::HookSkipped => {
+                self.grant_for_hook(warning.node.unwrap(), warning.hook.unwrap())
             }
+            _ => {}
         }
     }
-}
-
-fn named_nodes(text: &str) -> impl Iterator<Item = NodeId> {
-    text.split("node ").skip(1).filter_map(|rest| {
-        let digits = rest.split(|next: char| !next.is_ascii_digit()).next()?;
-        digits.parse().ok().map(NodeId)
-    })
 }
 
 #[test]
 fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     let mut excuses = Excuses::default();
-    excuses
-        .read_ending("recommissioned n1 (node 1); n2 (node 12) was already told to stop, so it stays marked");
-    excuses.read_ending("warning: the joined hook for n3 (node 3) failed, so do its work by hand: timeout");
+    excuses.note_warning(&Warning::new(WarningKind::Recommissioned, "").with_node(NodeId(1)));
+    excuses.note_warning(&Warning::new(WarningKind::MarkKept, "").with_node(NodeId(12)));
+    excuses.grant_for_hook(NodeId(3), Hook::Joined);
     assert_eq!(excuses.marks, [NodeId(12)].into());
     assert_eq!(excuses.hooks, [(NodeId(3), Hook::Joined)].into());
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::{Cluster, End, Error, NodeId, Operation, Past, Plan, Start, StopReason, Unfinished, Why};
+use kwdb_scale::{
+    Cluster, End, Error, ErrorReason, Hook, NodeId, Operation, Past, Plan, Start, StopReason, Unfinished, Why,
+};
 use tokio::sync::Notify;
 
 use crate::Checked;
@@ -99,8 +101,10 @@ impl Scene {
         let result = self.cluster(operator).recommission(nodes).await;
         self.probe.note(format_args!("{operator:?} has recommissioned {nodes:?}: {result:?}"));
 
-        if let Err(error) = result {
-            self.probe.record().excuses.read_ending(&error.to_string());
+        if result.is_err_and(|error| error.reason() == Some(ErrorReason::HookFailed)) {
+            for node in nodes {
+                self.probe.record().excuses.grant_for_hook(*node, Hook::Joined);
+            }
         }
     }
 
@@ -242,7 +246,13 @@ impl Scene {
             Interruption::UndoRequest => {
                 self.hold(&operation.id(), Hold { is_undo: true, ..hold });
                 return Some(match operation.undo().await {
-                    Ok(proof) => End::Undone(proof.lines().to_vec()),
+                    Ok(proof) => {
+                        // The undo may have had a run of its own, whose events we have not seen.
+                        for warning in proof.warnings() {
+                            self.probe.after_warning(warning);
+                        }
+                        End::Undone(proof.lines().to_vec())
+                    }
                     Err(stopped) => stopped.end().clone(),
                 });
             }

@@ -12,7 +12,9 @@ use kwdb_scale::core::ports::StopNode;
 use kwdb_scale::core::rows::RangeRow;
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
-use kwdb_scale::{Address, End, Event, Events, Hook, HookNode, HookResult, HostName, NodeId};
+use kwdb_scale::{
+    Address, End, Event, Events, Finish, Hook, HookNode, HookResult, HostName, NodeId, Warning, WarningKind,
+};
 use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
@@ -149,6 +151,9 @@ impl Probe {
     /// Transcribes the events of a run that has just begun.
     pub(crate) async fn transcribe_events(self: Arc<Self>, mut events: Events) {
         while let Some(event) = events.next().await {
+            if let Some(warning) = event.warning() {
+                self.after_warning(warning);
+            }
             // A snapshot has the id of this process.
             if let Event::Progress { progress, .. } = event {
                 self.transcribe(format!("event {}", progress.to_json().unwrap()));
@@ -355,16 +360,30 @@ impl Probe {
             self.fail(broken);
         }
 
+        let plan = &operation.ledger.plan;
+        if matches!(end, End::Done(_))
+            && plan.request.options.finish == Finish::LeaveDrained
+            && plan.gone().is_empty()
+        {
+            for leaving in &plan.leaving {
+                self.record().excuses.grant_for_mark(leaving.node);
+            }
+        }
+
         // An operation that can be resumed excuses nothing: its last ending must name what it leaves behind.
-        let lines = match end {
-            End::Done(lines) | End::Undone(lines) => lines,
-            End::Stopped(stopped) if stopped.reason.is_final() => &stopped.evidence,
-            End::Stopped(_) => return,
-        };
-        let mut record = self.record();
-        for line in lines {
-            record.settings.read_ending(line);
-            record.excuses.read_ending(line);
+        if !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()) {
+            for warning in operation.ledger.warnings() {
+                self.record().excuses.note_warning(&warning);
+            }
+        }
+    }
+
+    pub(crate) fn after_warning(&self, warning: &Warning) {
+        match warning.kind {
+            WarningKind::SettingKept => self.record().settings.excuse(warning.setting.as_ref().unwrap()),
+            // A resume repeats the hook, so only the journal of an ended operation can excuse it.
+            WarningKind::HookFailed => {}
+            _ => self.record().excuses.note_warning(warning),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale::core::policy::{LOAD_BASED, SETTINGS, TIME_BUDGET, TIME_UNTIL_DEAD};
+use kwdb_scale::core::policy::{LOAD_BASED, SETTINGS, TIME_BUDGET};
 use kwdb_scale::sim::World;
 
 use crate::Checked;
@@ -52,15 +52,9 @@ impl Settings {
         }
     }
 
-    /// Excuses a setting that an ending says it has not restored.
-    pub(crate) fn read_ending(&mut self, line: &str) {
-        let Some((name, _)) = line.split_once(" stays ") else { return };
-        let Some(setting) = self.0.get_mut(name) else { return };
-
-        // The newer repair has taken this one over, and must restore it.
-        if name == TIME_UNTIL_DEAD && line.contains("a newer operation") {
-            return;
-        }
+    /// Excuses a setting that an operation says it has not restored.
+    pub(crate) fn excuse(&mut self, name: &str) {
+        let setting = self.0.get_mut(name).unwrap();
         setting.now.is_excused = true;
 
         // The other operator has overwritten the value of the operation that ends, and will put it back.
