@@ -1,7 +1,7 @@
 //! Removes one of five nodes from a simulated cluster. Run it with `cargo run --example quickstart`.
 
 use kwdb_scale::sim::World;
-use kwdb_scale::{Change, Cluster};
+use kwdb_scale::{Change, Cluster, EventFilter};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -14,8 +14,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let operation = cluster.start(plan).await?;
     let mut events = operation.events();
+    let mut filter = EventFilter::default();
     while let Some(event) = events.next().await {
-        println!("  {event}");
+        if filter.admits(&event) {
+            println!("  {event}");
+        }
     }
     operation.wait().await?;
 

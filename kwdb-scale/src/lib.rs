@@ -187,7 +187,7 @@ pub use kwdb_scale_core::words::in_words;
 pub use operation::check_recommission;
 pub use operation::{Leftover, Operation, Proof, ResumeOptions, Stopped, Unfinished};
 pub use plan::{Plan, Start};
-pub use progress::{Event, Events, Snapshot};
+pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
 pub use safety::{Answer, StopRequest, Untested};
 pub use spec::{

@@ -1,28 +1,19 @@
 //! Shows the progress of an operation: with a progress bar on a terminal, otherwise as plain lines.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kwdb_scale::{Event, Events};
+use kwdb_scale::{Event, EventFilter, Events};
 use kwdb_scale_core::execute::{Act, Progress};
 use kwdb_scale_core::installation::InstallAction;
 
 use crate::screen::{cut, safe, width, wrap};
 use crate::ui::Ui;
 
-/// Minimum interval between plain lines about the same wait.
-const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum interval before an identical line is repeated.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Columns reserved for the numbers beside the bar, so that the bar's width stays constant.
 const CAPTION_COLUMNS: usize = 60;
 /// Columns that the spinner and the space after it take.
 const SPINNER_COLUMNS: usize = 2;
-
-/// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the
-/// duration.
-const MIN_BYTES_SHOWN: u64 = 256 << 20;
 
 /// Shows events until the stream ends.
 pub(crate) async fn follow(ui: Ui, mut events: Events) {
@@ -31,9 +22,14 @@ pub(crate) async fn follow(ui: Ui, mut events: Events) {
         return;
     }
 
-    let mut plain = PlainDisplay { ui, last: BTreeMap::new(), wait_reason: String::new() };
+    let mut filter = EventFilter::default();
     while let Some(event) = events.next().await {
-        plain.show_event(&event);
+        let Event::Progress { progress, .. } = &event else { continue };
+        let is_wanted_detail = ui.verbose && matches!(progress, Progress::Detail { .. });
+        if filter.admits(&event) || is_wanted_detail {
+            let indent = if matches!(progress, Progress::StepStarted { .. }) { "" } else { "      " };
+            ui.say(format_args!("{indent}{event}"));
+        }
     }
 }
 
@@ -112,7 +108,7 @@ impl TerminalDisplay {
             Progress::Replicas { left, of, .. } => {
                 self.replicas = Some(Gauge::from_remaining(*left, *of, text))
             }
-            Progress::Bytes { of, .. } if *of < MIN_BYTES_SHOWN => self.bytes = None,
+            Progress::Bytes { of, .. } if *of < EventFilter::MIN_BYTES_SHOWN => self.bytes = None,
             Progress::Bytes { left, of, .. } => self.bytes = Some(Gauge::from_remaining(*left, *of, text)),
             Progress::TimeSeriesBytes { .. } => {
                 if let Some(bytes) = &mut self.bytes {
@@ -197,55 +193,6 @@ impl Gauge {
         let filled = u128::from(self.moved) * cells as u128 / u128::from(self.total);
         let filled = usize::try_from(filled).unwrap_or(cells).min(cells);
         format!("{}{}  {}", "█".repeat(filled), "░".repeat(cells - filled), self.caption)
-    }
-}
-
-/// Prints one line for each event, and rate-limits lines that differ only in their numbers.
-struct PlainDisplay {
-    ui: Ui,
-    last: BTreeMap<String, (String, Instant)>,
-    /// The text of the last `Progress::WaitReason`, which the printed counts already convey.
-    wait_reason: String,
-}
-
-impl PlainDisplay {
-    fn show_event(&mut self, event: &Event) {
-        let Event::Progress { progress, .. } = event else { return };
-        let text = event.to_string();
-
-        match progress {
-            Progress::StepStarted { .. } => {
-                self.last.clear();
-                self.ui.say(text);
-            }
-            Progress::Replicas { left, .. } => self.say_throttled("replicas", &text, *left == 0),
-            Progress::Bytes { of, .. } | Progress::TimeSeriesBytes { of, .. } if *of < MIN_BYTES_SHOWN => {}
-            Progress::Bytes { .. } => self.say_throttled("bytes", &text, false),
-            Progress::TimeSeriesBytes { .. } => self.say_throttled("time-series bytes", &text, false),
-            Progress::Spread { .. } => self.say_throttled("spread", &text, false),
-            Progress::WaitReason { .. } => self.wait_reason = text,
-            Progress::Waiting { .. } if text == self.wait_reason => {}
-            Progress::Detail { .. } if !self.ui.verbose => {}
-            Progress::Waiting { .. } => self.say_throttled(&text, &text, false),
-            Progress::Ended { .. } | Progress::Warning { .. } => {}
-            _ => self.ui.say(format_args!("      {text}")),
-        }
-    }
-
-    /// Prints `text`, unless a line of the same kind was printed recently. A final count is never held back,
-    /// unless it repeats the last line.
-    fn say_throttled(&mut self, kind: &str, text: &str, is_final_count: bool) {
-        let kind: String = kind.chars().filter(|c| !c.is_ascii_digit()).take(24).collect();
-        let is_due = match self.last.get(&kind) {
-            None => true,
-            Some((last_text, at)) if last_text == text => at.elapsed() >= REPEAT_INTERVAL,
-            Some((_, at)) => at.elapsed() >= UPDATE_INTERVAL || is_final_count,
-        };
-
-        if is_due {
-            self.ui.say(format_args!("      {text}"));
-            self.last.insert(kind, (text.to_owned(), Instant::now()));
-        }
     }
 }
 

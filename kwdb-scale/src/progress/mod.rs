@@ -1,12 +1,14 @@
 //! The progress of a running operation, for this process and for others.
 
 mod event;
+mod filter;
 mod log;
 pub(crate) mod remote;
 mod replay;
 mod running;
 
 pub use event::{Event, Events, Snapshot};
+pub use filter::EventFilter;
 pub(crate) use log::{Reader, record};
 pub(crate) use running::{Backlog, LastStarted, LiveProgress, SharedRun};
 

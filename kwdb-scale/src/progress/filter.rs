@@ -1,0 +1,108 @@
+//! Selects the events that are worth a line in a log.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::execute::Progress;
+
+use super::event::Event;
+
+/// Minimum interval between lines that differ only in their numbers.
+const UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+/// Minimum interval before an identical line is repeated.
+const REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
+
+/// Selects the events that are worth a line in a log, as `kwscale apply` does.
+///
+/// An operation reports after every poll. The filter passes each step, action and note, an update of a count or a
+/// wait every five seconds, and an unchanged one once a minute. It leaves out details, and events whose text another
+/// event or the result has, such as [`Progress::Warning`].
+///
+/// ```no_run
+/// # async fn example(operation: kwdb_scale::Operation) {
+/// let mut events = operation.events();
+/// let mut filter = kwdb_scale::EventFilter::default();
+/// while let Some(event) = events.next().await {
+///     if filter.admits(&event) {
+///         println!("{event}");
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct EventFilter {
+    /// The last line about each subject in the current step, with its time.
+    last: BTreeMap<String, (String, Timestamp)>,
+    /// The text of the last [`Progress::WaitReason`], which the counts already convey.
+    wait_reason: String,
+}
+
+impl EventFilter {
+    /// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the duration.
+    #[doc(hidden)]
+    pub const MIN_BYTES_SHOWN: u64 = 256 << 20;
+
+    /// Returns `true` if the event should be shown. Call it once for each event, in order.
+    pub fn admits(&mut self, event: &Event) -> bool {
+        let Event::Progress { at, progress } = event else { return false };
+        let text = progress.to_string();
+
+        let subject = match progress {
+            Progress::StepStarted { .. } => {
+                self.last.clear();
+                return true;
+            }
+            Progress::WaitReason { .. } => {
+                self.wait_reason = text;
+                return false;
+            }
+            Progress::Detail { .. } | Progress::Warning { .. } | Progress::Ended { .. } => return false,
+            Progress::Waiting { .. } if text == self.wait_reason => return false,
+            Progress::Bytes { of, .. } | Progress::TimeSeriesBytes { of, .. }
+                if *of < Self::MIN_BYTES_SHOWN =>
+            {
+                return false;
+            }
+
+            Progress::Replicas { left: 0, .. } => "no replicas".to_owned(),
+            Progress::Replicas { .. } => "replicas".to_owned(),
+            Progress::Bytes { .. } => "bytes".to_owned(),
+            Progress::TimeSeriesBytes { .. } => "time-series bytes".to_owned(),
+            Progress::Spread { .. } => "spread".to_owned(),
+            Progress::Waiting { .. } => text.chars().filter(|c| !c.is_ascii_digit()).take(24).collect(),
+            _ => return true,
+        };
+
+        let is_due = self.last.get(&subject).is_none_or(|(last_text, last_at)| {
+            let interval = if *last_text == text { REPEAT_INTERVAL } else { UPDATE_INTERVAL };
+            at.duration_since(*last_at) >= interval
+        });
+        if is_due {
+            self.last.insert(subject, (text, *at));
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_pass_every_five_seconds_repeats_every_minute_and_zero_at_once() {
+        let mut filter = EventFilter::default();
+        for (second, left, is_shown) in [
+            (0, 9, true),
+            (4, 8, false),
+            (5, 7, true),
+            (64, 7, false),
+            (65, 7, true),
+            (66, 0, true),
+            (80, 0, false),
+        ] {
+            let progress = Progress::Replicas { left, of: 9, per_minute: 0.0, eta: None };
+            let event = Event::Progress { at: Timestamp::from_second(second).unwrap(), progress };
+            assert_eq!(filter.admits(&event), is_shown, "at {second} s");
+        }
+    }
+}
