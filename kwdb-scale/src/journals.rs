@@ -31,6 +31,11 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
     pub async fn recent_history(&self) -> Result<History, Error> {
+        Ok(self.with_running(self.read_recent_history().await?).await)
+    }
+
+    /// Like [`recent_history`](Self::recent_history), for a caller that holds the lock, so that no operation runs.
+    pub(crate) async fn read_recent_history(&self) -> Result<History, Error> {
         let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
         let known = cache().clone();
 
@@ -40,7 +45,7 @@ impl Cluster {
         let history = self.with_last_events(history).await;
 
         *cache() = history.finished().into();
-        Ok(self.with_running(history).await)
+        Ok(history)
     }
 
     /// Reads the operations of this cluster.

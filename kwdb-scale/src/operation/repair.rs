@@ -49,7 +49,7 @@ impl Cluster {
         }
 
         // The caller holds the lock, so no other operation is running.
-        let history = self.history_of(&ledger.plan.cluster_id).await.unwrap_or_default();
+        let history = self.read_recent_history().await.unwrap_or_default().only(&ledger.plan.cluster_id);
         let mut others: Vec<Past> = history.unfinished().into_iter().cloned().collect();
         others.retain(|past| past.id() != id && past.ledger().hinders_repair(observation));
 

@@ -141,7 +141,7 @@ impl Cluster {
         operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),
             runs_checks: !ledger.admitted,
-            needs_stopped: true,
+            joining: ledger.plan.change.add.clone(),
         }));
         if options.ignore_streams {
             operation.ignore_streams();

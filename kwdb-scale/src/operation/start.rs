@@ -96,7 +96,7 @@ impl Cluster {
         operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),
             runs_checks: false,
-            needs_stopped: true,
+            joining: operation.ledger().plan.change.add.clone(),
         }));
         if operation.ledger().plan.request.operation.is_gone() {
             let observation = self.observe().await?;
@@ -158,7 +158,7 @@ impl Cluster {
     /// Reads the history, and fails if an older operation must be dealt with first. A repair is never
     /// held back.
     async fn check_history(&self, cluster: &ClusterId, is_repair: bool) -> Result<History, Error> {
-        let history = self.history_of(cluster).await?;
+        let history = self.read_recent_history().await?.only(cluster);
         if is_repair {
             return Ok(history);
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::details::{Configuration, ConfiguredHost, Details};
+use kwdb_scale_core::execute::observe_details;
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
@@ -29,12 +30,13 @@ impl Cluster {
         request: Option<&Request>,
     ) -> Vec<Finding> {
         if let Some(request) = request {
-            return check_configuration(observation, &self.details(observation).await, request);
+            let mut details = observe_details(&*self.ports().facts, observation).await;
+            self.add_own_details(observation, &mut details).await;
+            return check_configuration(observation, &details, request);
         }
 
         let mut details = Details::default();
-        details.configuration = self.configuration(observation).await;
-        details.paused_by = self.paused_by(observation).await;
+        self.add_own_details(observation, &mut details).await;
 
         // The checks need a request, so use one that concerns no host.
         let operation = Goal::ScaleOut { hosts: Vec::new() };

@@ -23,15 +23,17 @@ pub(crate) struct CheckInputs {
     pub(crate) cluster: Cluster,
     /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they are not repeated within it.
     pub(crate) runs_checks: bool,
-    /// `false` if no check will read [`Details::stopped`], for which all journals must be read.
-    pub(crate) needs_stopped: bool,
+    /// The hosts that the change adds.
+    pub(crate) joining: Vec<HostName>,
 }
 
 #[async_trait]
 impl Caller for CheckInputs {
     async fn add_details(&self, observation: &Observation, details: &mut Details) {
         self.cluster.add_own_details(observation, details).await;
-        if self.needs_stopped {
+
+        // This reads all journals. Checks ask how a removed node ended only to decide whether its data may be deleted.
+        if self.joining.iter().any(|host| has_old_data(observation, host)) {
             self.cluster.add_stopped_nodes(observation, details).await;
         }
     }
@@ -68,9 +70,7 @@ impl Cluster {
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
         };
 
-        // Checks ask how a removed node ended only to decide whether its data may be deleted.
-        let needs_stopped = change.add.iter().any(|host| has_old_data(observation, host));
-        let caller = CheckInputs { cluster: self.clone(), runs_checks: true, needs_stopped };
+        let caller = CheckInputs { cluster: self.clone(), runs_checks: true, joining: change.add };
         check_for_plan(&ports, observation, request, self.policy(), &caller).await
     }
 
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// Adds the details that come from the configuration and the recent journals.
-    async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
+    pub(super) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
         details.paused_by = self.paused_by(observation).await;
     }

@@ -75,6 +75,8 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
     let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
     let review = cluster.review(Change::remove(["n4"])).await.unwrap();
     cluster.status().await.unwrap();
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert_eq!(cluster.unfinished().await.unwrap().len(), 1);
     assert!(!journals.opened.lock().unwrap().contains(&"105".to_owned()));
 
