@@ -19,6 +19,8 @@ pub(crate) struct Report {
     /// Each store directory, with the names of its files.
     pub stores: Vec<(String, Vec<String>)>,
     pub is_running: bool,
+    /// The ids of the processes that have files open in the stores.
+    pub store_users: Vec<u32>,
 }
 
 pub(crate) enum AgentError {
@@ -40,10 +42,14 @@ impl AgentClient {
             let files = cluster.store_files(&host.store_key(path));
             stores.push((path.clone(), files.into_iter().map(str::to_owned).collect()));
         }
+
+        // A real agent would read the open files of all processes in /proc.
+        let is_running = cluster.listening(&host.address);
         Ok(Report {
             version: cluster.config().version.clone(),
             command: ["kwbase", "start", "--insecure"].map(str::to_owned).into(),
-            is_running: cluster.listening(&host.address),
+            is_running,
+            store_users: if is_running { vec![4242] } else { Vec::new() },
             address: host.address,
             stores,
         })

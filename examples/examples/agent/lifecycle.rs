@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::host_facts::{DirectoryHold, DirectoryUser};
 use kwdb_scale::core::ports::{
     HostFacts, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, StartNode, StartOutcome,
     StopNode, StoreContent, StoreFacts,
@@ -34,6 +35,10 @@ impl NodeLifecycle for AgentLifecycle {
         facts.build = Fact::Known(report.version);
         facts.start_flags = Some(SharedFlags::parse(&report.command));
         facts.listening = Fact::Known(if report.is_running { vec![report.address] } else { Vec::new() });
+
+        // Without this, `safe_to_wipe` always says no.
+        let user = |pid| DirectoryUser::new(DirectoryHold::File, pid, "kaiwudb", "kwbase");
+        facts.users = Fact::Known(report.store_users.into_iter().map(user).collect());
 
         for (path, files) in report.stores {
             let content = if files.is_empty() { StoreContent::Empty } else { StoreContent::InUse(files) };

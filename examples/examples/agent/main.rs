@@ -66,3 +66,18 @@ async fn port_meets_the_contract() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn removed_node_is_safe_to_wipe() {
+    let world = World::started(4);
+    let lifecycle = Arc::new(AgentLifecycle(AgentClient::simulated(&world)));
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { lifecycle: lifecycle.clone(), ..ports });
+    let cluster = builder.build().await.unwrap();
+    assert!(!cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes());
+
+    let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    let answer = cluster.safe_to_wipe(["n4"]).await.unwrap();
+    assert!(answer.is_yes(), "{answer}");
+}

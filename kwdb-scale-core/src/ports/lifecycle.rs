@@ -133,6 +133,8 @@ impl fmt::Display for Readiness {
 ///
 /// * [`inspect`](Self::inspect) starts from [`HostFacts::new`], and sets `build`, `stores`, `listening` and
 ///   `can_authenticate`. Without `start_flags` or [`reach`](Self::reach), a plan warns of what it could not test.
+/// * `inspect` also sets [`users`](HostFacts::users), which is empty if no process uses the stores. While that is
+///   unknown, no store with data is safe to wipe or to clear.
 /// * A store in use lists its real files. A node that has joined without `kwbase.start_mode` among them needs
 ///   [`write_start_mode`](Self::write_start_mode).
 /// * An unknown host and an empty join list fail with [`Config`](PortErrorKind::Config). The former error names the host.

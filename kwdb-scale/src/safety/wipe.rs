@@ -1,15 +1,14 @@
 //! Answers whether the disks of removed nodes may be wiped.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::host_facts::DirectoryUser;
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::ports::{ProcessState, StopNode};
+use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
-use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::{Answer, Untested};
 use crate::cluster::Cluster;
@@ -79,9 +78,12 @@ impl Cluster {
                 continue;
             };
 
-            let Ok(facts) = lifecycle.inspect(host).await else {
-                answer = answer.with_process(id, host, ProcessState::Unknown);
-                continue;
+            let facts = match lifecycle.inspect(host).await {
+                Ok(facts) => facts,
+                Err(error) => {
+                    answer = with_failure(answer, id, host, &error);
+                    continue;
+                }
             };
             if inspected.insert(host) {
                 answer = answer.with_directories(observation, &facts);
@@ -99,9 +101,16 @@ impl Cluster {
                 address: address.clone(),
                 host: Some(host.clone()),
                 via: via.clone(),
-                deadline: Duration::ZERO,
+                deadline: self.policy().act_deadline.unsigned_abs(),
             };
-            let process = lifecycle.process(&node).await.unwrap_or(ProcessState::Unknown);
+            let process = match lifecycle.process(&node).await {
+                Ok(process) => process,
+                Err(error) => {
+                    answer = with_failure(answer, id, host, &error);
+                    continue;
+                }
+            };
+
             // If the host cannot see every process, `Stopped` proves nothing. `with_directories` has already
             // objected to that.
             if process == ProcessState::Stopped && facts.users.known().is_none() {
@@ -111,6 +120,15 @@ impl Cluster {
         }
         answer
     }
+}
+
+/// Objects that the process of a node is unknown, with the error as evidence.
+fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortError) -> CoreAnswer {
+    let mut answer = answer.with_process(node, host, ProcessState::Unknown);
+    if let Some(objection) = answer.objections.last_mut() {
+        objection.evidence.push(error.chain());
+    }
+    answer
 }
 
 fn no_member_address() -> Finding {
