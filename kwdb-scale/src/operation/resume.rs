@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::Operation as CoreOperation;
-use kwdb_scale_core::execute::{Ledger, Purpose};
+use kwdb_scale_core::execute::{Cancel, Ledger, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
@@ -58,7 +58,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended.
+    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended. An undo that
+    /// has begun can also fail as [`undo`](Self::undo) does.
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
         self.resume_with(past, ResumeOptions::default()).await
     }
@@ -124,8 +125,8 @@ impl Cluster {
         if options.needs_listed_state {
             lock.unlock_on_error(self.must_be_as_listed(past)).await?;
         }
-        if purpose == Some(Purpose::Undo) {
-            // Check again, because another operation may have run until the lock was taken.
+        if purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo) {
+            // Check under the lock, because another operation may have run until it was taken.
             lock.unlock_on_error(self.must_not_revert_newer(past)).await?;
         }
 
