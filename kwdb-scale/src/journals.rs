@@ -64,12 +64,13 @@ impl Cluster {
             return history;
         }
 
+        let now = self.ports().clock.now();
         let history = if let Ok(Some(running)) = self.progress().await {
-            history.with_running(|past| past.id() == running.id)
+            history.with_running(now, |past| past.id() == running.id)
         } else {
             // The label of the lock contains the id of the plan.
             let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
-            history.with_running(|past| holder.contains(&past.ledger().plan.id))
+            history.with_running(now, |past| holder.contains(&past.ledger().plan.id))
         };
         history.with_late_ends(&*self.0.journals).await
     }

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{Past, Why};
+use crate::history::{History, Past, Why};
 use crate::progress::{NOT_SHARED, Snapshot};
 
 /// The state of a cluster and of its operations, as `kwscale status` prints it.
@@ -61,6 +61,11 @@ pub struct Status {
     /// The newest operation if it is unfinished, and otherwise the one that ended last. It is [`Why::Running`] only if another machine that
     /// shares only the lock runs it.
     pub last: Option<Past>,
+    /// The operations that have not ended, newest first.
+    pub unfinished: Vec<Past>,
+    /// Nodes that are being decommissioned, but by no operation in these journals.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leaving_without_record: Vec<NodeId>,
     /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there is no such operation. Alert if it
     /// is long ago.
     pub last_progress: Option<Timestamp>,
@@ -195,6 +200,8 @@ impl Cluster {
         let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
         status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
 
+        status.unfinished = unfinished.into_iter().cloned().collect();
+        status.leaving_without_record = nodes_leaving_without_record(&history, observation);
         status.last = elsewhere.or(history.last()).cloned();
         status.last_progress = match &running {
             Some(running) => running.last_progress,
@@ -248,12 +255,28 @@ impl Status {
             unknown: unknown.0,
             running: None,
             last: None,
+            unfinished: Vec::new(),
+            leaving_without_record: Vec::new(),
             last_progress: None,
             findings: Vec::new(),
             unwatched: None,
             store: None,
         }
     }
+}
+
+/// Returns the leaving nodes, except drained ones, that neither the last operation nor an unfinished one
+/// has marked.
+fn nodes_leaving_without_record(history: &History, observation: &Observation) -> Vec<NodeId> {
+    let mut operations = history.unfinished();
+    operations.extend(history.last());
+
+    observation
+        .of_class(NodeClass::Leaving)
+        .filter(|node| !node.is_drained())
+        .map(|node| node.id)
+        .filter(|id| !operations.iter().any(|past| past.ledger().marked.contains(id)))
+        .collect()
 }
 
 fn low_dead_time_finding(saved: &SavedSetting) -> Finding {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::{Operation, Plan, Snapshot, Warning, in_words};
+use kwdb_scale::{NodeId, Operation, Plan, Snapshot, Warning, in_words};
 use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ struct Outcome<'a> {
     /// The ids of the nodes that joined, by host.
     joined: std::collections::BTreeMap<String, u32>,
     /// Nodes that this operation marked as decommissioning, according to its journal.
-    marked: Vec<u32>,
+    marked: Vec<NodeId>,
     /// Nodes that we stopped.
     stopped: Vec<u32>,
     warnings: Vec<Warning>,
@@ -69,7 +69,7 @@ pub(crate) fn show(
         ended: snapshot.ended,
         seconds: snapshot.duration().map(|took| took.as_secs_f64()),
         joined: ledger.joined.iter().map(|(h, n)| (h.to_string(), n.0)).collect(),
-        marked: nodes_left_marked(ledger, end),
+        marked: ledger.left_marked(),
         stopped: ledger.stopped.iter().map(|n| n.0).collect(),
         warnings: operation.warnings(),
         next: actions.commands(),
@@ -110,17 +110,6 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
         })?;
     }
     Ok(Exit::Done)
-}
-
-/// Returns the nodes that the operation left marked as decommissioning, according to its journal.
-fn nodes_left_marked(ledger: &Ledger, end: &End) -> Vec<u32> {
-    let has_yielded = matches!(end, End::Stopped(s) if s.reason == StopReason::Yielded);
-    ledger
-        .marked
-        .difference(&ledger.withdrawn)
-        .filter(|node| !has_yielded || ledger.stopped.contains(node))
-        .map(|node| node.0)
-        .collect()
 }
 
 /// Returns the exit code for the result of an operation.

@@ -297,6 +297,14 @@ impl Ledger {
         )
     }
 
+    /// Returns the nodes that the operation has marked, except those that it has recommissioned temporarily or to yield.
+    pub fn left_marked(&self) -> Vec<NodeId> {
+        let has_yielded =
+            matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::Yielded);
+        let marked = self.marked.difference(&self.withdrawn);
+        marked.filter(|node| !has_yielded || self.stopped.contains(node)).copied().collect()
+    }
+
     /// Returns the nodes that an undo may recommission: those that this operation marked, and has neither
     /// tried to stop nor removed as dead. Nodes that were already marked before the operation began are
     /// excluded.

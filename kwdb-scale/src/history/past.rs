@@ -176,7 +176,8 @@ impl Past {
         self.last_progress
     }
 
-    /// Returns how long it ran until it was [last seen](Self::last_seen), excluding the time between a stop and a resume.
+    /// Returns how long it has run, excluding the time between a stop and a resume. If it was interrupted, that is until
+    /// it was [last seen](Self::last_seen).
     pub fn duration(&self) -> SignedDuration {
         self.running_time
     }
@@ -201,6 +202,26 @@ impl Past {
         if self.is_running { Some(Why::Running) } else { Why::from_ledger(&self.ledger) }
     }
 
+    /// Returns a stable name for its state: `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or `cut_off`.
+    pub fn result(&self) -> &'static str {
+        match &self.ledger.ended {
+            None if self.is_running => "running",
+            None => "cut_off",
+            Some(End::Done(_)) => "done",
+            Some(End::Undone(_)) => "undone",
+            Some(End::Stopped(stopped)) => match stopped.reason {
+                StopReason::Refused => "refused",
+                StopReason::Yielded => "yielded",
+                _ => "stopped",
+            },
+        }
+    }
+
+    /// Returns the time since which its suspension keeps balancing off, if it still does.
+    pub fn balancing_off_since(&self) -> Option<Timestamp> {
+        self.ledger.suspended.filter(|_| self.why().is_some() && !self.ledger.restorable().is_empty())
+    }
+
     /// Returns `true` if a pause, a stop or an undo was recorded after `earlier` was read.
     pub(crate) fn was_halted_since(&self, earlier: &Self) -> bool {
         self.halts > earlier.halts
@@ -223,6 +244,12 @@ impl Past {
         {
             step.took = step.took.saturating_add(unrecorded);
         }
+    }
+
+    pub(super) fn note_running(&mut self, now: Timestamp) {
+        self.is_running = true;
+        let unseen = now.duration_since(self.last_seen).max(SignedDuration::ZERO);
+        self.running_time = self.running_time.saturating_add(unseen);
     }
 
     pub(super) fn completion(&self) -> Completion {
@@ -307,24 +334,60 @@ fn as_resumption(entry: &JournalRecord) -> Option<Resumption> {
     Some(Resumption { at: entry.at, by })
 }
 
-/// Writes a summary: `id`, `plan`, `goal`, `by`, `began`, `resumed`, `ended`, `seconds`, `steps_done`, `steps`, `why` and `end`.
+/// The JSON form of a [`Past`].
+#[derive(Serialize)]
+struct Summary<'a> {
+    id: &'a str,
+    plan: &'a str,
+    cluster_id: &'a str,
+    goal: String,
+    by: Option<&'a str>,
+    began: Timestamp,
+    resumed: &'a [Resumption],
+    ended: Option<Timestamp>,
+    seconds: i64,
+    result: &'static str,
+    message: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    balancing_off_since: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_hooks: Vec<String>,
+    warnings: Vec<Warning>,
+    steps_done: usize,
+    steps: usize,
+    why: Option<Why>,
+    end: Option<&'a End>,
+}
+
+/// Writes a summary, as in `kwscale history`: `id`, `plan`, `cluster_id`, `goal`, `by`, `began`, `resumed`, `ended`, `seconds`,
+/// `result`, `message`, `warnings`, `steps_done`, `steps`, `why` and `end`. Adds `balancing_off_since` while it is
+/// suspended, and `failed_hooks` if it has ended in spite of them.
 impl Serialize for Past {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Ledger { plan, cursor, ended, .. } = &self.ledger;
-        let summary = serde_json::json!({
-            "id": self.id,
-            "plan": plan.id,
-            "goal": self.goal(),
-            "by": self.by(),
-            "began": self.began,
-            "resumed": self.resumed,
-            "ended": self.ended(),
-            "seconds": self.running_time.as_secs(),
-            "steps_done": cursor,
-            "steps": plan.steps.len(),
-            "why": self.why(),
-            "end": ended,
-        });
+        let summary = Summary {
+            id: &self.id,
+            plan: &plan.id,
+            cluster_id: plan.cluster_id.as_str(),
+            goal: self.goal(),
+            by: self.by(),
+            began: self.began,
+            resumed: &self.resumed,
+            ended: self.ended(),
+            seconds: self.running_time.as_secs(),
+            result: self.result(),
+            message: match ended {
+                Some(End::Stopped(stopped)) => Some(&stopped.message),
+                _ => None,
+            },
+            balancing_off_since: self.balancing_off_since(),
+            failed_hooks: if self.why().is_some() { Vec::new() } else { self.ledger.failed_hooks() },
+            warnings: self.warnings(),
+            steps_done: *cursor,
+            steps: plan.steps.len(),
+            why: self.why(),
+            end: ended.as_ref(),
+        };
         summary.serialize(serializer)
     }
 }

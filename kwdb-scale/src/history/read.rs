@@ -90,13 +90,13 @@ impl History {
     }
 
     /// Marks the newest operation without an end for which `is_running` returns `true`.
-    pub(crate) fn with_running(mut self, is_running: impl Fn(&Past) -> bool) -> Self {
+    pub(crate) fn with_running(mut self, now: Timestamp, is_running: impl Fn(&Past) -> bool) -> Self {
         for entry in &mut self.0 {
             if let Entry::Operation(past) = entry
                 && past.ledger.ended.is_none()
                 && is_running(past)
             {
-                Arc::make_mut(past).is_running = true;
+                Arc::make_mut(past).note_running(now);
                 break;
             }
         }

@@ -11,12 +11,14 @@ use std::time::Duration;
 use futures_util::future::join;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
+use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::{PortError, PortErrorKind, SharedStore};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, ErrorReason};
+use crate::plan::Plan;
 
 pub(super) const FILE_NAME: &str = "pause.request";
 
@@ -31,13 +33,28 @@ pub(super) fn cannot_pause(why: impl Into<String>) -> Error {
 }
 
 pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
-    if !ledger.plan.gone().is_empty() {
-        return Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish"));
-    }
+    must_be_no_repair(&ledger.plan)?;
     if ledger.cancel == Some(Cancel::Undo) {
         return Err(cannot_pause("it is being undone; let the undo finish"));
     }
     Ok(())
+}
+
+fn must_be_no_repair(plan: &CorePlan) -> Result<(), Error> {
+    if plan.gone().is_empty() {
+        return Ok(());
+    }
+    Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish"))
+}
+
+impl Plan {
+    /// Checks that the operation of this plan could be [suspended](crate::Operation::suspend).
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead nodes.
+    pub fn may_suspend(&self) -> Result<(), Error> {
+        must_be_no_repair(self)
+    }
 }
 
 /// Removes the request file. Returns `true` if there was one.

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, Why, in_words};
 use kwdb_scale_core::execute::{End, StopReason, StreamGap};
 use kwdb_scale_core::topology::{ClusterId, HostName};
@@ -24,30 +23,9 @@ use crate::when::{clock, date_and_time};
 /// An operation in JSON.
 #[derive(Debug, Serialize)]
 pub(crate) struct Entry {
-    id: String,
-    plan: String,
-    cluster_id: String,
-    goal: String,
-    by: Option<String>,
-    began: Timestamp,
-    /// One entry for each resume.
-    resumed: Vec<Resumption>,
-    /// Null while the operation runs, and if its process died.
-    ended: Option<Timestamp>,
-    /// The running time, without pauses.
-    seconds: i64,
-    /// `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or `cut_off`.
-    result: &'static str,
+    #[serde(flatten)]
+    past: Past,
     exit: Option<u8>,
-    message: Option<String>,
-    /// Left out unless the operation is paused.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    balancing_off_since: Option<Timestamp>,
-    /// Left out unless the operation has ended although hooks failed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    failed_hooks: Vec<String>,
-    steps_done: usize,
-    steps: usize,
     journal: String,
     /// Commands that resume or undo the operation.
     next: Vec<String>,
@@ -139,15 +117,6 @@ impl<'a> Record<'a> {
         past.why() == Some(Why::Running)
     }
 
-    /// Returns how long an operation took, or has been running.
-    fn running_time(&self, past: &Past) -> SignedDuration {
-        if !self.is_running(past) {
-            return past.duration();
-        }
-        let since_last_record = Timestamp::now().duration_since(past.last_seen());
-        past.duration().saturating_add(since_last_record)
-    }
-
     /// Returns the path that commands need in `--journal`, or `None` if they find the operation without it.
     fn journal_argument(&self, past: &Past) -> Option<PathBuf> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
@@ -163,32 +132,9 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {
-        let ledger = past.ledger();
-        let is_running = self.is_running(past);
-        let ended = if is_running { None } else { ledger.ended.as_ref() };
-        let is_unfinished = past.why().is_some();
-        let has_settings_to_restore = is_unfinished && !ledger.restorable().is_empty();
-
         Entry {
-            id: past.id().to_owned(),
-            plan: ledger.plan.id.clone(),
-            cluster_id: ledger.plan.cluster_id.to_string(),
-            goal: past.goal(),
-            by: past.by().map(str::to_owned),
-            began: past.began(),
-            resumed: past.resumed().to_vec(),
-            ended: if is_running { None } else { past.ended() },
-            seconds: self.running_time(past).as_secs(),
-            result: if is_running { "running" } else { json_result(past) },
-            exit: ended.map(|end| exit_of(end) as u8),
-            message: match ended {
-                Some(End::Stopped(stopped)) => Some(stopped.message.clone()),
-                _ => None,
-            },
-            balancing_off_since: if has_settings_to_restore { ledger.suspended } else { None },
-            failed_hooks: if is_unfinished { Vec::new() } else { ledger.failed_hooks() },
-            steps_done: ledger.cursor.min(ledger.plan.steps.len()),
-            steps: ledger.plan.steps.len(),
+            past: past.clone(),
+            exit: past.ledger().ended.as_ref().map(|end| exit_of(end) as u8),
             journal: self.survey.path(past).display().to_string(),
             next: self.actions(past).commands(),
         }
@@ -196,13 +142,13 @@ impl<'a> Record<'a> {
 
     /// Describes how an operation ended, followed by lines with the commands that resume or undo it.
     pub(crate) fn text(&self, past: &Past) -> String {
-        let entry = self.entry(past);
+        let ledger = past.ledger();
         let at = clock(past.ended().unwrap_or(past.last_seen()));
         let by = describe_users(past).map(|people| format!("; {people}")).unwrap_or_default();
-        let mut text = format!("{}: {} {at}", entry.goal, state_label(past));
+        let mut text = format!("{}: {} {at}", past.goal(), state_label(past));
         let is_unfinished = past.why().is_some();
         if is_unfinished {
-            text.push_str(&format!(" with {} of {} steps done{by}", entry.steps_done, entry.steps));
+            text.push_str(&format!(" with {} of {} steps done{by}", ledger.cursor, ledger.plan.steps.len()));
         } else {
             text.push_str(&format!(" after {}{by}", in_words(past.duration())));
         }
@@ -213,10 +159,12 @@ impl<'a> Record<'a> {
                 text.push_str(&format!("\n    {}", line.replace('\n', "\n    ")));
             }
         }
-        for line in &entry.failed_hooks {
-            text.push_str(&format!("\n  {line}"));
+        if !is_unfinished {
+            for line in ledger.failed_hooks() {
+                text.push_str(&format!("\n  {line}"));
+            }
         }
-        if let Some(since) = entry.balancing_off_since {
+        if let Some(since) = past.balancing_off_since() {
             text.push_str(&format!(
                 "\n  balancing is off since {}, until the operation is resumed or undone",
                 clock(since)
@@ -250,27 +198,13 @@ fn last_user(past: &Past) -> Option<&str> {
     past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
 }
 
-/// Returns the JSON `result` of an operation that is not running.
-fn json_result(past: &Past) -> &'static str {
-    match &past.ledger().ended {
-        Some(End::Done(_)) => "done",
-        Some(End::Undone(_)) => "undone",
-        Some(End::Stopped(stopped)) => match stopped.reason {
-            StopReason::Refused => "refused",
-            StopReason::Yielded => "yielded",
-            _ => "stopped",
-        },
-        None => "cut_off",
-    }
-}
-
 /// Returns the state of an operation for text output. Unlike JSON, it distinguishes `paused` from `stopped`.
 fn state_label(past: &Past) -> &'static str {
     match (past.why(), &past.ledger().ended) {
         (Some(Why::Running), _) => "running",
         (_, None) => "cut off",
         (_, Some(End::Stopped(stopped))) if stopped.reason == StopReason::Suspended => "paused",
-        _ => json_result(past),
+        _ => past.result(),
     }
 }
 
@@ -335,7 +269,7 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
         rows.push(vec![
             (count - index).to_string(),
             clock(past.began()),
-            in_words(record.running_time(past)),
+            in_words(past.duration()),
             // The last user knows most about the operation's state.
             last_user(past).unwrap_or("?").to_owned(),
             past.goal(),
@@ -419,7 +353,7 @@ fn details_text(record: &Record<'_>, past: &Past) -> String {
     {
         text.push_str(&format!(", ended {}", date_and_time(ended)));
     }
-    text.push_str(&format!(", ran {}\n", in_words(record.running_time(past))));
+    text.push_str(&format!(", ran {}\n", in_words(past.duration())));
     for Resumption { at, by, .. } in past.resumed() {
         let by = by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
         text.push_str(&format!("resumed {}{by}\n", date_and_time(*at)));

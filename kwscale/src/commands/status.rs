@@ -9,8 +9,7 @@ use std::path::Path;
 
 use kwdb_scale::{Cluster, Status};
 use kwdb_scale_core::kwbase::parse::StatusRow;
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -84,7 +83,7 @@ pub(crate) async fn status(
         ui.say(finding);
     }
 
-    warn_of_unguarded_decommission(ui, journal, &record, &observation, &status, is_locked);
+    warn_of_unguarded_decommission(ui, journal, &record, &status, is_locked);
     let already_printed = if record.running.is_none() && !is_locked { record.last() } else { None };
     record.survey.warn_except(ui, already_printed);
 
@@ -105,8 +104,7 @@ fn status_json(
     let Some(fields) = object.as_object_mut() else { return object };
 
     let last = record.last().map(|past| record.entry(past));
-    let unfinished: Vec<_> =
-        record.survey.history.unfinished().iter().map(|past| record.entry(past)).collect();
+    let unfinished: Vec<_> = status.unfinished.iter().map(|past| record.entry(past)).collect();
     fields.insert("last".to_owned(), json!(last));
     fields.insert("unfinished".to_owned(), json!(unfinished));
     if let Some(statuses) = deploy_statuses {
@@ -120,7 +118,6 @@ fn warn_of_unguarded_decommission(
     ui: &Ui,
     journal: Option<&Path>,
     record: &Record<'_>,
-    observation: &Observation,
     status: &Status,
     is_locked: bool,
 ) {
@@ -134,29 +131,15 @@ fn warn_of_unguarded_decommission(
         return;
     }
 
-    let unexplained = nodes_leaving_without_record(record, observation);
+    let unexplained = &status.leaving_without_record;
     if let Some(first) = unexplained.first()
         && !is_locked
     {
         ui.say(format_args!(
             "{first} is being decommissioned, but not by an operation recorded here{}",
-            advice(&unexplained)
+            advice(unexplained)
         ));
     }
-}
-
-/// Returns the leaving nodes, except drained ones, that neither the last operation nor an unfinished one
-/// has marked.
-fn nodes_leaving_without_record(record: &Record<'_>, observation: &Observation) -> Vec<NodeId> {
-    let mut operations = record.survey.history.unfinished();
-    operations.extend(record.last());
-
-    observation
-        .of_class(NodeClass::Leaving)
-        .filter(|node| !node.is_drained())
-        .map(|node| node.id)
-        .filter(|id| !operations.iter().any(|past| past.ledger().marked.contains(id)))
-        .collect()
 }
 
 fn print_deploy_statuses(ui: &Ui, statuses: &BTreeMap<HostName, DeployStatus>) {

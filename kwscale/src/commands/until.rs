@@ -3,19 +3,12 @@
 use kwdb_scale_core::plan::Plan;
 
 use crate::cli::RunArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::ui::Ui;
 use crate::when::clock;
 
 pub(super) fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
-    if plan.gone().is_empty() {
-        return Ok(());
-    }
-    Err(Failure::new(
-        Exit::Refused,
-        "the removal of dead nodes (--gone) cannot be paused, because a repair must not wait; let it \
-         finish",
-    ))
+    Ok(kwdb_scale::Plan::from(plan.clone()).may_suspend()?)
 }
 
 /// Checks that the plan can be paused, and prints when `--until` will pause it.
