@@ -10,6 +10,7 @@ use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::policy::{Policy, TIME_UNTIL_DEAD};
 use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::rows::StoreRow;
 use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
@@ -112,6 +113,21 @@ pub struct NodeStatus {
     pub locality: Option<String>,
     /// Its stores.
     pub stores: Vec<StoreId>,
+    /// The size in bytes of the file systems of its stores, as KWDB last reported it. `None` if it is removed.
+    ///
+    /// KWDB omits a separate disk for time-series data, or adds it to the store's. Only an
+    /// [inspection](kwdb_scale_core::ports::NodeLifecycle::inspect) of the host shows that disk, as `kwscale hosts` does.
+    pub capacity_bytes: Option<u64>,
+    /// The free part of [`capacity_bytes`](Self::capacity_bytes).
+    pub free_bytes: Option<u64>,
+}
+
+impl NodeStatus {
+    /// Returns the part of its [capacity](Self::capacity_bytes) that any files use, from 0 to 1.
+    pub fn disk_usage(&self) -> Option<f64> {
+        let capacity = self.capacity_bytes.filter(|capacity| *capacity > 0)?;
+        Some(capacity.saturating_sub(self.free_bytes?) as f64 / capacity as f64)
+    }
 }
 
 /// Counts of ranges by their health.
@@ -332,10 +348,12 @@ fn node_status(
         decommissioning: unknown.value_or_note(&name("decommissioning"), node.decommissioning.clone()),
         draining: unknown.value_or_note(&name("draining"), node.draining.clone()),
         replicas: unknown.value_or_note(&name("replicas"), node.replicas.clone()),
-        leases: unknown.value_or_note(&name("leases"), lease_count(node)),
+        leases: unknown.value_or_note(&name("leases"), sum_over_stores(node, |row| row.lease_count)),
         build: unknown.value_or_note(&name("build"), node.build.clone()),
         locality: unknown.value_or_note(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
         stores: node.stores.keys().copied().collect(),
+        capacity_bytes: unknown.value_or_note(&name("disk"), sum_over_stores(node, |row| row.capacity)),
+        free_bytes: unknown.value_or_note(&name("disk"), sum_over_stores(node, |row| row.available)),
     };
 
     // Another node may have taken over a removed node's address, and its status row is stale.
@@ -343,17 +361,19 @@ fn node_status(
         status.host = None;
         status.down_since = None;
         status.leases = None;
+        status.capacity_bytes = None;
+        status.free_bytes = None;
     }
     status
 }
 
-fn lease_count(node: &Node) -> Fact<u64> {
+fn sum_over_stores(node: &Node, figure: fn(&StoreRow) -> Option<u64>) -> Fact<u64> {
     if node.stores.is_empty() {
         return Fact::unknown("no status row");
     }
 
-    let total: Option<u64> = node.stores.values().map(|store| store.status.lease_count).sum();
-    total.map_or_else(|| Fact::unknown("a lease count is NULL"), Fact::Known)
+    let total: Option<u64> = node.stores.values().map(|store| figure(&store.status)).sum();
+    total.map_or_else(|| Fact::unknown("a store reports NULL"), Fact::Known)
 }
 
 fn range_status(health: &RangeHealth) -> RangeStatus {

@@ -6,6 +6,7 @@ use kwdb_scale::{NodeStatus, RangeStatus, Status};
 use kwdb_scale_core::policy::{MIN_MEMBERS, is_default};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_core::version::Version;
+use kwdb_scale_core::words::size;
 
 use crate::advice::command;
 use crate::cli::Global;
@@ -164,6 +165,19 @@ impl Report<'_> {
         text
     }
 
+    /// Returns a line for the disks of each node that is not removed.
+    fn describe_disks(&self) -> String {
+        let mut text =
+            "disks of the stores (the hosts command also shows a separate time-series disk):\n".to_owned();
+        for node in self.0.nodes.iter().filter(|node| node.class != NodeClass::Removed) {
+            let free = or_unknown(node.free_bytes.map(size));
+            let capacity = or_unknown(node.capacity_bytes.map(size));
+            let percent = or_unknown(node.disk_usage().map(|usage| (usage * 100.0).round()));
+            text.push_str(&format!("  {}: {percent} % full, {free} of {capacity} free\n", node_name(node)));
+        }
+        text
+    }
+
     /// Returns the text below the table: advice, idle hosts, ranges, settings, jobs and unknown facts.
     fn summary(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         // A running operation handles down and emptied nodes itself, so give no advice about them.
@@ -175,6 +189,7 @@ impl Report<'_> {
             text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }
 
+        text.push_str(&self.describe_disks());
         match &self.0.ranges {
             Some(ranges) => text.push_str(&describe_ranges(ranges)),
             None => text.push_str("ranges: unknown\n"),
