@@ -183,9 +183,9 @@ pub use kwdb_scale_core::request::{
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;
-#[doc(hidden)]
-pub use operation::check_recommission;
-pub use operation::{Leftover, Operation, Proof, ResumeOptions, Stopped, Unfinished};
+pub use operation::{
+    Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
+};
 pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};

@@ -4,6 +4,7 @@ mod follow;
 mod handle;
 mod leftovers;
 mod lock;
+mod marks;
 mod pause;
 mod pause_request;
 mod recommission;
@@ -15,6 +16,6 @@ mod unfinished;
 
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
-pub use recommission::check_recommission;
+pub use recommission::{Recommission, Recommissioned};
 pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

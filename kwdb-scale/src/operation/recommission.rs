@@ -1,191 +1,265 @@
-//! Recommissions nodes outside an operation.
+//! Recommissions nodes, and undoes the operation that has marked them.
 
-use jiff::Timestamp;
-use kwdb_scale_core::execute::{Owed, hook_node};
+use std::collections::BTreeSet;
+
+use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::hook::Hook;
-use kwdb_scale_core::observation::{HostMap, Node, Observation};
-use kwdb_scale_core::ports::{Clock, Gateway, HookRunner, PortError, PortErrorKind};
-use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::request::{Inventory, NodeRef};
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::warning::{Warning, WarningKind};
+use serde::Serialize;
 
-use crate::access::no_journal;
-use crate::change::Change;
+use super::handle::Operation;
+use super::marks::check_recommission;
 use crate::cluster::Cluster;
-use crate::cure::Cure;
-use crate::error::{Error, ErrorReason};
+use crate::error::Error;
+use crate::history::{History, Past};
+use crate::journals::damage_error;
+use crate::progress::trace_warning;
 
-impl Cluster {
-    /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
-    ///
-    /// If an operation decommissioned the nodes, [undo](Self::undo) it instead. Otherwise it keeps its changed settings and cannot be
-    /// resumed.
-    ///
-    /// This is not journalled. If the future is dropped, some marks may be cleared and some hooks not run. It is safe to call again.
-    ///
-    /// ```no_run
-    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
-    /// cluster.recommission(&[kwdb_scale::NodeId(5)]).await?;
-    /// # Ok(()) }
-    /// ```
+/// Keeps nodes that are being decommissioned, as `kwscale recommission` does.
+///
+/// If an unfinished operation has marked only these nodes, it is undone, so that its settings are restored and
+/// nobody resumes it. Other marks are cleared with [`Cluster::recommission`].
+///
+/// ```no_run
+/// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
+/// let result = kwdb_scale::Recommission::plan(&cluster, ["n5"]).await?.run().await?;
+/// println!("{:?}", result.recommissioned);
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a recommission does nothing until it is run"]
+pub struct Recommission {
+    cluster: Cluster,
+    marked: BTreeSet<NodeId>,
+    not_marked: BTreeSet<NodeId>,
+    undoes: Option<Past>,
+    strands: Option<Past>,
+    /// The marks that the undo does not concern.
+    to_clear: Vec<NodeId>,
+    undo: Option<Operation>,
+    warnings: Vec<Warning>,
+}
+
+/// The result of a [`Recommission`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Recommissioned {
+    /// The nodes that are members again.
+    pub recommissioned: Vec<NodeId>,
+    /// The nodes that had no mark.
+    pub not_marked: Vec<NodeId>,
+    /// The nodes that were already told to stop. They stay marked, and leave.
+    pub going: Vec<NodeId>,
+    /// The report of the undo, if there was one.
+    pub undone: Vec<String>,
+    /// The warnings, including those of the undo.
+    pub warnings: Vec<Warning>,
+}
+
+impl Recommission {
+    /// Works out how to keep the nodes. Changes nothing.
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for a removed node, which would become a dead member.
-    /// Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
-    /// policy's deadline for actions. It also returns that if the hook fails, and the nodes are recommissioned then.
-    pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
-        // A broken lock must not prevent a recommission. A running operation stops when it sees the cleared
-        // mark.
-        let lock = match self.lock("recommission", true).await {
-            Err(busy @ Error::Busy(_)) => return Err(busy),
-            Err(error) => {
-                tracing::warn!(%error, "recommissioning without the lock");
-                None
-            }
-            Ok(lock) => Some(lock),
+    /// Returns [`Error::Refused`] for a removed node, and [`Error::Port`] for an unknown node or host. Journals that
+    /// cannot be read only cause a warning.
+    pub async fn plan<N: Into<NodeRef>>(
+        cluster: &Cluster,
+        nodes: impl IntoIterator<Item = N>,
+    ) -> Result<Self, Error> {
+        let names: Vec<NodeRef> = nodes.into_iter().map(Into::into).collect();
+        let observation = cluster.observe().await?;
+        let inventory = cluster.inventory();
+
+        let named: Result<Vec<NodeId>, String> =
+            names.iter().map(|name| find_node(&observation, &inventory, name)).collect();
+        let named = named
+            .map_err(|why| Error::port("recommission", PortError::new(PortErrorKind::UnknownNode, why)))?;
+        check_recommission(&observation, &inventory, &named)?;
+
+        let (marked, not_marked): (BTreeSet<NodeId>, _) =
+            named.into_iter().partition(|id| is_marked(&observation, id) == Some(true));
+        let mut planned = Self {
+            cluster: cluster.clone(),
+            to_clear: marked.iter().copied().collect(),
+            warnings: marked.iter().filter_map(|id| drained_warning(&observation, *id)).collect(),
+            marked,
+            not_marked,
+            undoes: None,
+            strands: None,
+            undo: None,
         };
 
-        let result = self.clear_marks(nodes).await;
-        if let Some(lock) = lock {
-            lock.unlock().await;
+        let history = cluster.history().await;
+        if let Err(error) = history.and_then(|history| planned.choose_undo(&history, &observation)) {
+            let text = format!("the journals cannot be read, so no operation is undone: {error}");
+            planned.warnings.push(Warning::new(WarningKind::OtherOperation, text));
         }
-        result
+        Ok(planned)
     }
 
-    async fn clear_marks(&self, nodes: &[NodeId]) -> Result<(), Error> {
-        let ports = self.ports();
-        let observation = self.observe().await?;
-        check_recommission(&observation, &self.inventory(), nodes)?;
-
-        let Some(gateway) = choose_gateway(&observation, &self.inventory(), nodes) else {
-            let why = "no other live member is known";
-            return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
-        };
-
-        let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
-        let deadline = self.policy().act_deadline.unsigned_abs();
-        let result = acting.control.recommission(&gateway, nodes, deadline).await;
-        result.map_err(|e| Error::port("recommission failed", e))?;
-
-        let after = self.await_cleared_marks(nodes, &*ports.clock).await?;
-        self.run_joined_hooks(nodes, &after).await
-    }
-
-    /// Polls until an observation shows no mark on the nodes, because the flag spreads by gossip.
-    async fn await_cleared_marks(&self, nodes: &[NodeId], clock: &dyn Clock) -> Result<Observation, Error> {
-        let policy = self.policy();
-        let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);
-
-        loop {
-            let observation = self.observe().await?;
-            let marked = nodes.iter().filter(|id| may_be_marked(&observation, **id));
-            let left: Vec<String> = marked.map(|id| id.0.to_string()).collect();
-
-            let now = clock.now();
-            if left.is_empty() {
-                return Ok(observation);
-            }
-            if now >= until {
-                let why = format!("still marked after recommission: {}", left.join(", "));
-                return Err(Error::port("recommission", PortError::new(PortErrorKind::Deadline, why)));
-            }
-            clock.sleep_until(now.checked_add(policy.poll).unwrap_or(until).min(until)).await;
-        }
-    }
-
-    /// Runs the `joined` hook for recommissioned nodes.
-    async fn run_joined_hooks(&self, nodes: &[NodeId], observation: &Observation) -> Result<(), Error> {
-        let Some(hooks) = &self.0.extras.hooks else { return Ok(()) };
-        if !self.configured_hooks().contains(&Hook::Joined) {
+    fn choose_undo(&mut self, history: &History, observation: &Observation) -> Result<(), Error> {
+        let named = &self.marked | &self.not_marked;
+        let Some(past) = find_operation(history, &named)? else { return Ok(()) };
+        let its_nodes = nodes_of_operation(past.ledger(), observation);
+        if its_nodes.is_disjoint(&named) {
             return Ok(());
         }
 
-        let inventory = self.inventory();
-        let mut failed = Vec::new();
-        for node in nodes.iter().filter_map(|id| observation.nodes.get(id)) {
-            if let Err(why) = run_joined_hook_if_owed(hooks, node, observation, &inventory).await {
-                failed.push(format!("{}: {why}", node.id));
-            }
-        }
-
-        if failed.is_empty() {
-            return Ok(());
-        }
-        let what = "the nodes are recommissioned, but the joined hook failed, so do its work by hand";
-        let error = PortError::new(PortErrorKind::CommandFailed, failed.join("; "));
-        Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
-    }
-}
-
-/// Refuses to recommission a node that is removed, or whose state is unknown.
-///
-/// `kwscale` also asks this before it undoes the operation that set a mark.
-#[doc(hidden)]
-pub fn check_recommission(
-    observation: &Observation,
-    inventory: &Inventory,
-    nodes: &[NodeId],
-) -> Result<(), Error> {
-    for node in nodes.iter().filter_map(|id| observation.nodes.get(id)) {
-        if node.class == NodeClass::Removed {
-            let message = format!(
-                "{} is removed: it holds nothing and its process is gone; without its mark it would count as a \
-                 dead member",
-                node.id
+        if its_nodes.is_subset(&named) {
+            self.to_clear.retain(|id| !its_nodes.contains(id));
+            self.undoes = Some(past.clone());
+        } else {
+            let text = format!(
+                "the operation that marked it also marked node {}, so that operation is not undone, and cannot \
+                 continue; name all its nodes here, or undo it",
+                list_ids(its_nodes.difference(&named))
             );
-            let advice = "let its host join as a new node";
-            let cure = match HostMap::new(observation, inventory).host_of(node) {
-                Some(host) => Cure::Plan(Change::add([host.clone()])),
-                None => Cure::Person(advice.to_owned()),
-            };
-            return Err(Error::refused("recommission", &message, advice, vec![cure]));
+            self.warnings.push(Warning::new(WarningKind::OtherOperation, text));
+            self.strands = Some(past.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns what a person should know beforehand.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
+    /// Returns the operation that has marked other nodes as well. It is not undone, and cannot be resumed afterwards.
+    pub fn strands(&self) -> Option<&Past> {
+        self.strands.as_ref()
+    }
+
+    /// Starts the undo, if there is one, so that you can follow its events. Otherwise [`run`](Self::run) starts it.
+    ///
+    /// # Errors
+    /// See [`Cluster::undo`].
+    pub async fn start_undo(&mut self) -> Result<Option<Operation>, Error> {
+        if let Some(past) = &self.undoes
+            && self.undo.is_none()
+        {
+            // An undo keeps the marks that its operation has taken over.
+            let ledger = past.ledger();
+            let is_adopted = |id: &NodeId| ledger.plan.adopts(*id) && !ledger.stopped.contains(id);
+            let adopted = Vec::from_iter(self.marked.iter().copied().filter(is_adopted));
+            if !adopted.is_empty() {
+                self.cluster.recommission(&adopted).await?;
+            }
+            self.undo = Some(self.cluster.undo(past).await?);
+        }
+        Ok(self.undo.clone())
+    }
+
+    /// Completes the undo, and clears the other marks. If the future is dropped, an undo that has started continues.
+    ///
+    /// # Errors
+    /// See [`Cluster::undo`] and [`Cluster::recommission`]. Also returns [`Error::Port`] if the undo stops early.
+    pub async fn run(mut self) -> Result<Recommissioned, Error> {
+        for warning in &self.warnings {
+            trace_warning(warning);
         }
 
-        if let Fact::Unknown(why) = &node.decommissioning {
-            let message = format!("whether {} is marked is unknown: {why}", node.id);
-            let advice = "try again when its liveness can be read";
-            return Err(Error::refused(
-                "recommission",
-                &message,
-                advice,
-                vec![Cure::Person(advice.to_owned())],
-            ));
+        let mut undone = Vec::new();
+        if let Some(undo) = self.start_undo().await? {
+            let proof = undo.wait().await.map_err(|stopped| {
+                Error::port("the undo", PortError::new(PortErrorKind::Other, stopped.to_string()))
+            })?;
+            undone = proof.lines().to_vec();
+            self.warnings.extend_from_slice(proof.warnings());
+        }
+        if !self.to_clear.is_empty() {
+            self.cluster.recommission(&self.to_clear).await?;
+        }
+
+        let mut going = self.marked.clone();
+        going.retain(|id| !self.to_clear.contains(id));
+        if !going.is_empty() {
+            let after = self.cluster.observe().await?;
+            going.retain(|id| is_marked(&after, id) != Some(false));
+        }
+
+        Ok(Recommissioned {
+            recommissioned: Vec::from_iter(&self.marked - &going),
+            not_marked: Vec::from_iter(self.not_marked),
+            going: Vec::from_iter(going),
+            undone,
+            warnings: self.warnings,
+        })
+    }
+}
+
+fn drained_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
+    if observation.nodes.get(&id)?.draining != Fact::Known(true) {
+        return None;
+    }
+
+    let text = format!(
+        "{id} is drained: it refuses clients, and no other node may leave, until it is restarted with its \
+         existing store"
+    );
+    Some(Warning::new(WarningKind::NodeDrained, text).with_node(id))
+}
+
+/// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if
+/// that is unfinished.
+fn find_operation<'a>(history: &'a History, nodes: &BTreeSet<NodeId>) -> Result<Option<&'a Past>, Error> {
+    let newest = history.newest_unfinished().map_err(damage_error)?;
+    let undoable = history.unfinished().into_iter().find(|past| {
+        let marked = &past.ledger().marked;
+        !marked.is_empty()
+            && marked.is_subset(nodes)
+            && history.undo_overlaps(past).is_ok_and(|newer| newer.is_empty())
+    });
+    Ok(undoable.or(newest))
+}
+
+/// Returns whether a node is marked as decommissioning, if that is known.
+fn is_marked(observation: &Observation, id: &NodeId) -> Option<bool> {
+    observation.nodes.get(id)?.decommissioning.known().copied()
+}
+
+/// Returns the nodes that an operation marked or, if it has only changed settings so far, those it planned
+/// to remove. Removed nodes are left out, because the user need not name them.
+fn nodes_of_operation(ledger: &Ledger, observation: &Observation) -> BTreeSet<NodeId> {
+    let mut nodes = ledger.marked.clone();
+    if nodes.is_empty() && !ledger.restorable().is_empty() {
+        nodes.extend(ledger.plan.leaving.iter().map(|leaving| leaving.node));
+    }
+    nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed));
+    nodes
+}
+
+fn find_node(observation: &Observation, inventory: &Inventory, name: &NodeRef) -> Result<NodeId, String> {
+    match name {
+        NodeRef::Host(host) => node_on(observation, inventory, host),
+        NodeRef::Id(id) if observation.nodes.contains_key(id) => Ok(*id),
+        NodeRef::Id(id) => {
+            let known = list_ids(observation.nodes.keys());
+            Err(format!("no {id} is in the cluster's liveness table; it has {known}"))
         }
     }
-    Ok(())
 }
 
-/// Chooses a healthy member other than `excluded`. Prefers one on a configured host, then the lowest id.
-fn choose_gateway(observation: &Observation, inventory: &Inventory, excluded: &[NodeId]) -> Option<Gateway> {
-    observation
-        .of_class(NodeClass::Member)
-        .filter(|node| !excluded.contains(&node.id) && node.is_healthy() == Fact::Known(true))
-        .filter_map(|node| observation.gateway_of(node, inventory))
-        .min_by_key(|gateway| (gateway.host.is_none(), gateway.node))
-}
-
-fn may_be_marked(observation: &Observation, id: NodeId) -> bool {
-    observation.nodes.get(&id).is_none_or(|node| node.decommissioning != Fact::Known(false))
-}
-
-/// Runs the hook if it matches the node's state. Fails if the hook does, or if that state is unknown.
-async fn run_joined_hook_if_owed(
-    hooks: &dyn HookRunner,
-    node: &Node,
-    observation: &Observation,
-    inventory: &Inventory,
-) -> Result<(), String> {
-    let address = match node.address.as_ref() {
-        Fact::Known(address) => address,
-        Fact::Unknown(why) => return Err(why),
-    };
-
-    match Owed::by(observation, node.id, address) {
-        Fact::Known(Owed::Hook(Hook::Joined)) => {
-            let target = hook_node(node.id, address, inventory.host_at(address), inventory);
-            hooks.run(Hook::Joined, &target).await.map_err(|error| error.chain())
-        }
-        Fact::Known(_) => Ok(()),
-        Fact::Unknown(why) => Err(why),
+/// Returns the current node of a host, or else the one that was removed last.
+fn node_on(observation: &Observation, inventory: &Inventory, host: &HostName) -> Result<NodeId, String> {
+    if !inventory.hosts.contains_key(host) {
+        return Err(format!("host '{host}' is not in the configuration; add it or give the node id"));
     }
+
+    let hosts = HostMap::new(observation, inventory);
+    match (hosts.nodes_on(host).as_slice(), hosts.removed_from(host).last()) {
+        ([node], _) | ([], Some(node)) => Ok(node.id),
+        ([], None) => {
+            Err(format!("no node of the cluster advertises the address of host {host}; give the node id"))
+        }
+        _ => Err(format!("several nodes advertise the address of host {host}; give the node id")),
+    }
+}
+
+fn list_ids<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
+    ids.map(|id| id.0.to_string()).collect::<Vec<_>>().join(", ")
 }

@@ -10,7 +10,7 @@ mod running;
 pub use event::{Event, Events, Snapshot};
 pub use filter::EventFilter;
 pub(crate) use log::{Reader, record};
-pub(crate) use running::{Backlog, LastStarted, LiveProgress, SharedRun};
+pub(crate) use running::{Backlog, LastStarted, LiveProgress, SharedRun, trace_warning};
 
 /// The reason why the progress of a running operation is unknown.
 pub(crate) const NOT_SHARED: &str =

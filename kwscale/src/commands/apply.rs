@@ -517,28 +517,21 @@ async fn find_named_operation(survey: &Survey<'_>, file: &Path) -> Result<Past, 
     }))
 }
 
-/// Undoes an operation as far as possible: recommissions its nodes, restores its settings and ends its
-/// journal. Returns a line for each result.
+/// Shows the progress of an undo until it ends.
 ///
 /// # Errors
 /// Fails with exit code 4 or 5 if the undo stops early.
-pub(crate) async fn undo(
+pub(crate) async fn follow_undo(
     ui: &Ui,
     global: &Global,
-    cluster: &Cluster,
-    past: &Past,
+    undo: &Operation,
     journal: Option<&Path>,
-) -> Result<Vec<String>, Failure> {
-    let operation = cluster.undo(past).await?;
-    let (end, outlook) = run(ui, &operation, None, None).await?;
-    let exit = exit_of(&end);
-    match end {
-        End::Done(what) | End::Undone(what) => Ok(what),
-        End::Stopped(stopped) => {
-            let lines = Actions::new(global, journal, &past.ledger().plan, &outlook).lines();
-            Err(Failure::new(exit, format!("the undo stopped: {}{lines}", stopped.message)))
-        }
-    }
+) -> Result<(), Failure> {
+    let (end, outlook) = run(ui, undo, None, None).await?;
+    let End::Stopped(stopped) = &end else { return Ok(()) };
+
+    let lines = Actions::new(global, journal, &undo.ledger().plan, &outlook).lines();
+    Err(Failure::new(exit_of(&end), format!("the undo stopped: {}{lines}", stopped.message)))
 }
 
 /// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`.
