@@ -1,5 +1,6 @@
 //! Connection settings of a host: address, login, host key, jump host and privilege.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -264,16 +265,36 @@ impl From<Agent> for Login {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
 pub struct KeyFile {
-    pub(crate) path: PathBuf,
+    pub(crate) source: KeySource,
     pub(crate) passphrase: Option<Secret>,
     pub(crate) certificate: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum KeySource {
+    Path(PathBuf),
+    Text(Secret),
+}
+
+impl fmt::Display for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Path(path) => write!(f, "'{}'", path.display()),
+            Self::Text(_) => f.write_str("given as text"),
+        }
+    }
 }
 
 impl KeyFile {
     /// Uses the key file at `path`, which is read for every connection. An encrypted key is decrypted once,
     /// and again only if the file changes.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), passphrase: None, certificate: None }
+        Self { source: KeySource::Path(path.into()), passphrase: None, certificate: None }
+    }
+
+    /// Uses the content of a key file, such as one from a secret manager.
+    pub fn from_text(text: Secret) -> Self {
+        Self { source: KeySource::Text(text), passphrase: None, certificate: None }
     }
 
     /// Sets the passphrase that decrypts the key.

@@ -128,16 +128,18 @@ impl HostCheck {
             }
             (Verdict::Unknown, HostKeyPolicy::Strict { files }) => {
                 let files: Vec<String> = files.iter().map(|f| f.display().to_string()).collect();
-                Err(self.rejected_key_error(
-                    key,
-                    &format!(
-                        "and '{}' is not in {}: compare the fingerprint with the host's and add the key",
-                        self.name,
-                        files.join(" nor in ")
-                    ),
-                ))
+                Err(self.unknown_key_error(key, &files.join(" nor in ")))
             }
+            (Verdict::Unknown, HostKeyPolicy::Known { .. }) => Err(self.unknown_key_error(key, GIVEN_KEYS)),
         }
+    }
+
+    fn unknown_key_error(&self, key: &KeyData, place: &str) -> PortError {
+        let name = &self.name;
+        let why = format!(
+            "and '{name}' is not in {place}: compare the fingerprint with the host's and add the key"
+        );
+        self.rejected_key_error(key, &why)
     }
 
     /// Returns `true` if a known CA signed the certificate. Fails if such a certificate is invalid, or if its
@@ -224,6 +226,12 @@ impl HostCheck {
 }
 
 fn read_known_hosts(host: &SshHost, name: &str) -> Result<KnownKeys, PortError> {
+    if let HostKeyPolicy::Known { text } = &host.host_keys {
+        let mut known = KnownKeys::default();
+        known.add(Path::new(GIVEN_KEYS), text, name);
+        return Ok(known);
+    }
+
     known_hosts::read(&host.host_keys.files(), name).map_err(|(file, e)| {
         local_file_error(format!("the known_hosts file '{}' cannot be read", file.display()), e)
     })
@@ -243,6 +251,9 @@ fn is_pinned(key: &KeyData, pins: &[String]) -> bool {
     let fingerprint = key.fingerprint(HashAlg::Sha256);
     pins.iter().any(|pin| pin.parse().is_ok_and(|pin| fingerprint == pin))
 }
+
+/// Stands for the file name of [`HostKeyPolicy::Known`] in messages.
+const GIVEN_KEYS: &str = "the given known_hosts";
 
 /// Advice in the error for a revoked host key.
 const REVOKED_ADVICE: &str = "the host needs a new key before it can be used, unless that line is wrong";

@@ -38,6 +38,11 @@ pub enum HostKeyPolicy {
         /// are always read.
         hashed: bool,
     },
+    /// Like [`Strict`](Self::Strict), without a file.
+    Known {
+        /// The content of a known_hosts file.
+        text: String,
+    },
 }
 
 impl HostKeyPolicy {
@@ -68,7 +73,7 @@ impl HostKeyPolicy {
         match self {
             Self::Strict { files } => files.clone(),
             Self::AcceptNew { file, also, .. } => std::iter::once(file).chain(also).cloned().collect(),
-            Self::Pinned { .. } => Vec::new(),
+            Self::Pinned { .. } | Self::Known { .. } => Vec::new(),
         }
     }
 }

@@ -16,7 +16,7 @@ use russh::keys::ssh_key::{self, Signature};
 use russh::keys::{Certificate, HashAlg, PrivateKey, PublicKey};
 use tokio::sync::Mutex;
 
-use crate::config::KeyFile;
+use crate::config::{KeyFile, KeySource};
 use crate::ecdsa::parse_short_scalar_key;
 use crate::error::{SshFault, blocking, config_error, local_file_error};
 use crate::local;
@@ -65,10 +65,12 @@ impl KeyCache {
 
 /// Reads the file and decodes the key. Reuses `cached` if the content is unchanged.
 fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey, PortError> {
-    let shown = file.path.display();
-    let text = local::read_text(&file.path)
-        .map(Secret::new)
-        .map_err(|e| local_file_error(format!("the key file '{shown}' cannot be read"), e))?;
+    let text = match &file.source {
+        KeySource::Text(text) => Secret::new(text.expose().trim()),
+        KeySource::Path(path) => local::read_text(path)
+            .map(Secret::new)
+            .map_err(|e| local_file_error(format!("the key file {} cannot be read", file.source), e))?,
+    };
     if let Some(cached) = cached.filter(|cached| cached.text == text) {
         return Ok(cached);
     }
@@ -82,15 +84,17 @@ fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey,
 
 /// Explains why `text`, the content of `file`, gave no private key.
 fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -> PortError {
-    let shown = file.path.display();
-    let unusable = |why: &str| config_error(format!("the key file '{shown}' cannot be used: {why}"));
+    let unusable = |why: &str| config_error(format!("the key file {} cannot be used: {why}", file.source));
+    let by_agent = match &file.source {
+        KeySource::Path(path) => format!("run ssh-add {}, or ", quote(&path.display().to_string())),
+        KeySource::Text(_) => String::new(),
+    };
 
     match (&e, &file.passphrase) {
-        (russh::keys::Error::KeyIsEncrypted, None) => unusable(&format!(
-            "it is encrypted: run ssh-add {}, or give its passphrase",
-            quote(&shown.to_string())
-        ))
-        .with_source(SshFault::Passphrase.caused_by(e)),
+        (russh::keys::Error::KeyIsEncrypted, None) => {
+            unusable(&format!("it is encrypted: {by_agent}give its passphrase"))
+                .with_source(SshFault::Passphrase.caused_by(e))
+        }
         (_, Some(_)) => unusable("the passphrase is wrong, or it is not a private key: check both")
             .with_source(SshFault::Passphrase.caused_by(e)),
         (_, None) if parse_public_key(text.expose()).is_some() => {

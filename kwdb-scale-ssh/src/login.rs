@@ -381,7 +381,7 @@ impl Attempts<'_> {
         key: Arc<PrivateKey>,
         certificate: LoadedCertificate,
     ) -> Result<Outcome, PortError> {
-        let mut shown = format!("the key '{}'", file.path.display());
+        let mut shown = format!("the key {}", file.source);
         let public = key.public_key().key_data().clone();
         if self.accepted_keys.contains(&public) {
             return Ok(Outcome::Declined);

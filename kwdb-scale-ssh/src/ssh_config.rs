@@ -60,17 +60,47 @@ pub struct SshConfig {
     file: Option<PathBuf>,
     /// The system-wide ssh_config. We only check whether it exists.
     system: PathBuf,
+    /// Takes the place of `ssh` and of all its files.
+    in_memory: Option<(Login, HostKeyPolicy)>,
+    jump_host: Option<String>,
 }
 
 impl SshConfig {
     /// Uses `~/.ssh/config` and `/etc/ssh/ssh_config`.
     pub fn of_user() -> Self {
-        Self { program: SSH.into(), file: None, system: "/etc/ssh/ssh_config".into() }
+        Self {
+            program: SSH.into(),
+            file: None,
+            system: "/etc/ssh/ssh_config".into(),
+            in_memory: None,
+            jump_host: None,
+        }
     }
 
     /// Uses only this file (`ssh -F`).
     pub fn in_file(path: impl Into<PathBuf>) -> Self {
         Self { file: Some(path.into()), ..Self::of_user() }
+    }
+
+    /// Uses neither `ssh` nor any file. Every host is then named as `user@host` or `user@host:port`, and must have its key
+    /// in `known_hosts`, which is the content of such a file.
+    ///
+    /// ```
+    /// use kwdb_scale_ssh::{KeyFile, Secret, SshConfig};
+    ///
+    /// # fn example(private_key: Secret, known_hosts: String) -> SshConfig {
+    /// SshConfig::in_memory(KeyFile::from_text(private_key), known_hosts).via("ops@bastion.example.com")
+    /// # }
+    /// ```
+    pub fn in_memory(login: impl Into<Login>, known_hosts: impl Into<String>) -> Self {
+        let host_keys = HostKeyPolicy::Known { text: known_hosts.into() };
+        Self { in_memory: Some((login.into(), host_keys)), ..Self::of_user() }
+    }
+
+    /// Reaches every host through this jump host (`ssh -J`).
+    pub fn via(mut self, jump_host: impl Into<String>) -> Self {
+        self.jump_host = Some(jump_host.into());
+        self
     }
 
     /// Runs this program instead of the `ssh` on the `PATH`.
@@ -85,10 +115,23 @@ impl SshConfig {
     /// and with [`Config`](PortErrorKind::Config) if `ssh` rejects the configuration. [`SshFault::of`] shows
     /// whether the error affects every host.
     pub async fn host(&self, name: &str) -> Result<SshHost, PortError> {
-        self.resolve(&Target::parse(name)?, 0).await
+        let host = self.resolve(&Target::parse(name)?, 0).await?;
+        match &self.jump_host {
+            Some(jump) => Ok(host.via(self.resolve(&Target::parse(jump)?, 1).await?)),
+            None => Ok(host),
+        }
     }
 
     async fn resolve(&self, target: &Target, depth: usize) -> Result<SshHost, PortError> {
+        if let Some((login, host_keys)) = &self.in_memory {
+            let Target { user, host, port } = target;
+            let user = user.as_ref().ok_or_else(|| {
+                config_error(format!("the login user for '{host}' is not known: write USER@{host}"))
+            })?;
+            return Ok(SshHost::new(host, user, host_keys.clone())
+                .port(port.unwrap_or(22))
+                .login(login.clone()));
+        }
         if depth > MAX_JUMPS {
             return Err(config_error(format!("the jump hosts of '{}' form a cycle", target.host)));
         }
