@@ -57,6 +57,8 @@ pub struct Configuration {
     pub client_certificates: BTreeMap<String, Timestamp>,
     /// The hooks whose program was not found.
     pub missing_hooks: BTreeSet<Hook>,
+    /// The parts that probably do not do what their author meant, each with its cure.
+    pub doubts: Vec<(String, String)>,
 }
 
 /// The settings of a host.

@@ -118,6 +118,14 @@ impl Secure {
         Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()
     }
 
+    /// Reads the CA certificates as PEM.
+    ///
+    /// # Errors
+    /// Fails if their file cannot be read.
+    pub fn read_ca(&self) -> Result<String, PortError> {
+        Ok(String::from_utf8_lossy(&self.ca.read("CA certificate")?).into_owned())
+    }
+
     /// Returns the configured password.
     pub fn given_password(&self) -> Option<&Secret> {
         self.password.as_ref()

@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use kwdb_scale_core::assess::{Finding, catalogue};
+use kwdb_scale_core::certs::CertificateIssuer;
 use kwdb_scale_core::execute::Ports;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
 use kwdb_scale_core::request::Request;
+use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::{FileJournals, LocalTransport};
 use kwdb_scale_sql::Secure;
 
-use crate::access::{Access, Hosts};
+use crate::access::{Access, Hosts, Supplied};
 use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
@@ -28,8 +30,7 @@ pub struct ClusterBuilder {
     spec: ClusterSpec,
     source: Option<Source>,
     directory: Option<PathBuf>,
-    credentials: Option<Secure>,
-    transport: Option<Arc<dyn HostTransport>>,
+    supplied: Supplied,
     journals: Option<Arc<dyn Journals>>,
     store: Option<Arc<dyn SharedStore>>,
     extras: Extras,
@@ -99,8 +100,7 @@ impl ClusterBuilder {
             spec,
             source: None,
             directory: None,
-            credentials: None,
-            transport: None,
+            supplied: Supplied::default(),
             journals: None,
             store: None,
             extras: Extras::default(),
@@ -119,8 +119,7 @@ impl ClusterBuilder {
     pub(crate) fn with_host_access_only(&self) -> Self {
         Self {
             directory: self.directory.clone(),
-            credentials: self.credentials.clone(),
-            transport: self.transport.clone(),
+            supplied: self.supplied.clone(),
             ..Self::new(ClusterSpec::default())
         }
     }
@@ -154,14 +153,37 @@ impl ClusterBuilder {
     /// Sets in-memory credentials, so that the configuration does not need to name credential files.
     ///
     /// The admin RPC needs the client certificate of `root`. It takes that from the configured directory, or else from here.
+    /// An insecure cluster does not use them, and its plans and its status warn of that.
     pub fn credentials(mut self, given: Secure) -> Self {
-        self.credentials = Some(given);
+        self.supplied.credentials = Some(given);
+        self
+    }
+
+    /// Sets how hosts are reached over SSH, in place of the `ssh_config`. With
+    /// [`SshConfig::in_memory`](crate::ssh::SshConfig::in_memory), no file and no `ssh` program is needed.
+    #[cfg(feature = "ssh")]
+    pub fn ssh(mut self, config: kwdb_scale_ssh::SshConfig) -> Self {
+        self.supplied.ssh = Some(config);
+        self
+    }
+
+    /// Sets the password for hosts that use `sudo`, in place of the one that `[ssh]` names.
+    pub fn sudo_password(mut self, password: Secret) -> Self {
+        self.supplied.sudo_password = Some(password);
+        self
+    }
+
+    /// Sets the issuer of certificates for joining hosts, such as a secret manager that keeps the CA's key.
+    ///
+    /// The configuration then needs no `[certificates]`. Of that table, only `names`, `owner` and `keep_ca_key` apply.
+    pub fn issuer(mut self, issuer: Arc<dyn CertificateIssuer>) -> Self {
+        self.supplied.issuer = Some(issuer);
         self
     }
 
     /// Sets the transport for hosts with [`Transport::Custom`](crate::Transport::Custom).
     pub fn transport(mut self, hosts: Arc<dyn HostTransport>) -> Self {
-        self.transport = Some(hosts);
+        self.supplied.transport = Some(hosts);
         self
     }
 
@@ -285,9 +307,11 @@ impl ClusterBuilder {
 
         if !self.extras.wrap.is_empty() {
             // The caller's ports may replace all access to hosts. This transport knows no host.
-            self.transport.get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
+            self.supplied
+                .transport
+                .get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
         }
-        let access = Access::build(resolved, self.credentials, self.transport, fallback_seeds).await?;
+        let access = Access::build(resolved, self.supplied, fallback_seeds).await?;
         Ok(Cluster::new(access, journals, self.extras))
     }
 
@@ -297,7 +321,7 @@ impl ClusterBuilder {
     /// Returns [`Error::Spec`] if the configuration is invalid, and [`Error::Port`] if `ssh` is missing or rejects its own configuration.
     pub async fn build_transport(self) -> Result<Arc<dyn HostTransport>, Error> {
         let resolved = self.resolve()?;
-        match Hosts::build(&resolved, self.transport).await {
+        match Hosts::build(&resolved, &self.supplied).await {
             Ok(hosts) => Ok(Arc::new(hosts)),
             Err(e) => Err(Error::port(resolved.name(), e)),
         }
@@ -338,7 +362,8 @@ impl ClusterBuilder {
 
         let directory = self.directory.as_deref().unwrap_or(Path::new("."));
         let directory = spec::local_directory(directory);
-        let resolved = Resolved::with_credentials(&self.spec, &directory, file, self.credentials.is_some());
+        let resolved =
+            Resolved::with_credentials(&self.spec, &directory, file, self.supplied.credentials.is_some());
         resolved.map_err(|wrong| match &self.source {
             Some(source) => Error::Spec(source.error(wrong)),
             None => Error::Spec(SpecError::new(None, wrong.what)),

@@ -147,7 +147,7 @@ impl Cluster {
             }
         }
 
-        Err(Error::unreadable(kind, format!("the cluster cannot be read: {}", tried.join("; "))))
+        Err(self.0.access.unreadable(kind, format!("the cluster cannot be read: {}", tried.join("; "))))
     }
 
     /// Reads the current state of the cluster.
@@ -209,7 +209,7 @@ impl Cluster {
             Ok(Ok(observation)) => Ok(observation),
             Ok(Err(error)) => {
                 let why = text::with_host_names(&error.chain(), &self.inventory());
-                Err(Error::unreadable(error.kind(), why))
+                Err(self.0.access.unreadable(error.kind(), why))
             }
             Err(_) => {
                 let why = describe_timeout(deadline, &options.awaited.hosts());

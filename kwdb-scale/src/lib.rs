@@ -162,6 +162,11 @@ pub mod sim {
     pub use kwdb_scale_sim::memory::*;
     pub use kwdb_scale_sim::model::{Config, TableSpec};
 }
+/// Access to hosts over SSH. See [`ClusterBuilder::ssh`].
+#[cfg(feature = "ssh")]
+pub mod ssh {
+    pub use kwdb_scale_ssh::{Agent, KeyFile, Login, SshConfig};
+}
 pub use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
 
 pub use builder::ClusterBuilder;
@@ -180,6 +185,7 @@ pub use kwdb_scale_core::ports::async_trait;
 pub use kwdb_scale_core::request::{
     Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Streams,
 };
+pub use kwdb_scale_core::secret::Secret;
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;

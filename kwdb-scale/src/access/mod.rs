@@ -1,5 +1,6 @@
 //! The ports of a cluster: over SQL, the admin RPC and its hosts, or over a simulation.
 
+mod supplied;
 mod transport;
 
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use async_trait::async_trait;
 use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
-use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost};
+use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
@@ -18,6 +19,7 @@ use kwdb_scale_core::topology::{Address, HostName};
 use kwdb_scale_local::{FileLock, SystemClock};
 use kwdb_scale_sql::{Secure, SqlSource};
 
+pub(crate) use supplied::Supplied;
 pub(crate) use transport::Hosts;
 
 use crate::error::Error;
@@ -42,6 +44,7 @@ pub(crate) struct Real {
     pub(crate) commands: Arc<Commands>,
     sql: SqlSource,
     credentials: Option<Secure>,
+    supplied: Supplied,
 }
 
 /// A placeholder for ports that are used outside an operation. Appending to it fails.
@@ -68,11 +71,11 @@ impl Access {
     /// lists the SQL addresses of the last operation's members.
     pub(crate) async fn build(
         resolved: Resolved,
-        credentials: Option<Secure>,
-        custom: Option<Arc<dyn HostTransport>>,
+        supplied: Supplied,
         last_members: Vec<Address>,
     ) -> Result<Self, Error> {
-        let credentials = match (credentials, &resolved.certs) {
+        let credentials = match (supplied.credentials.clone(), &resolved.certs) {
+            _ if !resolved.secure => None,
             (Some(given), _) => Some(given),
             (None, Some(dir)) => Some(sql_credentials(dir, &resolved.sql)),
             (None, None) => None,
@@ -81,10 +84,13 @@ impl Access {
         // Nothing has connected yet, so any error here comes from the configuration or a file that it names.
         let spec_error = |what: String| Error::Spec(resolved.error(what));
         let sql = build_sql_source(&resolved, credentials.as_ref(), last_members).map_err(spec_error)?;
-        let transport = Hosts::build(&resolved, custom).await.map_err(|e| spec_error(e.chain()))?;
-        let commands = build_commands(&resolved, Arc::new(transport), &sql).map_err(spec_error)?;
+        let transport = Hosts::build(&resolved, &supplied).await.map_err(|e| spec_error(e.chain()))?;
+        let transport: Arc<dyn HostTransport> = Arc::new(transport);
+        let authority = build_authority(&resolved, &supplied, credentials.as_ref(), &transport)
+            .map_err(|e| spec_error(e.chain()))?;
+        let commands = build_commands(&resolved, transport, &sql, authority).map_err(spec_error)?;
 
-        Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved })))
+        Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved, supplied })))
     }
 
     /// Returns the ports for observing the cluster. They have no journal.
@@ -148,6 +154,16 @@ impl Access {
         }
     }
 
+    /// Returns the error for a cluster that cannot be read. Names unused credentials if they may be the cause.
+    pub(crate) fn unreadable(&self, kind: PortErrorKind, mut why: String) -> Error {
+        if self.real().is_some_and(Real::ignores_credentials) {
+            why.push_str(
+                "; the given credentials were not used, because the configuration has secure = false",
+            );
+        }
+        Error::unreadable(kind, why)
+    }
+
     /// Returns the name of the SQL user.
     pub(crate) fn user(&self) -> &str {
         match self {
@@ -180,6 +196,11 @@ impl Access {
 }
 
 impl Real {
+    /// Returns `true` if the caller has given credentials for a cluster that is configured as insecure.
+    pub(crate) fn ignores_credentials(&self) -> bool {
+        self.supplied.credentials.is_some() && !self.resolved.secure
+    }
+
     /// Returns the command line that each node was started with.
     pub(crate) async fn start_commands(&self, gateway: &Address) -> Result<Vec<StartCommand>, Error> {
         self.sql.start_commands(gateway).await.map_err(|e| Error::unreadable(e.kind(), e.chain()))
@@ -286,7 +307,9 @@ impl Real {
             }
         }
 
-        let Some(certificates) = &self.resolved.certificates else { return Ok(()) };
+        let (Some(certificates), None) = (&self.resolved.certificates, &self.supplied.issuer) else {
+            return Ok(());
+        };
         certificates
             .check_key_is_readable()
             .map_err(|why| Error::Spec(self.resolved.error(format!("[certificates]: {why}"))))
@@ -324,28 +347,51 @@ fn build_sql_source(
         .startup_timeout(STARTUP_TIMEOUT)
         .statement_timeout(resolved.sql.statement_timeout)
         .deadline(resolved.sql.deadline);
-    if resolved.secure
-        && let Some(secure) = credentials
-    {
+    if let Some(secure) = credentials {
         builder = builder.security(secure.clone());
     }
     builder.build().map_err(|e| e.chain())
+}
+
+/// Creates the CA that issues certificates for joining hosts, if there is one.
+fn build_authority(
+    resolved: &Resolved,
+    supplied: &Supplied,
+    credentials: Option<&Secure>,
+    transport: &Arc<dyn HostTransport>,
+) -> Result<Option<Authority>, PortError> {
+    let issuer = match (&supplied.issuer, &resolved.certificates) {
+        (Some(issuer), _) => issuer.clone(),
+        (None, Some(certificates)) => certificates.issuer(&resolved.hosts, transport)?,
+        (None, None) => return Ok(None),
+    };
+
+    let mut authority = Authority::new(issuer);
+    if let Some(certificates) = &resolved.certificates {
+        authority.extra_names.clone_from(&certificates.names);
+        authority.owner.clone_from(&certificates.owner);
+        authority.keep_ca_key = certificates.keep_ca_key;
+    }
+    if let Some(credentials) = credentials {
+        authority.trusted.insert("this program by its ca.crt".to_owned(), credentials.read_ca()?);
+    }
+    Ok(Some(authority))
 }
 
 fn build_commands(
     resolved: &Resolved,
     transport: Arc<dyn HostTransport>,
     sql: &SqlSource,
+    authority: Option<Authority>,
 ) -> Result<Commands, String> {
-    let mut kwbase = Kwbase::new(transport.clone(), resolved.hosts.clone())
+    let mut kwbase = Kwbase::new(transport, resolved.hosts.clone())
         .map_err(|e| e.to_string())?
         .with_clock(Arc::new(SystemClock::new()))
         .with_facts(Arc::new(sql.clone()));
     if let Some(control) = &resolved.control_host {
         kwbase = kwbase.with_control_host(control.clone()).map_err(|e| e.to_string())?;
     }
-    if let Some(certificates) = &resolved.certificates {
-        let authority = certificates.authority(&resolved.hosts, &transport).map_err(|e| e.chain())?;
+    if let Some(authority) = authority {
         kwbase = kwbase.with_authority(authority);
     }
 

@@ -11,6 +11,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{Address, HostName};
 use kwdb_scale_local::LocalTransport;
 
+use super::supplied::Supplied;
 use crate::spec::{Reach, Resolved};
 
 /// Routes each command to the transport that is configured for its host.
@@ -30,10 +31,8 @@ impl Hosts {
     /// # Errors
     /// Fails if `ssh -G` cannot be run or rejects its configuration, or if a host needs a transport that is
     /// not available.
-    pub(crate) async fn build(
-        resolved: &Resolved,
-        custom: Option<Arc<dyn HostTransport>>,
-    ) -> Result<Self, PortError> {
+    pub(crate) async fn build(resolved: &Resolved, supplied: &Supplied) -> Result<Self, PortError> {
+        let custom = supplied.transport.clone();
         if custom.is_none()
             && let Some(name) = hosts_reached_by(resolved, |reach| *reach == Reach::Custom).next()
         {
@@ -51,7 +50,7 @@ impl Hosts {
         Ok(Self {
             local: LocalTransport::new(hosts_reached_by(resolved, |reach| *reach == Reach::Local).cloned()),
             #[cfg(feature = "ssh")]
-            ssh: ssh::SshHosts::look_up(resolved).await?,
+            ssh: ssh::SshHosts::look_up(resolved, supplied).await?,
             custom,
             reach: resolved.reach.clone(),
         })
@@ -130,6 +129,7 @@ mod ssh {
     use kwdb_scale_core::topology::HostName;
     use kwdb_scale_ssh::{Privilege, SshConfig, SshFault, SshHost, SshTransport};
 
+    use super::Supplied;
     use crate::spec::{Reach, Resolved};
 
     /// Number of hosts that are looked up in the `ssh_config` concurrently.
@@ -145,16 +145,18 @@ mod ssh {
 
     impl SshHosts {
         /// Looks every SSH host up in the `ssh_config`.
-        pub(super) async fn look_up(resolved: &Resolved) -> Result<Self, PortError> {
-            let config = &match &resolved.ssh_config {
-                Some(file) => SshConfig::in_file(file),
-                None => SshConfig::of_user(),
+        pub(super) async fn look_up(resolved: &Resolved, supplied: &Supplied) -> Result<Self, PortError> {
+            let config = &match (&supplied.ssh, &resolved.ssh_config) {
+                (Some(config), _) => config.clone(),
+                (None, Some(file)) => SshConfig::in_file(file),
+                (None, None) => SshConfig::of_user(),
             };
+            let password = supplied.sudo_password.as_ref().or(resolved.sudo_password.as_ref());
 
             let mut lookups = Vec::new();
             for (name, reach) in &resolved.reach {
                 let Reach::Ssh { destination, sudo } = reach else { continue };
-                let privilege = privilege_for(sudo.as_ref(), resolved.sudo_password.as_ref());
+                let privilege = privilege_for(sudo.as_ref(), password);
                 lookups.push(async move { (name, look_up_host(config, name, destination, privilege).await) });
             }
             // Each lookup spawns `ssh -G`, so limit how many run at once.

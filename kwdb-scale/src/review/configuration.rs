@@ -50,6 +50,12 @@ impl Cluster {
         let Some(real) = self.0.access.real() else { return config };
         let spec = &real.resolved;
 
+        if real.ignores_credentials() {
+            let message = "the given credentials are not used, because the configuration has secure = false";
+            config
+                .doubts
+                .push((message.to_owned(), "use ClusterSpec::secure, or give no credentials".to_owned()));
+        }
         config.missing_hooks.extend(spec.hooks.iter().flat_map(|hooks| hooks.missing()));
         config.client_certificates = real
             .client_certificates()

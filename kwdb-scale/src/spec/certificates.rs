@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kwdb_scale_core::certs::{CertificateIssuer, IssueOnHost, check_name};
-use kwdb_scale_core::kwbase::{Authority, KwbaseHost, PROGRAM, Security};
-use kwdb_scale_core::ports::{HostTransport, PortError, PortErrorKind};
+use kwdb_scale_core::kwbase::{KwbaseHost, PROGRAM, Security};
+use kwdb_scale_core::ports::{HostTransport, PortError};
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::LocalTransport;
 use serde::{Deserialize, Serialize};
@@ -49,17 +49,19 @@ pub(crate) struct Certificates {
     pub(crate) names: Vec<String>,
     pub(crate) owner: Option<String>,
     pub(crate) keep_ca_key: bool,
-    /// The path of the cluster's `ca.crt` on this machine.
-    cluster_ca_crt: PathBuf,
 }
 
 impl CertificatesSpec {
+    /// Issues certificates on the host that has the CA's private key at `ca_key`. The key stays there.
+    pub fn on_host(ca_host: impl Into<HostName>, ca_key: impl Into<PathBuf>) -> Self {
+        Self { ca_host: Some(ca_host.into()), ca_key: ca_key.into(), ..Self::default() }
+    }
+
     /// Validates the table. Relative paths on this machine are resolved against `base`.
     pub(super) fn resolve(
         &self,
         base: &Path,
         secure: bool,
-        certs: Option<&Path>,
         hosts: &[KwbaseHost],
     ) -> Result<Certificates, String> {
         let spec = self.clone();
@@ -67,11 +69,6 @@ impl CertificatesSpec {
             let what = "[certificates] with secure = false; leave the table out, or set secure = true";
             return Err(what.to_owned());
         }
-        let Some(certs) = certs else {
-            let what = "[certificates] without certs in [cluster]; name the directory with the cluster's \
-                        ca.crt there";
-            return Err(what.to_owned());
-        };
         if let Some(host) = &spec.ca_host
             && !hosts.iter().any(|known| known.name == *host)
         {
@@ -104,7 +101,6 @@ impl CertificatesSpec {
             names: spec.names,
             owner: spec.owner,
             keep_ca_key: spec.keep_ca_key,
-            cluster_ca_crt: certs.join("ca.crt"),
         })
     }
 
@@ -149,12 +145,12 @@ impl Certificates {
         })
     }
 
-    /// Creates the CA, which issues certificates on `ca_host` through `transport`, or else on this machine.
-    pub(crate) fn authority(
+    /// Creates the issuer, which works on `ca_host` through `transport`, or else on this machine.
+    pub(crate) fn issuer(
         &self,
         hosts: &[KwbaseHost],
         transport: &Arc<dyn HostTransport>,
-    ) -> Result<Authority, PortError> {
+    ) -> Result<Arc<dyn CertificateIssuer>, PortError> {
         let key = self.ca_key.display().to_string();
         let crt = self.ca_crt.display().to_string();
         let ca_host = self.ca_host.as_ref().and_then(|name| hosts.iter().find(|host| host.name == *name));
@@ -170,20 +166,6 @@ impl Certificates {
                 Arc::new(IssueOnHost::new(Arc::new(LocalTransport::any_host()), host, key, crt)?)
             }
         };
-
-        let pem = std::fs::read_to_string(&self.cluster_ca_crt).map_err(|e| {
-            let text = format!(
-                "{} cannot be read: {e}; put the cluster's ca.crt there",
-                self.cluster_ca_crt.display()
-            );
-            PortError::new(PortErrorKind::Config, text)
-        })?;
-
-        let mut authority = Authority::new(issuer);
-        authority.extra_names.clone_from(&self.names);
-        authority.owner.clone_from(&self.owner);
-        authority.keep_ca_key = self.keep_ca_key;
-        authority.trusted.insert(format!("this program by {}", self.cluster_ca_crt.display()), pem);
-        Ok(authority)
+        Ok(issuer)
     }
 }

@@ -106,7 +106,7 @@ impl Resolved {
         let certificates = spec
             .certificates
             .as_ref()
-            .map(|certificates| certificates.resolve(base, access.secure, certs.as_deref(), &hosts.kwbase))
+            .map(|certificates| certificates.resolve(base, access.secure, &hosts.kwbase))
             .transpose()
             .map_err(ValidationError::at(Place::Certificates))?;
         let sql = spec

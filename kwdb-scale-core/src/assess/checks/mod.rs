@@ -573,6 +573,8 @@ static CATALOGUE: &[Check] = table! {
         "members keep their time-series data where the configuration says", "kv_node_status.args";
     "seeds", [WARN WARN WARN WARN], [Cluster Configuration], [Plan Start Status], addresses::check_seeds,
         "every seed is a member", "the caller's configuration";
+    "configuration", [WARN WARN WARN WARN], [Cluster Configuration], [Plan Start Status], configuration::report_doubts,
+        "no part of the configuration is unused, or likely to be misread", "the caller's configuration";
     "hook-programs", [WARN WARN WARN NO], [Cluster Configuration], [Plan Start], configuration::find_missing_hooks,
         "the programs in `[hooks]` exist", "a hook may first run after hours";
     "client-certificate-end", [WARN WARN WARN NO], [Cluster Configuration], [Plan Start], certificates::warn_own_expiring,
