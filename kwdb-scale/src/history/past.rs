@@ -27,6 +27,7 @@ pub enum Why {
     /// It is running, in this process or in another one that shares the lock.
     Running,
     /// It was [suspended](crate::Operation::suspend): no data moves, and balancing is off until it is resumed or undone.
+    #[doc(alias = "pause")]
     Suspended,
 }
 

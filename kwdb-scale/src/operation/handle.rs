@@ -376,7 +376,8 @@ impl Operation {
     ///
     /// The stop waits for the current action, and for ranges that are dropping replicas. A second call stops at once.
     ///
-    /// Use this when a person asks for a pause. [`Cluster::unfinished`](crate::Cluster::unfinished) then reports
+    /// Use this when a person asks for a stop; `kwscale pause` is [`suspend`](Self::suspend).
+    /// [`Cluster::unfinished`](crate::Cluster::unfinished) then reports
     /// [`Why::Paused`](crate::Why::Paused), so that a restarted service knows not to resume it. A service that exits calls
     /// [`shutdown`](Self::shutdown) instead.
     ///
@@ -392,6 +393,7 @@ impl Operation {
     ///
     /// # Errors
     /// Returns [`Stopped`] unless the operation completed first.
+    #[doc(alias = "cancel")]
     pub async fn stop(&self) -> Result<Proof, Stopped> {
         self.0.shared.canceller.cancel(Cancel::Leave);
         self.wait().await
@@ -445,6 +447,7 @@ impl Operation {
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
     /// if the operation is being undone, or removes dead nodes: a repair never waits.
+    #[doc(alias = "pause")]
     pub fn suspend(&self) -> Result<(), Error> {
         self.suspend_at(Timestamp::MIN)
     }
@@ -461,6 +464,7 @@ impl Operation {
     ///
     /// # Errors
     /// See [`suspend`](Self::suspend).
+    #[doc(alias = "until")]
     pub fn suspend_at(&self, when: Timestamp) -> Result<(), Error> {
         may_suspend(&self.ledger())?;
         self.0.shared.canceller.suspend_at(when);

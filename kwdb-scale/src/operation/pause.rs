@@ -35,6 +35,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
     /// if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
+    #[doc(alias = "pause")]
     pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
         may_suspend(past.ledger())?;
         self.run_again(past, Some(Purpose::Suspend), ResumeOptions::default()).await
@@ -59,6 +60,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
     /// if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
+    #[doc(alias = "pause")]
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;
         if let Some(operation) = self.running_here_as(past) {
