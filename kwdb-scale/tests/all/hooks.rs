@@ -284,8 +284,8 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
     cluster.simulate_crash().await;
     recorder.release.notify_one();
-    let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap().to_string();
-    assert!(proof.contains("the leaving hook for n4 (node 4) failed"), "{proof}");
+    let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+    assert!(proof.to_string().contains("the leaving hook for n4 (node 4) failed"), "{proof}");
     assert_eq!(recorder.calls(), "joined n5, removed n4 down");
 }
 

@@ -28,5 +28,6 @@ mod spread;
 mod streams;
 mod suspend;
 mod take_over;
+mod warnings;
 mod wipe;
 mod zones;

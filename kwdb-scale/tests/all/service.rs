@@ -236,7 +236,7 @@ async fn errors_print_their_cause_once_and_debug_prints_no_secret() {
 }
 
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl std::io::Write for Log {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
@@ -248,22 +248,30 @@ impl std::io::Write for Log {
     }
 }
 
+impl Log {
+    /// Collects what this thread traces, until the guard is dropped.
+    pub(crate) fn capture(level: tracing::Level) -> (Self, impl Sized) {
+        let log = Self::default();
+        let writer = log.clone();
+        // If there is only one subscriber, `tracing` asks the current thread's subscriber whether a call site is
+        // enabled, and other tests' threads have none. A second subscriber avoids that.
+        let other = tracing::Dispatch::new(tracing_subscriber::fmt().finish());
+        let subscriber = tracing_subscriber::fmt().with_max_level(level).with_writer(move || writer.clone());
+        (log, (other, subscriber.finish().set_default()))
+    }
+
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
+    }
+}
+
 #[tokio::test]
 async fn steps_are_logged_within_the_span_of_the_caller() {
-    let log = Log::default();
-    let writer = log.clone();
-    // If there is only one subscriber, `tracing` asks the current thread's subscriber whether a call site is
-    // enabled, and other tests' threads have none. A second subscriber avoids that.
-    let _other = tracing::Dispatch::new(tracing_subscriber::fmt().finish());
-    let _set = tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::DEBUG)
-        .with_writer(move || writer.clone())
-        .finish()
-        .set_default();
+    let (log, _guard) = Log::capture(tracing::Level::DEBUG);
     let cluster = Cluster::simulated(&world());
     let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
     cluster.start(plan).instrument(tracing::info_span!("request")).await.unwrap().wait().await.unwrap();
-    let text = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let text = log.text();
     assert!(
         text.lines().any(|line| line.contains("request:operation{id=")
             && line.contains(":step{number=2 name=\"await-empty\"}")),

@@ -29,6 +29,7 @@ mod fleet;
 mod gone;
 mod guide;
 mod hooks;
+mod in_memory;
 mod init;
 mod lab;
 mod middle;
@@ -373,6 +374,7 @@ const SLOW: &[Entry] = &[
         "stops_a_node_started_with_a_relative_store_path",
         wipe::stops_a_node_started_with_a_relative_store_path,
     ),
+    both("service_needs_no_files", in_memory::service_needs_no_files),
     both("scales_out_and_in_over_ssh", ssh::scales_out_and_in_over_ssh),
     both("scale_in_removes_a_node_with_two_stores", change::scale_in_removes_a_node_with_two_stores),
     both(
@@ -526,6 +528,11 @@ fn main() -> ExitCode {
         run(compat::write::samples(dir.into()));
         return ExitCode::SUCCESS;
     }
+    if env::args().nth(1).is_some_and(|flag| flag == "--service") {
+        run(in_memory::service());
+        return ExitCode::SUCCESS;
+    }
+
     let real = env::var_os("KWDB_SCALE_KWBASE").map(PathBuf::from);
     let control = env::var("KWDB_SCALE_CONTROL").ok().filter(|control| !control.is_empty());
     let mut arguments = Arguments::from_args();

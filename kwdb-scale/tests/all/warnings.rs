@@ -1,0 +1,136 @@
+//! Warnings, errors and the status, as a service sees them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kwdb_scale::sim::World;
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, ClusterSpec, Hook, HookNode, HookResult, Hooks, HostSpec, NodeId,
+    Operation, Recommission, Secure, Warning, WarningKind, async_trait,
+};
+use serde_json::json;
+
+use crate::large::{PATIENCE, until};
+use crate::service::Log;
+use crate::suspend::newest;
+
+#[derive(Default)]
+struct FailsOnce(AtomicBool);
+
+#[async_trait]
+impl Hooks for FailsOnce {
+    async fn leaving(&self, _: &HookNode) -> HookResult {
+        if self.0.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("503".into()) }
+    }
+}
+
+async fn start(world: &World, change: Change) -> (Cluster, Operation) {
+    let cluster =
+        ClusterBuilder::simulated(world).hooks(Arc::new(FailsOnce::default())).build().await.unwrap();
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    (cluster, operation)
+}
+
+fn kinds(warnings: &[Warning]) -> Vec<WarningKind> {
+    warnings.iter().map(|warning| warning.kind).collect()
+}
+
+#[tokio::test]
+async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
+    let (log, _guard) = Log::capture(tracing::Level::WARN);
+    let world = World::started(4);
+    world.kill("n4");
+    let (cluster, operation) = start(&world, Change::remove(["n4"]).gone()).await;
+    until(&operation, |now| !now.warnings.is_empty()).await;
+    let warnings = operation.shutdown().await.unwrap_err().warnings().to_vec();
+    assert_eq!(kinds(&warnings), [WarningKind::HookFailed]);
+    assert_eq!((warnings[0].node, warnings[0].hook), (Some(NodeId(4)), Some(Hook::Leaving)));
+
+    let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+    assert_eq!(proof.warnings(), warnings);
+    let status = json!(cluster.status().await.unwrap());
+    assert_eq!(status["last"]["result"], "done");
+    assert_eq!(status["last"]["warnings"], json!(warnings));
+
+    let text = log.text();
+    assert!(text.lines().count() == 1 && text.contains("kind=HookFailed node=4 hook=leaving"), "{text}");
+}
+
+#[tokio::test]
+async fn stop_has_its_warnings_until_a_resume_settles_them() {
+    let (log, _guard) = Log::capture(tracing::Level::WARN);
+    let world = World::started(4);
+    let (cluster, operation) = start(&world, Change::remove(["n4"])).await;
+    operation.suspend_at(world.now() + Duration::from_secs(86_400)).unwrap();
+
+    let stopped = operation.wait().await.unwrap_err();
+    assert_eq!(kinds(stopped.warnings()), [WarningKind::HookFailed, WarningKind::PauseMissed]);
+    assert!(log.text().contains("reason=Hook"), "{}", log.text());
+
+    let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+    assert_eq!(proof.warnings(), []);
+}
+
+#[tokio::test]
+async fn recommission_by_the_guard_is_a_warning() {
+    let world = World::started(5);
+    let (_, operation) = start(&world, Change::remove(["n5"])).await;
+    until(&operation, |now| now.step == 2).await;
+    world.kill("n2");
+
+    let stopped = operation.wait().await.unwrap_err();
+    let warning = stopped.warnings().iter().find(|warning| warning.kind == WarningKind::Recommissioned);
+    assert_eq!(warning.unwrap().node, Some(NodeId(5)));
+}
+
+#[test]
+fn kind_of_a_newer_release_is_read() {
+    let warning: Warning = serde_json::from_value(json!({"kind": "new", "node": 4, "text": "x"})).unwrap();
+    assert_eq!(warning.kind, WarningKind::Unknown);
+}
+
+#[tokio::test]
+async fn errors_say_whether_a_later_call_may_succeed() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    assert!(!cluster.plan(Change::remove(["n3", "n4"])).await.unwrap_err().is_transient());
+
+    world.kill("n4");
+    let repair = Change::remove(["n4"]).gone();
+    assert!(cluster.plan(repair.clone()).await.unwrap_err().is_transient());
+
+    let plan = cluster.plan_within(repair, PATIENCE).await.unwrap();
+    assert_eq!(plan.may_suspend().unwrap_err().to_json()["reason"], "cannot_pause");
+    cluster.start(plan.clone()).await.unwrap();
+    assert!(cluster.start(plan).await.unwrap_err().is_transient());
+}
+
+#[tokio::test]
+async fn recommission_undoes_the_operation_only_if_all_its_nodes_are_named() {
+    let world = World::started(5);
+    let (cluster, operation) = start(&world, Change::remove(["n4", "n5"])).await;
+    operation.wait().await.unwrap_err();
+
+    let partial = Recommission::plan(&cluster, ["n4"]).await.unwrap();
+    assert_eq!(partial.strands().unwrap().id(), operation.id());
+
+    let result = Recommission::plan(&cluster, ["n1", "n4", "n5"]).await.unwrap().run().await.unwrap();
+    assert_eq!(result.recommissioned, [NodeId(4), NodeId(5)]);
+    assert_eq!(result.not_marked, [NodeId(1)]);
+    assert_eq!(newest(&cluster).await.result(), "undone");
+}
+
+#[tokio::test]
+async fn unused_credentials_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = ClusterSpec::insecure("north", [HostSpec::local("n1", "127.0.0.1:1")]);
+    let builder = Cluster::builder(spec).directory(dir.path()).credentials(Secure::ca_pem(""));
+    let cluster = builder.build().await.unwrap();
+    assert!(cluster.status().await.unwrap_err().to_string().contains("secure = false"));
+
+    let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
+    let findings = cluster.status_of(&observation).await.findings;
+    assert!(findings.iter().any(|finding| finding.check == "configuration"), "{findings:?}");
+}
