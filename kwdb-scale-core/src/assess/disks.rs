@@ -44,6 +44,16 @@ impl Disk {
         self.used as f64 / self.room as f64
     }
 
+    pub(crate) fn free(self) -> u64 {
+        self.room.saturating_sub(self.used)
+    }
+
+    /// Returns the percentage that all files would use with `gain` more bytes, rounded up as `df` does.
+    pub(crate) fn percent_with(self, gain: f64) -> u32 {
+        let taken = self.size.saturating_sub(self.free()) as f64;
+        (100.0 * (taken + gain) / self.size.max(1) as f64).ceil() as u32
+    }
+
     /// Returns the sum of two disks.
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
@@ -110,6 +120,16 @@ impl<'a> Disks<'a> {
             disks.push((*id, Disk::from_store(&store.status, space)));
         }
         disks
+    }
+
+    /// Returns the disk of each store of a node. Prefers the figures of its host, which match those of `df`.
+    pub(crate) fn as_host_sees(self, node: &Node) -> Vec<Option<Disk>> {
+        let inspected = self.hosts.host_of(node).map(|host| store_disks(self.obs, host));
+        let mut inspected = inspected.unwrap_or_default().into_iter();
+        self.of_stores(node)
+            .into_iter()
+            .map(|(_, reported)| inspected.next().flatten().or(reported))
+            .collect()
     }
 
     /// Returns `true` if a node is known to keep time-series data on a disk that has none of its stores.
@@ -247,6 +267,23 @@ impl<'a> Disks<'a> {
 /// Ignores removed nodes.
 pub(super) fn node_of<'a>(obs: &'a Observation, store: &StoreFacts) -> Option<&'a Node> {
     obs.at_address(store.advertised.known()?.as_ref()?).pop()
+}
+
+/// Returns the file systems of a host's stores, if the host was inspected.
+pub(crate) fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
+    let machine = obs.hosts.get(host).and_then(|facts| facts.known()?.machine.as_deref());
+    let stores = machine
+        .into_iter()
+        .flat_map(|machine| &machine.file_systems)
+        .filter(|f| f.purpose == DirectoryUse::Store);
+    stores.map(|store| Some(without_reserved_blocks(obs, host, store.space.known()?))).collect()
+}
+
+/// Returns a disk's size without reserved blocks, so that its percentage matches that of `df`.
+pub(crate) fn without_reserved_blocks(obs: &Observation, host: &HostName, space: &Space) -> Disk {
+    let reserved =
+        obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved_bytes.get(&space.mount));
+    Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }
 }
 
 /// Compares two file systems of one machine.

@@ -32,7 +32,7 @@ pub(crate) use checks::{
 };
 pub use choice::Choice;
 pub(crate) use context::Context;
-pub(crate) use disks::{Disk, Disks, SeriesDisk, is_never_measured};
+pub(crate) use disks::{Disk, Disks, SeriesDisk, is_never_measured, store_disks, without_reserved_blocks};
 pub use finding::{Finding, Retry, Severity};
 pub(crate) use flow::{Data, Flow, Load, Members, count_factors, table_factors};
 pub(crate) use layout::{Factors, Layout, Member};

@@ -5,10 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::bytes::{Holdings, display_name, sum_if_known, used_bytes};
-use super::data::{Moves, remaining_members, round_to_u64};
-use crate::assess::{Disk, Disks, Member};
+use super::data::{Moves, remaining_members};
+use crate::assess::{Disk, Disks, Member, store_disks, without_reserved_blocks};
 use crate::fact::Fact;
-use crate::host_facts::{DirectoryUse, Space};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
 use crate::topology::{HostName, NodeId};
@@ -198,13 +197,9 @@ impl Estimator<'_> {
         let arriving = self.arriving.in_stores / stores;
         let balanced = self.balanced.in_stores / stores;
 
-        let reported = Disks::new(hosts).of_stores(node);
-        let inspected = hosts.host_of(node).map(|host| store_disks(hosts.observation, host));
-        let mut inspected = inspected.unwrap_or_default().into_iter();
-
         let mut uses = Vec::new();
-        for ((_, reported), store) in reported.into_iter().zip(node.stores.values()) {
-            let disk = match inspected.next().flatten().or(reported) {
+        for (disk, store) in Disks::new(hosts).as_host_sees(node).into_iter().zip(node.stores.values()) {
+            let disk = match disk {
                 Some(disk) => disk,
                 None if role == Role::Leaves => continue,
                 None => return Err(format!("{} does not report its disk usage", display_name(plan, node))),
@@ -301,28 +296,6 @@ fn freed_fraction(plan: &Plan, node: &Node, holdings: &Holdings) -> f64 {
     }
 }
 
-/// Returns the file systems of a host's stores, if the host was inspected.
-fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
-    let machine = obs.hosts.get(host).and_then(|facts| facts.known()?.machine.as_deref());
-    let stores = machine
-        .into_iter()
-        .flat_map(|machine| &machine.file_systems)
-        .filter(|f| f.purpose == DirectoryUse::Store);
-    stores.map(|store| Some(without_reserved_blocks(obs, host, store.space.known()?))).collect()
-}
-
-/// Returns a disk's size without reserved blocks, so that its percentage matches that of `df`.
-fn without_reserved_blocks(obs: &Observation, host: &HostName, space: &Space) -> Disk {
-    let reserved =
-        obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved_bytes.get(&space.mount));
-    Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }
-}
-
-/// Returns how full a disk is before and after it gains some bytes, rounded up as `df` does.
 fn percent_before_and_after(disk: Disk, gain: f64) -> (u32, u32) {
-    let taken = disk.size.saturating_sub(disk.room.saturating_sub(disk.used)) as f64;
-    let percent = |bytes: f64| {
-        u32::try_from(round_to_u64((100.0 * bytes / disk.size.max(1) as f64).ceil())).unwrap_or(u32::MAX)
-    };
-    (percent(taken), percent(taken + gain))
+    (disk.percent_with(0.0), disk.percent_with(gain))
 }

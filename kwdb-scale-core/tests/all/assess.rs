@@ -574,7 +574,7 @@ case!(warns_if_a_disk_would_be_nearly_full_afterwards, 4, |c| {
     s.available = Some(10 << 30);
     s.used = Some(80 << 30);
     scale_in(&[4])
-}, refuse [], warn ["disk-projected"]);
+}, refuse [], warn ["disk-projected", "disk-free"]);
 case!(warns_if_free_disk_space_is_unknown, 5, |c| { c.store_row(2).available = None; scale_in(&[5]) }, refuse [], warn ["disk-unknown"]);
 case!(warns_if_a_leaving_store_reports_zero_used_bytes, 5, |c| { c.store_row(5).used = Some(0); scale_in(&[5]) },
     refuse [], warn ["disk-unknown"]);

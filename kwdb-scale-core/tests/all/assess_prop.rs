@@ -275,6 +275,8 @@ const OTHERS: &[&str] = &[
     "process-owner",
     "disk-projected",
     "ts-disk-full",
+    // The crate `kwdb-scale` tests this check.
+    "disk-free",
     // `assess` tests these checks.
     "gone-down",
     "settings-writable",

@@ -7,6 +7,7 @@ mod cluster;
 mod deprecated;
 mod flags;
 mod forecast;
+mod free_space;
 mod hooks;
 mod interleaving;
 mod jobs;

@@ -17,7 +17,7 @@ use crate::rows::StoreRow;
 use crate::topology::{HostName, StoreId};
 
 /// Disk usage from which a store receives no replicas at all (`maxFractionUsedThreshold`).
-const FULL: f64 = 0.95;
+pub(super) const FULL: f64 = 0.95;
 /// Disk usage from which a store receives no replicas by rebalancing (`rebalanceToMaxFractionUsedThreshold`).
 pub(crate) const REBALANCE_LIMIT: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 pub(super) const PROJECTED_PERMILLE: u64 = 925;

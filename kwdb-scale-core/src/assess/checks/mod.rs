@@ -9,6 +9,7 @@ mod certificates;
 mod cluster;
 mod configuration;
 mod flags;
+mod free_space;
 mod gone;
 mod holders;
 mod hosts;
@@ -520,6 +521,8 @@ static CATALOGUE: &[Check] = table! {
         "every disk that remains is less than 95 % full; only a warning with `--gone`", "maxFractionUsedThreshold (allocator_scorer.go)";
     "disk-projected", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], capacity::check_data_fits,
         "the data that moves [fits into the stores](#disk-space) that can take it", "maxFractionUsedThreshold (allocator_scorer.go)";
+    "disk-free", [WARN REFUSE REFUSE WARN], [Cluster Hosts], [Plan Start Mark Status], free_space::check_disks,
+        "counting all files, each receiver keeps 640 MiB free; only a warning with `--gone`, and for a disk that ends 95 % full", "members died with 13 MiB free (observed)";
     "disk-of-new-host", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], capacity::check_new_stores_fit,
         "with [zones](#zones): the stores of a new host have room for its share", "diversity ranks above balance (allocator_scorer.go)";
     "disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], capacity::find_unknown_usage,

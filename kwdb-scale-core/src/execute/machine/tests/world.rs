@@ -265,8 +265,8 @@ impl World {
                     .map(|(node_id, _)| StoreRow {
                         node_id,
                         store_id: StoreId(node_id.0 + 100),
-                        capacity: Some(1000),
-                        available: Some(900),
+                        capacity: Some(1000 << 30),
+                        available: Some(900 << 30),
                         used: Some(10),
                         range_count: Some(self.replicas(node_id.0)),
                         lease_count: Some(1),

@@ -1,0 +1,72 @@
+//! Checks the free space of disks. KWDB's own ratio ignores other files, such as backups, so it fills a disk until
+//! the node dies.
+
+use super::Problem;
+use super::capacity::{FULL, store_load};
+use super::machine::{MIN_STORE_BYTES, format_bytes};
+use crate::assess::disks::{Disk, store_disks};
+use crate::assess::{Context, Member, Retry};
+
+const NEARLY_FULL_PERCENT: u32 = 95;
+
+pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
+    let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
+    let is_removal = !cx.leaving.is_empty();
+    let arriving = |member| {
+        let share = inflow.onto(&member).filter(|_| is_removal)?;
+        Some(share.expected.unwrap_or(share.forced))
+    };
+
+    let mut found = Vec::new();
+    for node in &cx.staying {
+        // The check `disk-full` reports a store that KWDB itself counts as full.
+        let mut stores = cx.disks().of_stores(node).into_iter().filter_map(|(_, disk)| disk);
+        if is_removal && stores.any(|disk| disk.fraction() >= FULL) {
+            continue;
+        }
+        let disks = cx.disks().as_host_sees(node);
+        found.extend(check_node(cx, &node.id.to_string(), &disks, arriving(Member::Node(node.id))));
+    }
+
+    // Other checks refuse a new host without room, and know if its old data is deleted first.
+    for host in &cx.change.add {
+        let disks = store_disks(cx.obs, host);
+        if disks.iter().flatten().any(|disk| disk.free() < MIN_STORE_BYTES) {
+            continue;
+        }
+        let problem = check_node(cx, &format!("host {host}"), &disks, arriving(Member::Host(host.clone())));
+        found.extend(problem.map(|problem| problem.warn_if(true)));
+    }
+    found
+}
+
+/// Checks the disks of one node. `arriving` is `None` if it receives nothing from leaving nodes.
+fn check_node(
+    cx: &Context<'_>,
+    name: &str,
+    disks: &[Option<Disk>],
+    arriving: Option<u64>,
+) -> Option<Problem> {
+    let gain = arriving.unwrap_or(0).checked_div(disks.len() as u64)?;
+    let left = |disk: &Disk| disk.free().saturating_sub(gain);
+
+    let too_small = disks.iter().flatten().find(|disk| arriving.is_some() && left(disk) < MIN_STORE_BYTES);
+    let nearly_full =
+        disks.iter().flatten().find(|disk| disk.percent_with(gain as f64) >= NEARLY_FULL_PERCENT);
+    let disk = too_small.or(nearly_full)?;
+
+    let percent = disk.percent_with(0.0);
+    let mut message =
+        format!("a disk of {name} is {percent} % full, with {} free", format_bytes(disk.free()));
+    if gain > 0 {
+        message.push_str(&format!(", and gets about {}", format_bytes(gain)));
+    }
+    if too_small.is_some() {
+        message.push_str(&format!("; {} must stay free", format_bytes(MIN_STORE_BYTES)));
+    }
+
+    let problem = Problem::new(message)
+        .cure("delete other files there, or add disk space: a node dies when its disk is full")
+        .retry(Retry::WhenFactChanges(format!("disk of {name}")));
+    Some(problem.warn_if(too_small.is_none() || cx.is_gone()))
+}

@@ -1,0 +1,50 @@
+//! Disks that other files have filled.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::core::ports::Ports;
+use kwdb_scale::core::rows::Rows;
+use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Finding, Severity};
+
+fn severity(findings: &[Finding]) -> Option<Severity> {
+    findings.iter().filter(|finding| finding.check == "disk-free").map(|finding| finding.severity).max()
+}
+
+/// Returns a cluster whose disks of 100 GiB have `free` bytes left.
+async fn with_free_space(world: &World, free: u64) -> Cluster {
+    let fill = Fault::Falsify(Arc::new(move |_, answer| {
+        let Rows::Stores(stores) = &mut answer.rows else { return };
+        for store in stores {
+            store.capacity = Some(100 << 30);
+            store.available = Some(free);
+        }
+    }));
+    let facts = Arc::new(Faulty::new(world, Arc::new(world.facts())).with(Call::Fetch, Which::All, fill));
+    let builder =
+        ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    builder.build().await.unwrap()
+}
+
+#[tokio::test]
+async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
+    let warns = Some(Severity::Warn);
+    for (free, in_removal, otherwise) in
+        [(10 << 30, None, None), (4 << 30, warns, warns), (600 << 20, Some(Severity::Refuse), warns)]
+    {
+        let world = World::started(4);
+        world.add_host(SimHost::numbered(5));
+        world.advance(Duration::from_secs(120));
+        let cluster = with_free_space(&world, free).await;
+        let check = async |change: Change| severity(cluster.review(change).await.unwrap().findings());
+
+        assert_eq!(check(Change::remove(["n4"])).await, in_removal);
+        assert_eq!(check(Change::add(["n5"])).await, otherwise);
+        assert_eq!(severity(&cluster.status().await.unwrap().findings), otherwise);
+
+        world.kill("n4");
+        world.advance(Duration::from_secs(60));
+        assert_eq!(check(Change::remove(["n4"]).gone()).await, otherwise);
+    }
+}
