@@ -39,6 +39,7 @@ pub struct SshHost {
     pub(crate) connect_timeout: Option<Duration>,
     pub(crate) via: Option<Box<SshHost>>,
     pub(crate) privilege: Privilege,
+    pub(crate) is_this_machine: bool,
 }
 
 impl SshHost {
@@ -56,7 +57,15 @@ impl SshHost {
             connect_timeout: None,
             via: None,
             privilege: Privilege::AsIs,
+            is_this_machine: false,
         }
+    }
+
+    /// Creates a host whose commands and file transfers run on this machine, for use with sudo. It has no connection,
+    /// so it supports neither `connect`, nor `probe`, nor a terminal.
+    #[doc(hidden)]
+    pub fn this_machine() -> Self {
+        Self { is_this_machine: true, ..Self::new("", "", HostKeyPolicy::Strict { files: Vec::new() }) }
     }
 
     /// Sets the SSH port.
@@ -121,7 +130,9 @@ impl SshHost {
 
     /// Formats `address:port` for messages.
     pub(crate) fn endpoint(&self) -> String {
-        if self.address.contains(':') {
+        if self.is_this_machine {
+            "this machine".to_owned()
+        } else if self.address.contains(':') {
             format!("[{}]:{}", self.address, self.port)
         } else {
             format!("{}:{}", self.address, self.port)
@@ -136,6 +147,10 @@ impl SshHost {
 
     /// Validates the settings of this host and of its jump hosts.
     pub(crate) fn check(&self) -> Result<(), PortError> {
+        if self.is_this_machine {
+            return self.check_sudo();
+        }
+
         check_host_name("address", &self.address)?;
         if let Some(name) = &self.known_as {
             check_host_name("known_hosts name", name)?;

@@ -59,10 +59,14 @@ pub(crate) enum OpenError {
     Refused(PortError),
 }
 
-/// An open session, and the permit that counts it against the session limit.
-pub(crate) struct Session {
-    pub(crate) channel: Channel<Msg>,
-    pub(crate) permit: OwnedSemaphorePermit,
+/// A place to run one command line.
+pub(crate) enum Session {
+    /// An open channel, and the permit that counts it against the session limit.
+    Ssh {
+        channel: Channel<Msg>,
+        permit: OwnedSemaphorePermit,
+    },
+    ThisMachine,
 }
 
 /// The result of asking the host to open a TCP connection to another address.
@@ -160,7 +164,7 @@ impl Connection {
             let opening =
                 PendingChannel::start(self, |c| async move { c.handle.channel_open_session().await });
             let failure = match opening.channel().await {
-                Ok(channel) => return Ok(Session { channel, permit }),
+                Ok(channel) => return Ok(Session::Ssh { channel, permit }),
                 Err((russh::Error::ChannelOpenFailure(failure), _)) => failure,
                 Err(_) => return Err(OpenError::Gone),
             };

@@ -11,9 +11,9 @@ use kwdb_scale_core::ports::{Detached, PortError, PortErrorKind, Spawned};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::SshHost;
-use crate::connection::Connection;
 use crate::error::config_error;
 use crate::exchange::{ChannelState, Exchange, ExecRequest};
+use crate::link::Link;
 use crate::pool::Pool;
 use crate::run::no_program_error;
 use crate::script::{self, WrapperStatus};
@@ -50,13 +50,13 @@ pub(crate) async fn spawn(
     };
 
     let until = Instant::now() + START_TIMEOUT;
-    let (connection, session) = pool.session(host, until).await?;
-    let lost_error = || connection.lost_error(&format!("starting '{program}'"));
+    let (link, session) = pool.session(host, until).await?;
+    let lost_error = || link.lost_error(&format!("starting '{program}'"));
 
     // sshd counts a session until its process exits, even if the channel is closed. Retire the connection, so
     // that long-lived processes do not use up its sessions. Create the guard before the start, in case the
     // caller drops this future.
-    let mut guard = RetireGuard { connection: &connection, process_may_run: true };
+    let mut guard = RetireGuard { link: &link, process_may_run: true };
     let mut exchange = Exchange::start(session, request).await.map_err(|_| lost_error())?;
 
     let starting = timeout_at(until, async {
@@ -98,7 +98,7 @@ pub(crate) async fn spawn(
             Ok(Spawned::Ended(end))
         }
         None if !timed_out => {
-            Err(connection.lost_error(&format!("waiting for '{program}' (process {})", process.pid)))
+            Err(link.lost_error(&format!("waiting for '{program}' (process {})", process.pid)))
         }
         None => {
             tracing::debug!(host = shown, program, pid = process.pid, "detached command runs");
@@ -130,14 +130,14 @@ fn not_started_error(status: &WrapperStatus, host: &str, program: &str, output_f
 
 /// Retires the connection on drop, unless the process is known to be gone.
 struct RetireGuard<'a> {
-    connection: &'a Connection,
+    link: &'a Link,
     process_may_run: bool,
 }
 
 impl Drop for RetireGuard<'_> {
     fn drop(&mut self) {
         if self.process_may_run {
-            self.connection.retire();
+            self.link.retire();
         }
     }
 }

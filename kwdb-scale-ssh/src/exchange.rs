@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{CommandEnd, PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
-use russh::client::Msg;
-use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty, Sig};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use russh::{ChannelMsg, Sig};
+use tokio::sync::mpsc;
 
 use crate::config::{Answer, Privilege};
 use crate::connection::Session;
+use crate::link::{InputPipe, Messages};
 use crate::script::{
     Process, WrapperStatus, ends_in_partial_start_line, find_status, find_stderr_mark, prompt,
 };
@@ -33,9 +33,7 @@ const PROMPT_TAIL: usize = 4 << 10;
 
 /// A command line running in a session. The owner must read it to the end or close it.
 pub(crate) struct Exchange {
-    read: ChannelReadHalf,
-    /// `None` once closed.
-    write: Option<ChannelWriteHalf<Msg>>,
+    messages: Messages,
     feed: mpsc::UnboundedSender<Feed>,
     /// The task that writes the input, so that reading never waits for a write.
     writer: tokio::task::JoinHandle<()>,
@@ -57,7 +55,6 @@ pub(crate) struct Exchange {
     server_refused: bool,
     /// Set if the host demands a password change instead of running the command.
     password_expired: bool,
-    _permit: OwnedSemaphorePermit,
 }
 
 enum Feed {
@@ -93,18 +90,14 @@ impl Exchange {
     /// Sends the command line. An error means that the connection is lost; the host may still have received
     /// the line.
     pub(crate) async fn start(session: Session, request: ExecRequest) -> Result<Self, russh::Error> {
-        let Session { channel, permit } = session;
-        let (read, write) = channel.split();
-        let (feed, fed) = mpsc::unbounded_channel();
-        let writer = tokio::spawn(write_input(write.make_writer(), fed));
         let terminal = request.terminal.is_some();
+        let (messages, input) = Messages::start(session, request.line, terminal).await?;
+        let (feed, fed) = mpsc::unbounded_channel();
+        let writer = tokio::spawn(write_input(input, fed));
         let mut answers = request.terminal.unwrap_or_default().into_iter();
 
-        // Construct this before sending anything, so that `Drop` closes the channel if the caller is
-        // cancelled.
-        let this = Self {
-            read,
-            write: Some(write),
+        Ok(Self {
+            messages,
             feed,
             writer,
             out: Capture::new(request.cap),
@@ -123,18 +116,7 @@ impl Exchange {
             sudo_refused: false,
             server_refused: false,
             password_expired: false,
-            _permit: permit,
-        };
-
-        if let Some(write) = &this.write {
-            if terminal {
-                // Disable echo of the input, and carriage returns in the output.
-                let modes = [(Pty::ECHO, 0), (Pty::OPOST, 0), (Pty::ICRNL, 1)];
-                write.request_pty(true, "dumb", 80, 24, 0, 0, &modes).await?;
-            }
-            write.exec(true, request.line).await?;
-        }
-        Ok(this)
+        })
     }
 
     /// Returns the command's process, once the wrapper script has reported it.
@@ -156,7 +138,7 @@ impl Exchange {
 
     /// Processes the next channel message. Cancel safe.
     pub(crate) async fn read_message(&mut self) -> ChannelState {
-        match self.read.wait().await {
+        match self.messages.next().await {
             Some(ChannelMsg::Data { data }) => {
                 let output = self.out.push(&data);
                 self.scan_output(&output, data.len());
@@ -362,21 +344,13 @@ impl Exchange {
 
     /// Closes the channel without terminating anything on the host.
     pub(crate) async fn close(mut self) {
-        if let Some(write) = self.write.take() {
-            let _ = write.close().await;
-        }
+        self.messages.close().await;
     }
 }
 
 impl Drop for Exchange {
-    /// A channel that is neither read nor closed would eventually block the whole connection.
     fn drop(&mut self) {
         self.writer.abort();
-        if let Some(write) = self.write.take()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            runtime.spawn(async move { write.close().await });
-        }
     }
 }
 
@@ -398,24 +372,25 @@ fn position_of(needle: &[u8], haystack: &[u8]) -> Option<usize> {
     haystack.windows(needle.len()).position(|window| window == needle)
 }
 
-async fn write_input(writer: impl tokio::io::AsyncWrite + Send, mut fed: mpsc::UnboundedReceiver<Feed>) {
+async fn write_input(mut writer: InputPipe, mut fed: mpsc::UnboundedReceiver<Feed>) {
     use tokio::io::AsyncWriteExt;
-    let mut writer = std::pin::pin!(writer);
-    while let Some(feed) = fed.recv().await {
-        let result = match feed {
-            Feed::Bytes(bytes) => writer.write_all(&bytes).await,
-            Feed::Eof => writer.shutdown().await,
-            Feed::DelayedEof => {
+    loop {
+        let bytes = match fed.recv().await {
+            None => return,
+            Some(Feed::Bytes(bytes)) => bytes,
+            Some(Feed::Eof) => break,
+            Some(Feed::DelayedEof) => {
                 let _ = tokio::time::timeout(EOF_DELAY, fed.recv()).await;
-                writer.shutdown().await
+                break;
             }
         };
-        if let Err(e) = result {
+        if let Err(e) = writer.write_all(&bytes).await {
             // A command need not read all its input. Its exit status decides whether it failed.
             tracing::debug!(error = %e, "standard input was not read to its end");
             return;
         }
     }
+    let _ = writer.shutdown().await;
 }
 
 /// The captured part of one output stream.

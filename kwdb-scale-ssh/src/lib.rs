@@ -109,6 +109,7 @@ mod host_check;
 mod host_keys;
 mod keys;
 mod known_hosts;
+mod link;
 mod local;
 mod login;
 mod paths;

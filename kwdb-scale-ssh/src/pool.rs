@@ -13,6 +13,7 @@ use crate::config::{SshHost, SshLimits};
 use crate::connection::{self, Connection, OpenError, Session};
 use crate::error::{NotConnected, config_error, unreachable_error};
 use crate::keys::KeyCache;
+use crate::link::Link;
 use crate::running::Running;
 
 /// Time after which a pending TCP connect releases its handshake permit, so that hosts that are down do not
@@ -224,11 +225,7 @@ impl Pool {
     }
 
     /// Opens a session on the host, or fails at `until`. A failure means that nothing was done on the host.
-    pub(crate) async fn session(
-        &self,
-        host: &SshHost,
-        until: Instant,
-    ) -> Result<(Arc<Connection>, Session), PortError> {
+    pub(crate) async fn session(&self, host: &SshHost, until: Instant) -> Result<(Link, Session), PortError> {
         timeout_at(until, self.open_session(host)).await.unwrap_or_else(|_| {
             Err(self.slot(host).last_rejection().clone().unwrap_or_else(|| {
                 unreachable_error(format!(
@@ -240,11 +237,15 @@ impl Pool {
     }
 
     /// Opens a session, reconnecting once if the connection turns out to be lost.
-    async fn open_session(&self, host: &SshHost) -> Result<(Arc<Connection>, Session), PortError> {
+    async fn open_session(&self, host: &SshHost) -> Result<(Link, Session), PortError> {
+        if host.is_this_machine {
+            return Ok((Link::ThisMachine, Session::ThisMachine));
+        }
+
         for _ in 0..2 {
             let connection = self.connection(host).await?;
             match connection.session().await {
-                Ok(session) => return Ok((connection, session)),
+                Ok(session) => return Ok((Link::Ssh(connection), session)),
                 Err(OpenError::Refused(error)) => return Err(error),
                 Err(OpenError::Gone) => connection.retire(),
             }

@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::{Answer, SshHost};
-use crate::connection::Connection;
 use crate::exchange::{ChannelState, Exchange, ExecRequest};
+use crate::link::Link;
 use crate::pool::Pool;
 use crate::running::Running;
 use crate::script::{self, Backstop, Input, Process, WrapperStatus};
@@ -92,13 +92,13 @@ async fn run_supervised(
     };
 
     let until = Instant::now() + command.deadline.min(MAX_DEADLINE);
-    let (connection, session) = pool.session(host, until).await?;
+    let (link, session) = pool.session(host, until).await?;
 
     // A separate task supervises the command, so that it is terminated even if this future is dropped. The
     // task notices that because `caller` is dropped too.
     let (caller, caller_gone) = oneshot::channel();
     let supervisor = Supervisor {
-        connection,
+        link,
         host: host.clone(),
         program,
         what,
@@ -122,7 +122,7 @@ async fn run_supervised(
 }
 
 struct Supervisor {
-    connection: Arc<Connection>,
+    link: Link,
     host: SshHost,
     program: String,
     /// A description of the command, for messages.
@@ -145,7 +145,7 @@ enum StopReason {
 
 impl Supervisor {
     fn lost_error(&self) -> PortError {
-        self.connection.lost_error(&self.what)
+        self.link.lost_error(&self.what)
     }
 
     async fn supervise(
@@ -287,7 +287,7 @@ impl Supervisor {
         };
 
         let ending = async {
-            let session = self.connection.spare_session().await.ok()?;
+            let session = self.link.spare_session().await.ok()?;
             let mut exchange = Exchange::start(session, request).await.ok()?;
             read_until_closed(&mut exchange).await;
             let ended = exchange.process().is_some() && exchange.end.is_some();

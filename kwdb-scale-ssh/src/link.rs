@@ -1,0 +1,169 @@
+//! The two ways to run a command line: in a session of an SSH connection, or in a shell of this machine.
+//!
+//! The shell does what sshd would do. Commands through sudo thus have one implementation of their quoting, their
+//! password and their deadline.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::pin::Pin;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use process_wrap::std::{CommandWrap, ProcessSession};
+use russh::client::Msg;
+use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+use crate::connection::{Connection, OpenError, Session};
+
+pub(crate) type InputPipe = Pin<Box<dyn AsyncWrite + Send>>;
+
+/// The source of a host's sessions.
+pub(crate) enum Link {
+    Ssh(Arc<Connection>),
+    ThisMachine,
+}
+
+impl Link {
+    pub(crate) async fn spare_session(&self) -> Result<Session, OpenError> {
+        match self {
+            Self::Ssh(connection) => connection.spare_session().await,
+            Self::ThisMachine => Ok(Session::ThisMachine),
+        }
+    }
+
+    pub(crate) fn retire(&self) {
+        if let Self::Ssh(connection) = self {
+            connection.retire();
+        }
+    }
+
+    pub(crate) fn lost_error(&self, what: &str) -> PortError {
+        match self {
+            Self::Ssh(connection) => connection.lost_error(what),
+            Self::ThisMachine => PortError::new(
+                PortErrorKind::Other,
+                format!("the shell of this machine failed during {what}"),
+            ),
+        }
+    }
+}
+
+/// The output and the exit status of a command line.
+pub(crate) enum Messages {
+    Ssh {
+        read: ChannelReadHalf,
+        /// `None` once closed.
+        write: Option<ChannelWriteHalf<Msg>>,
+        _permit: OwnedSemaphorePermit,
+    },
+    ThisMachine(mpsc::Receiver<ChannelMsg>),
+}
+
+impl Messages {
+    /// Starts a command line. After an error, the host may still have received it.
+    pub(crate) async fn start(
+        session: Session,
+        line: String,
+        on_terminal: bool,
+    ) -> Result<(Self, InputPipe), russh::Error> {
+        let Session::Ssh { channel, permit } = session else { return Ok(start_shell(&line)?) };
+        let (read, write) = channel.split();
+        let input = Box::pin(write.make_writer());
+
+        // Construct this before sending anything, so that `Drop` closes the channel if the caller is cancelled.
+        let messages = Self::Ssh { read, write: Some(write), _permit: permit };
+        if let Self::Ssh { write: Some(write), .. } = &messages {
+            if on_terminal {
+                // Disable echo of the input, and carriage returns in the output.
+                let modes = [(Pty::ECHO, 0), (Pty::OPOST, 0), (Pty::ICRNL, 1)];
+                write.request_pty(true, "dumb", 80, 24, 0, 0, &modes).await?;
+            }
+            write.exec(true, line).await?;
+        }
+        Ok((messages, input))
+    }
+
+    /// Waits for the next message. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<ChannelMsg> {
+        match self {
+            Self::Ssh { read, .. } => read.wait().await,
+            Self::ThisMachine(messages) => messages.recv().await,
+        }
+    }
+
+    pub(crate) async fn close(&mut self) {
+        if let Self::Ssh { write, .. } = self
+            && let Some(write) = write.take()
+        {
+            let _ = write.close().await;
+        }
+    }
+}
+
+impl Drop for Messages {
+    /// A channel that is neither read nor closed would eventually block the whole connection.
+    fn drop(&mut self) {
+        if let Self::Ssh { write, .. } = self
+            && let Some(write) = write.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move { write.close().await });
+        }
+    }
+}
+
+/// Runs a line as the leader of a new session, which has no terminal for sudo to prompt on.
+fn start_shell(line: &str) -> io::Result<(Messages, InputPipe)> {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", line]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = CommandWrap::from(shell).wrap(ProcessSession).spawn()?;
+
+    let stdin = ChildStdin::from_std(child.stdin().take().ok_or(io::ErrorKind::BrokenPipe)?)?;
+    let stdout = ChildStdout::from_std(child.stdout().take().ok_or(io::ErrorKind::BrokenPipe)?)?;
+    let stderr = ChildStderr::from_std(child.stderr().take().ok_or(io::ErrorKind::BrokenPipe)?)?;
+
+    let (sender, messages) = mpsc::channel(16);
+    tokio::spawn(forward_outputs(stdout, stderr, sender.clone()));
+
+    // A detached command outlives the runtime, so a thread reaps it.
+    std::thread::Builder::new().name("kwdb-scale-wait".into()).spawn(move || {
+        let Ok(status) = child.inner_mut().wait() else { return };
+        // A signal is reported as a shell does.
+        let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+        let _ = sender.blocking_send(ChannelMsg::ExitStatus { exit_status: code.unsigned_abs() });
+    })?;
+    Ok((Messages::ThisMachine(messages), Box::pin(stdin)))
+}
+
+async fn forward_outputs(stdout: ChildStdout, stderr: ChildStderr, sender: mpsc::Sender<ChannelMsg>) {
+    let out = forward(stdout, &sender, |bytes| ChannelMsg::Data { data: bytes.into() });
+    let err = forward(stderr, &sender, |bytes| ChannelMsg::ExtendedData { data: bytes.into(), ext: 1 });
+    if tokio::join!(out, err) == (true, true) {
+        let _ = sender.send(ChannelMsg::Eof).await;
+    }
+}
+
+/// Returns `true` if the pipe was read to its end.
+async fn forward(
+    mut pipe: impl AsyncRead + Unpin,
+    sender: &mpsc::Sender<ChannelMsg>,
+    to_message: fn(Vec<u8>) -> ChannelMsg,
+) -> bool {
+    loop {
+        let mut bytes = Vec::with_capacity(64 << 10);
+        let read = tokio::select! {
+            read = pipe.read_buf(&mut bytes) => read,
+            () = sender.closed() => return false,
+        };
+        if bytes.is_empty() {
+            return read.is_ok();
+        }
+        if sender.send(to_message(bytes)).await.is_err() {
+            return false;
+        }
+    }
+}
