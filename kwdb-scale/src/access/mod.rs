@@ -3,6 +3,9 @@
 mod supplied;
 mod transport;
 
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use async_trait::async_trait;
 use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
-use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost};
+use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost, quote};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
@@ -77,7 +80,10 @@ impl Access {
         let credentials = match (supplied.credentials.clone(), &resolved.certs) {
             _ if !resolved.secure => None,
             (Some(given), _) => Some(given),
-            (None, Some(dir)) => Some(sql_credentials(dir, &resolved.sql)),
+            (None, Some(dir)) => {
+                must_be_permitted(dir, &resolved.sql).map_err(|what| resolved.error(what))?;
+                Some(sql_credentials(dir, &resolved.sql))
+            }
             (None, None) => None,
         };
 
@@ -398,8 +404,26 @@ fn build_commands(
     DeployScript::new(kwbase, resolved.deploy.clone()).map_err(|e| format!("[[host]] {e}"))
 }
 
+/// Fails if this user may not read the certificates in `dir`, as with those of KWDB's installer.
+fn must_be_permitted(dir: &Path, sql: &Sql) -> Result<(), String> {
+    let mut files = vec![dir.join("ca.crt")];
+    if sql.client_certificate {
+        files.extend(["crt", "key"].map(|kind| dir.join(format!("client.{}.{kind}", sql.user))));
+    }
+
+    let is_denied =
+        |file: &&PathBuf| File::open(file).is_err_and(|e| e.kind() == ErrorKind::PermissionDenied);
+    let Some(denied) = files.iter().find(is_denied) else { return Ok(()) };
+    Err(format!(
+        "you may not read {}; make private copies, and name ~/kwdb-certs as the directory of certificates:\n  \
+         mkdir -p ~/kwdb-certs && sudo install -m 0600 -o \"$(id -un)\" {} ~/kwdb-certs",
+        denied.display(),
+        quote::line(files.iter().map(|file| file.to_string_lossy()))
+    ))
+}
+
 /// Returns the credentials of the SQL user, with the certificates in `dir`.
-fn sql_credentials(dir: &std::path::Path, sql: &Sql) -> Secure {
+fn sql_credentials(dir: &Path, sql: &Sql) -> Secure {
     let mut secure = if sql.client_certificate {
         Secure::certs_dir(dir, &sql.user)
     } else {

@@ -41,14 +41,14 @@ impl Hosts {
             return Err(host_config_error(name, what));
         }
         #[cfg(not(feature = "ssh"))]
-        if let Some(name) = hosts_reached_by(resolved, |reach| matches!(reach, Reach::Ssh { .. })).next() {
-            let what = "transport = \"ssh\", and this program was built without SSH; build kwdb-scale \
+        if let Some(name) = hosts_reached_by(resolved, needs_ssh_crate).next() {
+            let what = "it has transport = \"ssh\" or sudo, and this program was built without SSH; build kwdb-scale \
                         with its feature ssh";
             return Err(host_config_error(name, what));
         }
 
         Ok(Self {
-            local: LocalTransport::new(hosts_reached_by(resolved, |reach| *reach == Reach::Local).cloned()),
+            local: LocalTransport::new(hosts_reached_by(resolved, Reach::is_local).cloned()),
             #[cfg(feature = "ssh")]
             ssh: ssh::SshHosts::look_up(resolved, supplied).await?,
             custom,
@@ -59,12 +59,28 @@ impl Hosts {
     fn transport_for(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
         match (self.reach.get(host), &self.custom) {
             #[cfg(feature = "ssh")]
-            (Some(Reach::Ssh { .. }), _) => self.ssh.transport_for(host),
+            (Some(reach), _) if needs_ssh_crate(reach) => self.ssh.transport_for(host),
             (Some(Reach::Custom), Some(custom)) => Ok(custom.as_ref()),
-            // The local transport also returns the error for an unknown host.
-            _ => Ok(&self.local),
+            (Some(_), _) => Ok(&self.local),
+            (None, _) => Err(PortError::new(
+                PortErrorKind::Config,
+                format!("host '{host}' is not one of the [[host]] tables"),
+            )),
         }
     }
+
+    /// Like `transport_for`, for calls that run no command, and so need no sudo.
+    fn network_of(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
+        if self.reach.get(host).is_some_and(Reach::is_local) {
+            Ok(&self.local)
+        } else {
+            self.transport_for(host)
+        }
+    }
+}
+
+fn needs_ssh_crate(reach: &Reach) -> bool {
+    matches!(reach, Reach::Ssh { .. }) || reach.sudo().is_some()
 }
 
 fn hosts_reached_by(resolved: &Resolved, is_wanted: fn(&Reach) -> bool) -> impl Iterator<Item = &HostName> {
@@ -78,7 +94,7 @@ fn host_config_error(name: &HostName, what: &str) -> PortError {
 #[async_trait]
 impl HostTransport for Hosts {
     async fn connect(&self, host: &HostName) -> Result<(), PortError> {
-        self.transport_for(host)?.connect(host).await
+        self.network_of(host)?.connect(host).await
     }
 
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
@@ -103,7 +119,7 @@ impl HostTransport for Hosts {
         address: &Address,
         deadline: Duration,
     ) -> Result<PortState, PortError> {
-        self.transport_for(host)?.probe(host, address, deadline).await
+        self.network_of(host)?.probe(host, address, deadline).await
     }
 
     async fn wait_idle(&self) -> Result<(), PortError> {
@@ -129,13 +145,13 @@ mod ssh {
     use kwdb_scale_core::topology::HostName;
     use kwdb_scale_ssh::{Privilege, SshConfig, SshFault, SshHost, SshTransport};
 
-    use super::Supplied;
+    use super::{Supplied, needs_ssh_crate};
     use crate::spec::{Reach, Resolved};
 
     /// Number of hosts that are looked up in the `ssh_config` concurrently.
     const CONCURRENT_LOOKUPS: usize = 8;
 
-    /// The hosts that are reached over SSH.
+    /// The hosts that are reached over SSH, and local ones with sudo.
     #[derive(Clone, Debug)]
     pub(super) struct SshHosts {
         pub(super) transport: SshTransport,
@@ -154,10 +170,9 @@ mod ssh {
             let password = supplied.sudo_password.as_ref().or(resolved.sudo_password.as_ref());
 
             let mut lookups = Vec::new();
-            for (name, reach) in &resolved.reach {
-                let Reach::Ssh { destination, sudo } = reach else { continue };
-                let privilege = privilege_for(sudo.as_ref(), password);
-                lookups.push(async move { (name, look_up_host(config, name, destination, privilege).await) });
+            for (name, reach) in resolved.reach.iter().filter(|(_, reach)| needs_ssh_crate(reach)) {
+                let privilege = privilege_for(reach.sudo(), password);
+                lookups.push(async move { (name, look_up_host(config, name, reach, privilege).await) });
             }
             // Each lookup spawns `ssh -G`, so limit how many run at once.
             let found: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
@@ -185,7 +200,7 @@ mod ssh {
         }
     }
 
-    /// Returns the privilege that commands run with. `sudo` is as in [`Reach::Ssh`].
+    /// Returns the privilege that commands run with. `sudo` is as in [`Reach::sudo`].
     fn privilege_for(sudo: Option<&Option<String>>, password: Option<&Secret>) -> Privilege {
         match (sudo, password) {
             (None, _) => Privilege::AsIs,
@@ -200,10 +215,14 @@ mod ssh {
     async fn look_up_host(
         config: &SshConfig,
         name: &HostName,
-        destination: &str,
+        reach: &Reach,
         privilege: Privilege,
     ) -> Result<SshHost, PortError> {
-        let host = config.host(destination).await?.privilege(privilege);
+        let host = match reach {
+            Reach::Ssh { destination, .. } => config.host(destination).await?,
+            _ => SshHost::this_machine(),
+        };
+        let host = host.privilege(privilege);
         SshTransport::new([(name.clone(), host.clone())])?;
         Ok(host)
     }

@@ -69,6 +69,14 @@ fn needs_sudo(facts: &HostFacts) -> bool {
     })
 }
 
+/// Returns `true` unless another user, a unit or a container runs the node at `address`.
+fn runs_under_login(facts: &HostFacts, address: &Address) -> bool {
+    let login = facts.machine.as_deref().and_then(|machine| machine.user.known());
+    facts.process_at(address).is_none_or(|process| {
+        login == Some(&process.user) && find_keeper(facts, process) == Some(ProcessKeeper::Nothing)
+    })
+}
+
 fn has_readable_ca_key(directory: &CertificateDirectory) -> bool {
     directory.files.iter().any(|file| file.name == "ca.key" && matches!(file.sha256, Some(Fact::Known(_))))
 }
@@ -126,7 +134,7 @@ impl HostDraft {
         }
 
         if let Some(facts) = facts {
-            draft.apply_inspection(facts);
+            draft.apply_inspection(facts, runs_under_login(facts, address));
         }
         draft.set_advertised_addresses(address, node.sql_address.known());
         Some(draft)
@@ -176,9 +184,9 @@ impl HostDraft {
     }
 
     /// Adds the results of the host's inspection, other than the node's owner.
-    fn apply_inspection(&mut self, facts: &HostFacts) {
+    fn apply_inspection(&mut self, facts: &HostFacts, is_own_process: bool) {
         let Some(machine) = facts.machine.as_deref() else { return };
-        if self.host.transport == Some(Transport::Ssh) {
+        if self.host.transport == Some(Transport::Ssh) || !is_own_process {
             if needs_sudo(facts) {
                 self.host.sudo = Some(Sudo::Root(true));
             } else if machine.user != Fact::Known("root".to_owned()) {

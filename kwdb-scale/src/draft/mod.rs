@@ -347,8 +347,13 @@ fn extract_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
 
     let mut defaults = Table::new();
     for key in keys {
-        let Some(default) = choose_default(&key, &tables, &hosts) else { continue };
-        for table in &mut tables {
+        // The default of `sudo` reaches only hosts with SSH.
+        let is_affected = |host: &HostSpec| key != "sudo" || host.transport == Some(Transport::Ssh);
+        let affected = tables.iter_mut().zip(&hosts).filter(|(_, host)| is_affected(host));
+        let affected: Vec<&mut Table> = affected.map(|(table, _)| table).collect();
+
+        let Some(default) = choose_default(&key, &affected) else { continue };
+        for table in affected {
             if table.get(&key) == Some(&default) {
                 table.remove(&key);
             }
@@ -364,8 +369,8 @@ fn extract_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
     }
 }
 
-/// Returns the most common value of a key, if it can be the default. `tables` are the `hosts` as TOML.
-fn choose_default(key: &str, tables: &[Table], hosts: &[HostSpec]) -> Option<toml::Value> {
+/// Returns the most common value of a key, if it can be the default. `tables` are the hosts that it would affect.
+fn choose_default(key: &str, tables: &[&mut Table]) -> Option<toml::Value> {
     let values: Vec<&toml::Value> = tables.iter().filter_map(|table| table.get(key)).collect();
     let occurrences = |value: &toml::Value| values.iter().filter(|other| **other == value).count();
     let most_common = values.iter().copied().max_by_key(|value| occurrences(value))?;
@@ -378,12 +383,8 @@ fn choose_default(key: &str, tables: &[Table], hosts: &[HostSpec]) -> Option<tom
         return None;
     }
 
-    // A host cannot unset a default, so all that it affects must have the key. Hosts without SSH ignore `sudo`.
-    let affected_hosts = match key {
-        "sudo" => hosts.iter().filter(|host| host.transport == Some(Transport::Ssh)).count(),
-        _ => hosts.len(),
-    };
-    (values.len() == affected_hosts).then(|| most_common.clone())
+    // A host cannot unset a default, so all that it affects must have the key.
+    (values.len() == tables.len()).then(|| most_common.clone())
 }
 
 #[cfg(test)]

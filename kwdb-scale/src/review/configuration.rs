@@ -80,7 +80,7 @@ impl Cluster {
 
 fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation) -> ConfiguredHost {
     let mut configured = ConfiguredHost::default();
-    configured.is_local = matches!(spec.reach.get(&host.name), Some(Reach::Local));
+    configured.is_local = spec.reach.get(&host.name).is_some_and(Reach::is_local);
     configured.uses_deploy_script = spec.deploy.iter().any(|deploy| deploy.name == host.name);
     configured.sql_listen_address = host.sql_addr.clone().or_else(|| host.listen_addr.clone());
     configured.listen_address.clone_from(&host.listen_addr);

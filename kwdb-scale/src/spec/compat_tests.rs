@@ -45,7 +45,8 @@ fn resolved_json(path: &Path) -> Value {
     let sql = &config.sql;
     let reach = config.reach.iter().map(|(host, reach)| {
         let reach = match reach {
-            Reach::Local => json!("local"),
+            Reach::Local { sudo: None } => json!("local"),
+            Reach::Local { sudo } => json!({ "sudo": sudo }),
             Reach::Ssh { destination, sudo } => json!({ "ssh": destination, "sudo": sudo }),
             Reach::Custom => json!("custom"),
         };

@@ -27,7 +27,7 @@ pub enum Transport {
     Custom,
 }
 
-/// The user that runs commands on an SSH host.
+/// The user that runs commands on a host.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum Sudo {
@@ -80,7 +80,7 @@ pub struct HostSpec {
     /// Destination as passed to `ssh`: `host`, `user@host` or an alias from the `ssh_config`. Defaults to the host's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ssh: Option<String>,
-    /// User that runs commands over SSH.
+    /// User that runs commands. A local host ignores the value in `[defaults]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sudo: Option<Sudo>,
     /// The path of `kwbase`.
@@ -311,24 +311,25 @@ impl HostSpec {
     /// Validates and returns the transport with its settings.
     pub(super) fn resolve_reach(&self) -> Result<Reach, String> {
         let transport = self.transport.unwrap_or_default();
-        if transport != Transport::Ssh && (self.ssh.is_some() || self.sudo.is_some()) {
-            return Err(format!(
-                "[[host]] host {}: ssh and sudo are for hosts with transport = \"ssh\"; add that, or \
-                 leave them out",
-                self.display_name()
-            ));
+        if transport != Transport::Ssh {
+            let has_unusable_sudo = transport == Transport::Custom && self.sudo.is_some();
+            self.reject_keys_that_need(
+                "transport = \"ssh\"",
+                &[("ssh", self.ssh.is_some()), ("sudo", has_unusable_sudo)],
+            )?;
         }
 
+        let sudo = match self.sudo.clone() {
+            None | Some(Sudo::Root(false)) => None,
+            Some(Sudo::Root(true)) => Some(None),
+            Some(Sudo::User(user)) => Some(Some(user)),
+        };
         Ok(match transport {
-            Transport::Local => Reach::Local,
+            Transport::Local => Reach::Local { sudo },
             Transport::Custom => Reach::Custom,
             Transport::Ssh => Reach::Ssh {
                 destination: self.ssh.clone().unwrap_or_else(|| self.display_name().to_owned()),
-                sudo: match self.sudo.clone() {
-                    None | Some(Sudo::Root(false)) => None,
-                    Some(Sudo::Root(true)) => Some(None),
-                    Some(Sudo::User(user)) => Some(Some(user)),
-                },
+                sudo,
             },
         })
     }

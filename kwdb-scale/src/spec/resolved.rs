@@ -21,14 +21,31 @@ use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpe
 /// The transport of a host, with its settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reach {
-    Local,
+    Local {
+        sudo: Option<SudoUser>,
+    },
     Ssh {
         destination: String,
-        /// `None` for no sudo, `Some(None)` for sudo to root, and `Some(Some(user))` for sudo to that user.
-        sudo: Option<Option<String>>,
+        sudo: Option<SudoUser>,
     },
     /// The transport that the caller passed to the builder.
     Custom,
+}
+
+/// The user that sudo changes to. `None` is root.
+type SudoUser = Option<String>;
+
+impl Reach {
+    pub(crate) fn sudo(&self) -> Option<&SudoUser> {
+        match self {
+            Self::Local { sudo } | Self::Ssh { sudo, .. } => sudo.as_ref(),
+            Self::Custom => None,
+        }
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self, Self::Local { .. })
+    }
 }
 
 /// A validated [`ClusterSpec`] with all defaults applied.
@@ -182,7 +199,7 @@ impl Resolved {
             Some(Reach::Ssh { destination, .. }) => Some(destination.clone()),
             // A custom transport may connect anywhere, so assume that each of its hosts is a separate machine.
             Some(Reach::Custom) => Some(format!("custom {}", host.name)),
-            Some(Reach::Local) | None => None,
+            Some(Reach::Local { .. }) | None => None,
         };
         Some((machine, certs_dir.trim_end_matches('/')))
     }
@@ -311,9 +328,9 @@ fn read_sudo_password(ssh: &SshSpec, base: &Path, hosts: &ResolvedHosts) -> Resu
     let variable = ssh.sudo_password_env.clone();
     let password = password("[ssh]", "sudo_password", base, file, variable)?;
 
-    let uses_sudo = hosts.reach.values().any(|reach| matches!(reach, Reach::Ssh { sudo: Some(_), .. }));
+    let uses_sudo = hosts.reach.values().any(|reach| reach.sudo().is_some());
     if password.is_some() && !uses_sudo {
-        let what = "[ssh]: a password for sudo, but no [[host]] has both transport = \"ssh\" and sudo; \
+        let what = "[ssh]: a password for sudo, but no [[host]] has sudo; \
                     add sudo = true there, or leave it out";
         return Err(what.to_owned());
     }
