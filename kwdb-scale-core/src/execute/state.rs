@@ -17,7 +17,7 @@ use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
-use crate::topology::{Address, NodeId};
+use crate::topology::{Address, HostName, NodeId};
 use crate::util::time::later;
 
 /// Time for which a gateway is avoided after it fails to answer. Doubles with each further failure, up to
@@ -84,8 +84,10 @@ impl Stage {
 /// State that is kept across steps, but not across a resume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Run {
-    /// The lines about time-series data with which a scale-out ends.
-    pub shares: Vec<String>,
+    /// The lines that follow the evidence of the steps in the result.
+    pub closing_lines: Vec<String>,
+    /// The host of a stopped node that the next poll inspects. See `steps::boot`.
+    pub inspects_after_stop: Option<HostName>,
     pub resting: BTreeMap<Address, Backoff>,
     /// Start of the period in which too few members have answered.
     pub blind_since: Option<Timestamp>,

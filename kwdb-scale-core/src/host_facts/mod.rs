@@ -26,8 +26,9 @@ pub use machine::{
     Space, System, UNIT, Unit, Writable,
 };
 pub use network::{LocalNetwork, PortState};
-#[doc(hidden)]
 pub use process::{DEFAULT_STORE, OtherService, Surroundings};
+#[doc(hidden)]
+pub(crate) use process::{RC_LOCAL_CURE, is_rc_local};
 pub(crate) use setup::Setup;
 pub use start::{Described, Owner, Placement, StartLine};
 pub use users::{DirectoryHold, DirectoryUser};

@@ -35,6 +35,12 @@ pub enum OtherService {
     System(String),
 }
 
+pub(crate) const RC_LOCAL_CURE: &str = "remove the line that starts the node from /etc/rc.local";
+
+pub(crate) fn is_rc_local(unit: &str) -> bool {
+    unit.trim_end_matches(".service") == "rc-local"
+}
+
 impl OtherService {
     /// Returns what the operator must do to keep a removed node down.
     pub fn cure(&self) -> String {
@@ -44,6 +50,7 @@ impl OtherService {
                  systemctl --user disable --now {}",
                 quote(unit)
             ),
+            Self::System(unit) if is_rc_local(unit) => RC_LOCAL_CURE.to_owned(),
             Self::System(unit) => format!(
                 "if it runs nothing else, configure owner = \"systemd\" and unit = \"{unit}\"; \
                  otherwise make sure that it does not start the node again"

@@ -29,6 +29,8 @@ pub(crate) struct Setup {
     pub(crate) sets_map_count: bool,
     /// `true` if the command that should do so lacks its program. KWDB's installer writes that if `sysctl` is not on its `PATH`.
     pub(crate) lacks_sysctl: bool,
+    /// The units that start the unit, such as `multi-user.target` at boot.
+    pub(crate) started_by: Vec<String>,
     /// The files of the unit that contain `--join`.
     pub(crate) join_files: Vec<String>,
     /// The mounts and ports of the node's container, if the unit runs the installer's compose file.

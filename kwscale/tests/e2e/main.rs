@@ -180,6 +180,7 @@ const SLOW: &[Entry] = &[
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("systemd_removed_node_returns", fleet::units::removed_node_returns),
+    both("systemd_node_started_by_rc_local", fleet::units::node_started_by_rc_local),
     both("systemd_unit_with_defaults", fleet::units::unit_with_defaults),
     both("systemd_name_unknown_to_members", fleet::network::name_unknown_to_members),
     both("systemd_name_is_loopback", fleet::network::name_is_loopback),

@@ -500,7 +500,7 @@ impl Transition<'_> {
 
         let ledger = &self.state.ledger;
         let mut notes = ledger.notes.clone();
-        notes.append(&mut self.state.run.shares);
+        notes.append(&mut self.state.run.closing_lines);
         notes.extend(ledger.failed_hooks());
         notes.extend(ledger.plan.never_again());
         notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));

@@ -2,6 +2,7 @@
 //! a verdict.
 
 mod balance;
+mod boot;
 pub(super) mod certify;
 mod clear;
 mod down;

@@ -6,6 +6,7 @@
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
+use super::boot;
 use super::down::{self, count_expired_views};
 use super::emptiness::{planned_stores, stop_for_recommission};
 use super::names::name;
@@ -40,6 +41,7 @@ fn nodes_stopped_together(state: &State) -> Vec<NodeId> {
 pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
     let nodes = nodes_stopped_together(state);
     let mut look = build_precondition_poll(state, gate, at, &nodes);
+    boot::add_inspection(state, &mut look);
     look.processes.extend(nodes.into_iter().filter_map(|node| state.stop_target(node, at)));
     look
 }
@@ -181,6 +183,14 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         {
             return waiting;
         }
+        if successor.is_none()
+            && ctx.state.current_step() == Some(&Step::Stop { node })
+            && let Some(host) = owner_host(ctx, node).cloned()
+            && let Some(inspecting) = boot::check_unit(ctx, node, host)
+        {
+            return inspecting;
+        }
+
         let proof = match (successor, process) {
             (Some(other), _) => format!("{other} has its address now"),
             (None, ProcessState::Stopped) => "its process has ended".to_owned(),

@@ -24,6 +24,8 @@ report_service() {
   unit=${service##*/} item=Kin-service
   case $service in
   */user@*) item=Kin-user-service ;;
+  # It runs more than the node, and systemctl cannot disable it.
+  */rc-local.service) ;;
   *)
     command -v systemctl >/dev/null 2>&1 || return 0
     shown=$(bound systemctl show -p MainPID -p ExecStart -- "$unit" 2>/dev/null </dev/null)

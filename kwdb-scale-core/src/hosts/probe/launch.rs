@@ -201,6 +201,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     };
     let before_start = facts.all("unit").iter().filter_map(|line| line.strip_prefix("ExecStartPre="));
     let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
+    let starters = ["WantedBy", "RequiredBy", "TriggeredBy"].into_iter().filter_map(|key| facts.unit(key));
 
     Setup {
         name: facts.one("name").map(text).filter(|name| !name.is_empty()),
@@ -211,6 +212,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         locked_memory: limit("LimitMEMLOCK"),
         sets_map_count: !map_count.is_empty(),
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
+        started_by: starters.flat_map(str::split_whitespace).map(text).collect(),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
         mapping: file.as_ref().map(Compose::mapping),
         settings: setting_digests(facts, command, file.as_ref()),

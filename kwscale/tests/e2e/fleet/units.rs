@@ -102,3 +102,27 @@ pub(crate) fn unit_with_defaults(case: &Case) {
 
     stays_down_after_scale_in(&fleet);
 }
+
+pub(crate) fn node_started_by_rc_local(case: &Case) {
+    const CURE: &str = "remove the line that starts the node from /etc/rc.local";
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
+    fleet.install_db4();
+    fleet.root(
+        "db4",
+        "cd /etc; unit=systemd/system/kaiwudb.service; \
+         { echo '#!/bin/sh'; sed -n '/^ExecStart=/{N; s/^ExecStart=//; s/.\\n//; s/$/ --cache=1GiB \\&/p}' $unit; } >rc.local; \
+         chmod +x rc.local; rm $unit",
+    );
+    fleet.reboot("db4");
+    init_finds(&fleet, &[CURE]);
+    fleet.plan("scale-in db4").says(&[CURE]);
+
+    // Older releases advised this.
+    fleet.append_configuration("owner = \"systemd\"\nunit = \"rc-local.service\"");
+    fleet.plan("scale-in db4");
+    fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["will start again", CURE]);
+
+    fleet.root("db4", "sed -i /kwbase/d /etc/rc.local");
+    fleet.reboot("db4");
+    fleet.ops("kwscale safe-to-wipe db4").exit(0);
+}
