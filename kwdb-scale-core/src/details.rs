@@ -77,6 +77,8 @@ pub struct ConfiguredHost {
     pub stores: Vec<String>,
     /// Its time-series directories.
     pub ts_stores: Vec<String>,
+    /// `true` if one of its extra flags has a space before its value, which `kwbase` rejects.
+    pub has_spaced_flag: bool,
     /// The locality of a new node.
     pub locality: Option<Locality>,
     /// The command that starts its node, if the configuration says explicitly that no service manager does.

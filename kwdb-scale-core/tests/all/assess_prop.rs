@@ -283,6 +283,7 @@ const OTHERS: &[&str] = &[
     // `configuration` tests these checks.
     "host-alias",
     "host-ts-store",
+    "host-extra-flags",
 ];
 
 fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {

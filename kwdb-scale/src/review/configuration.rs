@@ -50,6 +50,7 @@ impl Cluster {
         let Some(real) = self.0.access.real() else { return config };
         let spec = &real.resolved;
 
+        config.doubts.clone_from(&spec.doubts);
         if real.ignores_credentials() {
             let message = "the given credentials are not used, because the configuration has secure = false";
             config
@@ -86,12 +87,17 @@ fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation
     configured.listen_address.clone_from(&host.listen_addr);
     configured.stores = host.stores.iter().map(|store| store.path.clone()).collect();
     configured.ts_stores.clone_from(&host.ts_store);
+    configured.has_spaced_flag = host.extra_flags.iter().any(|flag| has_space_in_name(flag));
     configured.locality.clone_from(&host.locality);
 
     if spec.hosts_with_explicit_owner.contains(&host.name) && !host.owner.is_service() {
         configured.start_command = Some(start_command(host, observation));
     }
     configured
+}
+
+fn has_space_in_name(flag: &str) -> bool {
+    flag.split('=').next().is_some_and(|name| name.contains(char::is_whitespace))
 }
 
 /// Returns the command line that starts a node on the host, and joins it to up to five members.

@@ -10,7 +10,7 @@ use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::LocalTransport;
 use serde::{Deserialize, Serialize};
 
-use super::paths::local_directory;
+use super::paths::{local_directory, path_to_read};
 
 /// The certificate authority (CA) that issues certificates for joining hosts: `[certificates]` in `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -107,7 +107,8 @@ impl CertificatesSpec {
     /// Returns the absolute path of one of the CA's files.
     fn resolve_ca_path(&self, base: &Path, path: &Path) -> Result<PathBuf, String> {
         // With `ca_host`, the path is on that host, so `base` does not apply.
-        let path = if self.ca_host.is_none() { local_directory(&base.join(path)) } else { path.to_owned() };
+        let path =
+            if self.ca_host.is_none() { local_directory(&path_to_read(base, path)) } else { path.to_owned() };
         if !path.is_absolute() {
             return Err(format!(
                 "[certificates]: '{}' is a path on host {}; use an absolute path",

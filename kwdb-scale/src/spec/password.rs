@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::secret::Secret;
 
+use super::paths::path_to_read;
+
 /// Reads the password from `file` or `variable`, and returns `None` if neither is set. `table` and `key`,
 /// such as `[sql]` and `password`, name the setting in errors.
 pub(super) fn password(
@@ -20,7 +22,7 @@ pub(super) fn password(
             return Err(format!("{table}: both {key}_file and {key}_env; leave one of them out"));
         }
         (Some(file), None) => {
-            let file = base.join(file);
+            let file = path_to_read(base, &file);
             let text = fs::read_to_string(&file).map_err(|e| {
                 format!(
                     "{table}: {key}_file '{}' cannot be read: {e}; put the password there",

@@ -17,9 +17,28 @@ pub(crate) fn local_directory(path: &Path) -> PathBuf {
     resolved
 }
 
+/// Resolves the path of something that is only read. `~/` is the home directory, unless `base` has such a path.
+pub(super) fn path_to_read(base: &Path, path: &Path) -> PathBuf {
+    let literal = base.join(path);
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) if !literal.exists() => home.join(rest),
+        _ => literal,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tilde_is_the_home_directory_unless_such_a_path_exists() {
+        let base = tempfile::tempdir().unwrap();
+        let path = Path::new("~/certs");
+        assert_eq!(path_to_read(base.path(), path), std::env::home_dir().unwrap().join("certs"));
+
+        std::fs::create_dir_all(base.path().join(path)).unwrap();
+        assert_eq!(path_to_read(base.path(), path), base.path().join(path));
+    }
 
     #[test]
     fn only_a_parent_directory_is_resolved() {

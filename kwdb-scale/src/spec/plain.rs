@@ -232,6 +232,11 @@ fn needs_strings(message: &str, value: &str) -> bool {
 fn suggest_strings(message: &str, key: &str, value: &str) -> String {
     let items = unquoted_items(value.trim_matches(['[', ']', '{', '}', ',', ' ']));
 
+    if key == "env" {
+        return "the values of `env` are quoted, even numbers: write, for example, `env = { A = \"100\" }`"
+            .to_owned();
+    }
+
     // A list has an item that is not a string.
     let is_list = value.starts_with('[') || key == "stores";
     if is_list && !contains_any(message, &EXPECTED_STRING) {

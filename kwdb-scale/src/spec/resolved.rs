@@ -14,7 +14,7 @@ use kwdb_scale_sql::PostgresStore;
 use super::certificates::Certificates;
 use super::hooks::Commands;
 use super::password::password;
-use super::paths::local_directory;
+use super::paths::{local_directory, path_to_read};
 use super::sql::Sql;
 use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpec, ValidationError, policy};
 
@@ -77,6 +77,8 @@ pub(crate) struct Resolved {
     pub(crate) certificates: Option<Certificates>,
     pub(crate) hooks: Option<Commands>,
     pub(crate) store: Option<PostgresStore>,
+    /// The parts that are valid but probably not meant, each with its cure.
+    pub(crate) doubts: Vec<(String, String)>,
 }
 
 /// The hosts that have been validated so far.
@@ -165,6 +167,7 @@ impl Resolved {
             certificates,
             hooks,
             store,
+            doubts: find_doubts(spec, base),
         })
     }
 
@@ -217,6 +220,19 @@ impl Resolved {
     }
 }
 
+fn find_doubts(spec: &ClusterSpec, base: &Path) -> Vec<(String, String)> {
+    let mut doubts = Vec::new();
+
+    // With their home directories, two users would get two locks.
+    if let Some(journal) = spec.cluster.journal.as_ref().filter(|journal| journal.starts_with("~")) {
+        let message =
+            format!("~ is not expanded in journal, so the journals are in {}", base.join(journal).display());
+        let cure = "write an absolute path, and move any journals there while no operation runs";
+        doubts.push((message, cure.to_owned()));
+    }
+    doubts
+}
+
 /// Returns the names of the environment variables that hold passwords.
 fn password_variables(spec: &ClusterSpec) -> Vec<String> {
     let of_store = spec.store.as_ref().and_then(|store| store.password_env.as_ref());
@@ -239,7 +255,7 @@ fn certs_directory(
     has_credentials: bool,
 ) -> Result<Option<PathBuf>, String> {
     match (access.secure, &access.certs) {
-        (true, Some(dir)) => Ok(Some(local_directory(&base.join(dir)))),
+        (true, Some(dir)) => Ok(Some(local_directory(&path_to_read(base, dir)))),
         (true, None) if has_credentials => Ok(None),
         (true, None) => {
             Err("[cluster]: secure = true without certs; name the directory that holds ca.crt and \
@@ -310,7 +326,7 @@ fn check_control_host(access: &AccessSpec, hosts: &ResolvedHosts) -> Result<(), 
 
 fn ssh_config_path(ssh: &SshSpec, base: &Path) -> Result<Option<PathBuf>, String> {
     let Some(config) = &ssh.config else { return Ok(None) };
-    let path = base.join(config);
+    let path = path_to_read(base, config);
 
     // If the file does not exist, `ssh` reports that.
     if config.as_os_str().is_empty() || path.is_dir() {

@@ -7,6 +7,7 @@ use kwdb_scale_sql::{PostgresStore, Secure};
 use serde::{Deserialize, Serialize};
 
 use super::password::password;
+use super::paths::path_to_read;
 
 /// The PostgreSQL database that holds the journals, the lock and the progress: `[store]` in `cluster.toml`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -113,12 +114,14 @@ impl StoreSpec {
             return Ok(None);
         };
 
-        let mut secure = Secure::ca_file(base.join(ca));
+        let mut secure = Secure::ca_file(path_to_read(base, ca));
         if let Some(name) = &self.server_name {
             secure = secure.server_name(name);
         }
         match (&self.client_cert, &self.client_key) {
-            (Some(cert), Some(key)) => Ok(Some(secure.client_cert_files(base.join(cert), base.join(key)))),
+            (Some(cert), Some(key)) => {
+                Ok(Some(secure.client_cert_files(path_to_read(base, cert), path_to_read(base, key))))
+            }
             (None, None) => Ok(Some(secure)),
             _ => Err("[store]: only one of client_cert and client_key is set; set both"),
         }

@@ -95,3 +95,16 @@ pub(crate) fn completions_are_generated_for_every_shell(case: &Case) {
     case.kwscale(&["completions", "--help"]).exit(0).says(&["bash-completion/completions/kwscale", "fpath"]);
     case.kwscale(&["completions", "tcsh"]).exit(2).says(&["bash", "fish"]);
 }
+
+pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
+    let lab = case.lab(3, SPEED, &[]);
+    lab.lab("add", &[]);
+
+    lab.rewrite(|text| text + "extra_flags = [\"--buffer-pool-size 4096\"]\n");
+    lab.kwscale(&["check", "scale-out", "n4"]).exit(3).says(&["[host-extra-flags]", "--name=value"]);
+    lab.rewrite(|text| text.replace("-size 4096", "-size=4096") + "env = { A = \"100\" }\n");
+    lab.plan(&["scale-out", "n4"]);
+
+    lab.rewrite(|text| text.replace("kwscale-journal", "~/j"));
+    lab.kwscale(&["status"]).exit(0).says(&["~ is not expanded in journal"]);
+}

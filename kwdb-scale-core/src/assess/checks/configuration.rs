@@ -61,6 +61,22 @@ pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) fn check_extra_flags(cx: &Context<'_>) -> Vec<Problem> {
+    let installs = cx.request.operation.extra_options().install.is_some();
+
+    let mut found = Vec::new();
+    for (name, host) in joining_hosts(cx) {
+        // An existing unit or container has flags of its own.
+        let are_flags_used = installs || cx.host_facts(name).is_some_and(|facts| !facts.by_service);
+        if host.has_spaced_flag && are_flags_used {
+            let message =
+                format!("one of the extra_flags of host {name} has a space, so kwbase would not start");
+            found.push(Problem::new(message).cure("write each flag as \"--name=value\""));
+        }
+    }
+    found
+}
+
 pub(super) fn check_series_store_count(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (name, host) in joining_hosts(cx) {

@@ -570,6 +570,8 @@ static CATALOGUE: &[Check] = table! {
         "no host's address is [another name](cluster-toml.md#addresses) of a member's; only a warning if neither is part of the change", "hosts and nodes are matched by the advertised address";
     "host-ts-store", [REFUSE NO REFUSE NO], [Cluster Configuration], [Plan Start Installed Status], configuration::check_series_store_count,
         "a new host has one `ts_store` for each store, or none", "server/config.go";
+    "host-extra-flags", [REFUSE NO REFUSE NO], [Cluster Configuration Hosts], [Plan Start], configuration::check_extra_flags,
+        "each of a new host's `extra_flags` is one word", "kwbase rejects `--name value` as one argument";
     "host-undescribed", [NO WARN WARN NO], [Cluster Configuration], [Plan Start Status], configuration::find_missing_hosts,
         "a host is configured for every leaving node", "a service may start a stopped node again";
     "ts-store-undescribed", [NO WARN WARN NO], [Cluster Queries Configuration Hosts], [Plan Start Status], configuration::find_unconfigured_series_disks,
