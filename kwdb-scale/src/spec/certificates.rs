@@ -58,23 +58,11 @@ impl CertificatesSpec {
     }
 
     /// Validates the table. Relative paths on this machine are resolved against `base`.
-    pub(super) fn resolve(
-        &self,
-        base: &Path,
-        secure: bool,
-        hosts: &[KwbaseHost],
-    ) -> Result<Certificates, String> {
+    pub(super) fn resolve(&self, base: &Path, secure: bool) -> Result<Certificates, String> {
         let spec = self.clone();
         if !secure {
             let what = "[certificates] with secure = false; leave the table out, or set secure = true";
             return Err(what.to_owned());
-        }
-        if let Some(host) = &spec.ca_host
-            && !hosts.iter().any(|known| known.name == *host)
-        {
-            return Err(format!(
-                "[certificates]: ca_host '{host}' is not one of the [[host]] tables; add it"
-            ));
         }
 
         let ca_key = self.resolve_ca_path(base, &self.ca_key)?;
@@ -154,10 +142,12 @@ impl Certificates {
     ) -> Result<Arc<dyn CertificateIssuer>, PortError> {
         let key = self.ca_key.display().to_string();
         let crt = self.ca_crt.display().to_string();
-        let ca_host = self.ca_host.as_ref().and_then(|name| hosts.iter().find(|host| host.name == *name));
-        let issuer: Arc<dyn CertificateIssuer> = match ca_host {
-            Some(host) => {
-                let mut host = host.clone();
+        let issuer: Arc<dyn CertificateIssuer> = match &self.ca_host {
+            Some(name) => {
+                // Its table is deleted after its node is removed. The transport then fails each call to it.
+                let configured = hosts.iter().find(|host| host.name == *name).cloned();
+                let mut host =
+                    configured.unwrap_or_else(|| KwbaseHost::new(name.clone(), Security::Insecure));
                 host.program = self.program.clone().unwrap_or(host.program);
                 Arc::new(IssueOnHost::new(transport.clone(), host, key, crt)?)
             }

@@ -125,7 +125,7 @@ impl Resolved {
         let certificates = spec
             .certificates
             .as_ref()
-            .map(|certificates| certificates.resolve(base, access.secure, &hosts.kwbase))
+            .map(|certificates| certificates.resolve(base, access.secure))
             .transpose()
             .map_err(ValidationError::at(Place::Certificates))?;
         let sql = spec
@@ -212,7 +212,11 @@ impl Resolved {
         Inventory {
             hosts: self.hosts.iter().filter_map(KwbaseHost::inventory_entry).collect(),
             control: self.control_host.clone(),
-            authority: self.certificates.as_ref().and_then(|c| c.ca_host.clone()),
+            authority: self
+                .certificates
+                .as_ref()
+                .and_then(|c| c.ca_host.clone())
+                .filter(|host| self.reach.contains_key(host)),
             // An insecure cluster has no CA key. In a secure one, the checks verify where the key is, even if
             // `[certificates]` names its location.
             authority_elsewhere: !self.secure,
@@ -229,6 +233,14 @@ fn find_doubts(spec: &ClusterSpec, base: &Path) -> Vec<(String, String)> {
             format!("~ is not expanded in journal, so the journals are in {}", base.join(journal).display());
         let cure = "write an absolute path, and move any journals there while no operation runs";
         doubts.push((message, cure.to_owned()));
+    }
+
+    if let Some(ca_host) = spec.certificates.as_ref().and_then(|table| table.ca_host.as_ref())
+        && spec.host.iter().all(|host| host.name.as_ref() != Some(ca_host))
+    {
+        let message =
+            format!("ca_host '{ca_host}' is not one of the [[host]] tables, so it cannot issue certificates");
+        doubts.push((message, "set ca_host in [certificates] to a host that has the CA's key".to_owned()));
     }
     doubts
 }

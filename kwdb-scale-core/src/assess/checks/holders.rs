@@ -276,3 +276,19 @@ fn only_copy_problem(host: &HostName, key: &Key<'_>) -> Problem {
 fn retry_when_changed() -> Retry {
     Retry::WhenFactChanges("holders of the CA's key and of the NODE file".to_owned())
 }
+
+pub(super) fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(host) = leaving_hosts(cx).into_iter().find(|host| is_configured_holder(cx, host)) else {
+        return Vec::new();
+    };
+    // That refusal says more.
+    if !check_last_holder_stays(cx).is_empty() {
+        return Vec::new();
+    }
+
+    let cure = match staying_hosts(cx).into_iter().find(|(_, facts)| has_intact_key(facts)) {
+        Some((other, _)) => format!("afterwards, write ca_host = \"{other}\" in [certificates]"),
+        None => "afterwards, set ca_host in [certificates] to a host that has the CA's key".to_owned(),
+    };
+    vec![Problem::new(format!("host {host} leaves, and is the ca_host that issues certificates")).cure(cure)]
+}

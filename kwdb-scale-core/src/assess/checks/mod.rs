@@ -485,6 +485,8 @@ static CATALOGUE: &[Check] = table! {
         "no leaving host holds exports, in `extern` of a store or in `--external-io-dir`", "nodelocal:// files exist on one node only (cli/start.go)";
     "ca-key-last", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start], holders::check_last_holder_stays,
         "no leaving host may hold the only copy of the CA's private key, or of the installer's `NODE` file", "only the initial deployment node has them (KWDB deployment pages)";
+    "ca-host-leaves", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], holders::warn_issuer_leaves,
+        "no leaving host is `ca_host`", "the caller's configuration";
     "ca-key-unseen", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], holders::warn_key_may_be_lost_with_dead_host,
         "no dead node's host, which cannot be inspected, may hold the only copy of the CA's private key", "unknown is never a pass; a dead machine may be gone for good";
     "ca-key-open", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], certificates::find_world_readable_keys,
