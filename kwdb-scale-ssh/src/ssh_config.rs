@@ -63,6 +63,9 @@ pub struct SshConfig {
     /// Takes the place of `ssh` and of all its files.
     in_memory: Option<(Login, HostKeyPolicy)>,
     jump_host: Option<String>,
+    user: Option<String>,
+    port: Option<u16>,
+    key: Option<PathBuf>,
 }
 
 impl SshConfig {
@@ -74,6 +77,9 @@ impl SshConfig {
             system: "/etc/ssh/ssh_config".into(),
             in_memory: None,
             jump_host: None,
+            user: None,
+            port: None,
+            key: None,
         }
     }
 
@@ -97,6 +103,24 @@ impl SshConfig {
         Self { in_memory: Some((login.into(), host_keys)), ..Self::of_user() }
     }
 
+    /// Sets the user of hosts that are named without one (`ssh -l`).
+    pub fn user(mut self, user: impl Into<String>) -> Self {
+        self.user = Some(user.into());
+        self
+    }
+
+    /// Sets the port of hosts that are named without one (`ssh -p`).
+    pub fn port(mut self, port: u16) -> Self {
+        self.port = Some(port);
+        self
+    }
+
+    /// Tries this key before those of the ssh_config (`ssh -i`).
+    pub fn key(mut self, file: impl Into<PathBuf>) -> Self {
+        self.key = Some(file.into());
+        self
+    }
+
     /// Reaches every host through this jump host (`ssh -J`).
     pub fn via(mut self, jump_host: impl Into<String>) -> Self {
         self.jump_host = Some(jump_host.into());
@@ -115,7 +139,11 @@ impl SshConfig {
     /// and with [`Config`](PortErrorKind::Config) if `ssh` rejects the configuration. [`SshFault::of`] shows
     /// whether the error affects every host.
     pub async fn host(&self, name: &str) -> Result<SshHost, PortError> {
-        let host = self.resolve(&Target::parse(name)?, 0).await?;
+        let mut target = Target::parse(name)?;
+        target.user = target.user.or_else(|| self.user.clone());
+        target.port = target.port.or(self.port);
+
+        let host = self.resolve(&target, 0).await?;
         match &self.jump_host {
             Some(jump) => Ok(host.via(self.resolve(&Target::parse(jump)?, 1).await?)),
             None => Ok(host),
@@ -136,7 +164,12 @@ impl SshConfig {
             return Err(config_error(format!("the jump hosts of '{}' form a cycle", target.host)));
         }
 
-        let settings = Settings::parse(&self.settings_text(target).await?);
+        let mut settings = Settings::parse(&self.settings_text(target).await?);
+        if let Some(key) = &self.key {
+            let path = key.to_string_lossy().replace('%', "%%");
+            settings.0.entry("identityfile".to_owned()).or_default().insert(0, path);
+        }
+
         let jumps = settings.unless_none("proxyjump").unwrap_or_default().to_owned();
         let home = std::env::var_os("HOME").map(PathBuf::from);
         let name = target.host.clone();

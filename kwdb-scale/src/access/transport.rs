@@ -146,7 +146,7 @@ mod ssh {
     use kwdb_scale_ssh::{Privilege, SshConfig, SshFault, SshHost, SshTransport};
 
     use super::{Supplied, needs_ssh_crate};
-    use crate::spec::{Reach, Resolved};
+    use crate::spec::{Reach, Resolved, SshSpec};
 
     /// Number of hosts that are looked up in the `ssh_config` concurrently.
     const CONCURRENT_LOOKUPS: usize = 8;
@@ -162,11 +162,7 @@ mod ssh {
     impl SshHosts {
         /// Looks every SSH host up in the `ssh_config`.
         pub(super) async fn look_up(resolved: &Resolved, supplied: &Supplied) -> Result<Self, PortError> {
-            let config = &match (&supplied.ssh, &resolved.ssh_config) {
-                (Some(config), _) => config.clone(),
-                (None, Some(file)) => SshConfig::in_file(file),
-                (None, None) => SshConfig::of_user(),
-            };
+            let config = &choose_config(&resolved.ssh, supplied);
             let password = supplied.sudo_password.as_ref().or(resolved.sudo_password.as_ref());
 
             let mut lookups = Vec::new();
@@ -198,6 +194,24 @@ mod ssh {
                 None => Ok(&self.transport),
             }
         }
+    }
+
+    fn choose_config(spec: &SshSpec, supplied: &Supplied) -> SshConfig {
+        let mut config = match (&supplied.ssh, &spec.config) {
+            (Some(config), _) => config.clone(),
+            (None, Some(file)) => SshConfig::in_file(file),
+            (None, None) => SshConfig::of_user(),
+        };
+        if let Some(user) = &spec.user {
+            config = config.user(user);
+        }
+        if let Some(port) = spec.port {
+            config = config.port(port);
+        }
+        if let Some(key) = &spec.key {
+            config = config.key(key);
+        }
+        config
     }
 
     /// Returns the privilege that commands run with. `sudo` is as in [`Reach::sudo`].

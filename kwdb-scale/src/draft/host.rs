@@ -170,6 +170,12 @@ impl HostDraft {
         if let Some(Fact::Unknown(why)) = facts {
             let why = why.replace(char::is_control, " ");
             self.notes.push(format!("The host could not be inspected: {why}"));
+            if self.host.transport == Some(Transport::Ssh) {
+                self.notes.push(
+                    "For another login, write ssh = \"ops@HOST:PORT\", or an alias from your ssh_config"
+                        .to_owned(),
+                );
+            }
         }
     }
 

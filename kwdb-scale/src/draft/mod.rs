@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
-use kwdb_scale_core::ports::HostFacts;
+use kwdb_scale_core::ports::{FactSource, HostFacts};
+use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::start_command::StartCommand;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use toml::Table;
@@ -50,11 +51,13 @@ pub struct Draft {
     shared: Vec<String>,
     /// The other notes of each host, in the order of the hosts.
     notes: Vec<Vec<String>>,
+    inspection_error: Option<String>,
 }
 
 impl ClusterBuilder {
     /// Generates a configuration by querying a running cluster, and by inspecting its hosts for what manages each node's process. Replaces
-    /// the hosts and defaults of the builder's configuration and keeps the rest, so seeds and credentials are enough.
+    /// the hosts and defaults of the builder's configuration and keeps the rest, so seeds and credentials are enough. The seeds stay only
+    /// if no member answers at its own address.
     ///
     /// # Errors
     /// Returns the errors of [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
@@ -83,8 +86,21 @@ impl ClusterBuilder {
             update_certificate_facts(&mut observation, &as_root);
         }
 
-        Ok(Draft::of(spec, &observation, &commands, is_here))
+        let seeds = spec.cluster.seeds.clone();
+        let mut draft = Draft::of(spec, &observation, &commands, is_here);
+        if !does_any_member_answer(&*cluster.ports().facts, &observation).await {
+            draft.spec.cluster.seeds = seeds;
+            draft.shared.push("No member answers at its own address, which every change needs".to_owned());
+        }
+        Ok(draft)
     }
+}
+
+/// Returns `false` if only the seed answers, as through a tunnel.
+async fn does_any_member_answer(facts: &dyn FactSource, observation: &Observation) -> bool {
+    let addresses = observation.of_class(NodeClass::Member).filter_map(|node| node.sql_address.known());
+    let answers = join_all(addresses.map(|address| facts.fetch(address, &Query::Cluster))).await;
+    answers.iter().any(Result::is_ok)
 }
 
 /// Returns the addresses of the nodes that run on this machine.
@@ -181,12 +197,21 @@ impl Draft {
         let shared = take_shared_notes(&mut drafts);
         let (hosts, notes) = drafts.into_iter().map(|draft| (draft.host, draft.notes)).unzip();
         (spec.defaults, spec.host) = extract_defaults(hosts);
-        Self { spec, head, shared, notes }
+        let inspection_error = observation.hosts.values().find_map(|facts| match facts {
+            Fact::Known(_) => None,
+            Fact::Unknown(why) => Some(why.clone()),
+        });
+        Self { spec, head, shared, notes, inspection_error }
     }
 
     /// Returns the configuration.
     pub fn spec(&self) -> &ClusterSpec {
         &self.spec
+    }
+
+    /// Returns the error of the first host that could not be inspected.
+    pub fn inspection_error(&self) -> Option<&str> {
+        self.inspection_error.as_deref()
     }
 
     /// Consumes the draft and returns the configuration.

@@ -83,7 +83,7 @@ fn resolved_json(path: &Path) -> Value {
         "hosts": config.hosts,
         "reach": reach.collect::<serde_json::Map<_, _>>(),
         "deploy": config.deploy,
-        "ssh_config": config.ssh_config,
+        "ssh_config": config.ssh.config,
         "certificates": certificates,
         "inventory": config.inventory(),
     });

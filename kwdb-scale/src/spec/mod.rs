@@ -133,6 +133,15 @@ pub struct SshSpec {
     /// Path of the `ssh_config` file. Defaults to the user's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<PathBuf>,
+    /// Login user of the hosts whose `ssh` names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Port of the hosts whose `ssh` names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// Private key to try first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
     /// File whose first line is the sudo password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sudo_password_file: Option<PathBuf>,

@@ -82,6 +82,11 @@ fn explain_wrong_name(message: &str, line: &str) -> Option<String> {
                 "`{unknown}` is outside any table: put it below its table, such as `[cluster]`"
             ));
         }
+        if known.contains(&"sudo") && ["user", "port", "ssh_user", "ssh_port"].contains(unknown) {
+            return Some(
+                "write the login as `ssh = \"ops@HOST:PORT\"`, or `user` and `port` below `[ssh]`".to_owned(),
+            );
+        }
         if let Some(table) = table_with_key(unknown) {
             return Some(format!("`{unknown}` belongs below `{table}`"));
         }

@@ -70,8 +70,9 @@ pub(crate) struct Resolved {
     pub(crate) hosts: Vec<KwbaseHost>,
     pub(crate) reach: BTreeMap<HostName, Reach>,
     pub(crate) deploy: Vec<DeployHost>,
+    /// The table, with its paths resolved.
     #[cfg_attr(not(feature = "ssh"), expect(dead_code))]
-    pub(crate) ssh_config: Option<PathBuf>,
+    pub(crate) ssh: SshSpec,
     #[cfg_attr(not(feature = "ssh"), expect(dead_code))]
     pub(crate) sudo_password: Option<Secret>,
     pub(crate) certificates: Option<Certificates>,
@@ -119,7 +120,7 @@ impl Resolved {
         let seeds = resolve_seeds(access, &hosts).map_err(ValidationError::at(Place::Cluster))?;
         check_control_host(access, &hosts).map_err(ValidationError::at(Place::Cluster))?;
 
-        let ssh_config = ssh_config_path(&spec.ssh, base).map_err(ValidationError::at(Place::Ssh))?;
+        let ssh = resolve_ssh(&spec.ssh, base).map_err(ValidationError::at(Place::Ssh))?;
         let sudo_password =
             read_sudo_password(&spec.ssh, base, &hosts).map_err(ValidationError::at(Place::Ssh))?;
         let certificates = spec
@@ -162,7 +163,7 @@ impl Resolved {
             hosts: hosts.kwbase,
             reach: hosts.reach,
             deploy: hosts.deploy,
-            ssh_config,
+            ssh,
             sudo_password,
             certificates,
             hooks,
@@ -334,6 +335,14 @@ fn check_control_host(access: &AccessSpec, hosts: &ResolvedHosts) -> Result<(), 
         return Err(format!("[cluster]: control_host '{control}' is not one of the [[host]] tables; add it"));
     }
     Ok(())
+}
+
+fn resolve_ssh(ssh: &SshSpec, base: &Path) -> Result<SshSpec, String> {
+    let key = ssh.key.as_ref().map(|key| path_to_read(base, key));
+    if let Some(key) = key.as_ref().filter(|key| !key.is_file()) {
+        return Err(format!("[ssh]: key {} is not a file; name your private key", key.display()));
+    }
+    Ok(SshSpec { config: ssh_config_path(ssh, base)?, key, ..ssh.clone() })
 }
 
 fn ssh_config_path(ssh: &SshSpec, base: &Path) -> Result<Option<PathBuf>, String> {

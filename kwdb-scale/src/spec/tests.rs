@@ -107,8 +107,9 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
         (format!("{MINIMAL}[[host]]\nname = \"n2\"\n"), "advertise_addr"),
         (format!("{MINIMAL}stores = [\"rel\"]\n"), "absolute"),
         (format!("{MINIMAL}transport = \"carrier-pigeon\"\n"), "carrier-pigeon"),
-        (format!("{MINIMAL}sudo = true\n"), "transport = \"ssh\""),
-        (format!("{MINIMAL}[ssh]\nport = 22\n"), "port"),
+        (format!("{MINIMAL}[ssh]\nkey = \"none\"\n"), "name your private key"),
+        (format!("{MINIMAL}user = \"ops\"\n"), "ssh = \"ops@HOST:PORT\""),
+        (format!("{MINIMAL}env = {{ A = 100 }}\n"), "env = { A = \"100\" }"),
         (format!("{MINIMAL}[ssh]\nconfig = \"\"\n"), "[ssh]: config = \"\" is not the path of a file"),
         (format!("{MINIMAL}[ssh]\nconfig = \"/\"\n"), "[ssh]: config = \"/\" is not the path of a file"),
         (
@@ -119,11 +120,10 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
             format!("{MINIMAL}[ssh]\nsudo_password_env = \"A\"\nsudo_password_file = \"b\"\n"),
             "both sudo_password_file",
         ),
-        (format!("{MINIMAL}[ssh]\nsudo_password_env = \"PATH\"\n"), "no [[host]] has both"),
+        (format!("{MINIMAL}[ssh]\nsudo_password_env = \"PATH\"\n"), "no [[host]] has sudo"),
         (format!("{MINIMAL}[certificates]\nca_key = \"/a\"\n"), "secure = false"),
         (format!("{SECURE}[certificates]\n"), "ca_key"),
         (format!("{SECURE}[certificates]\nca_key = \"a\"\nca_host = \"n1\"\n"), "absolute"),
-        (format!("{SECURE}[certificates]\nca_key = \"/a\"\nca_host = \"n9\"\n"), "ca_host 'n9'"),
         (format!("{SECURE}[certificates]\nca_key = \"/a\"\nnames = [\"-x\"]\n"), "'-x'"),
         (format!("{SECURE}[certificates]\nca_key = \"/a\"\nowner = \"root\"\n"), "user:group"),
         (format!("{MINIMAL}[policy]\nsamples = 0\n"), "samples"),
@@ -156,8 +156,8 @@ fn resolves_transport_destination_and_sudo_of_each_host() {
                transport = \"ssh\"\nssh = \"ops@db2\"\nsudo = \"kaiwudb\"\n[[host]]\nname = \"n3\"\n\
                listen_addr = \"10.0.0.3:26257\"\ntransport = \"ssh\"\n";
     let config = parse(&format!("{MINIMAL}{far}")).unwrap();
-    assert_eq!(config.ssh_config.as_deref(), Some(Path::new("/c/ssh_config")));
-    assert_eq!(config.reach[&HostName::new("n1")], Reach::Local);
+    assert_eq!(config.ssh.config.as_deref(), Some(Path::new("/c/ssh_config")));
+    assert_eq!(config.reach[&HostName::new("n1")], Reach::Local { sudo: None });
     let ssh = |destination: &str, sudo| Reach::Ssh { destination: destination.to_owned(), sudo };
     assert_eq!(config.reach[&HostName::new("n2")], ssh("ops@db2", Some(Some("kaiwudb".to_owned()))));
     assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", None));
@@ -229,7 +229,7 @@ fn defaults_apply_unless_a_host_overrides_them() {
     assert_eq!(config.reach[&HostName::new("n1")], Reach::Ssh { destination: "n1".into(), sudo: Some(None) });
     assert_eq!(
         config.reach[&HostName::new("n2")],
-        Reach::Local,
+        Reach::Local { sudo: None },
         "ssh and sudo are left out with their transport"
     );
     let [first, second] = config.hosts.as_slice() else { panic!("two hosts") };

@@ -12,7 +12,8 @@ use kwdb_scale_core::topology::Address;
 The file is written to --cluster, and an existing file is never overwritten. The hosts are inspected for their \
 names, sudo, units and the CA's key. A host without a name of its own is called n1, n2 and so on, by node id.
 
-A secure cluster:
+Examples:
+  kwscale init --seed db1:26257 --ssh-user ops --ssh-key ~/.ssh/kwdb
   kwscale init --seed db1:26257 --certs /etc/kaiwudb/certs
   kwscale init --seed db1:26257 --certs certs --user ops --password-env OPS_PASSWORD")]
 pub(crate) struct InitArgs {
@@ -31,6 +32,15 @@ pub(crate) struct InitArgs {
     /// Log in with the password in this environment variable.
     #[arg(long, value_name = "VARIABLE", requires = "certs")]
     pub(crate) password_env: Option<String>,
+    /// The user who logs in on the hosts.
+    #[arg(long, value_name = "NAME", help_heading = "SSH")]
+    pub(crate) ssh_user: Option<String>,
+    /// The SSH port of the hosts.
+    #[arg(long, value_name = "PORT", help_heading = "SSH", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) ssh_port: Option<u16>,
+    /// The private key to log in with.
+    #[arg(long, value_name = "FILE", help_heading = "SSH")]
+    pub(crate) ssh_key: Option<PathBuf>,
 }
 
 fn parse_address(text: &str) -> Result<Address, String> {

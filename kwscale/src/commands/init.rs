@@ -31,6 +31,7 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     let draft = builder.draft().await.map_err(|error| with_certs_hint(error, args))?;
 
     write_new(file, &draft.to_string())?;
+    warn_of_gaps(ui, args, &draft);
     report_draft(ui, global, &draft)?;
     Ok(Exit::Done)
 }
@@ -57,11 +58,19 @@ fn initial_spec(args: &InitArgs, dir: &Path) -> ClusterSpec {
     spec.sql.user = args.user.clone();
     spec.sql.password_file = args.password_file.as_ref().map(|file| relative_to(dir, file));
     spec.sql.password_env = args.password_env.clone();
+    spec.ssh.user = args.ssh_user.clone();
+    spec.ssh.port = args.ssh_port;
+    spec.ssh.key = args.ssh_key.as_ref().map(|file| relative_to(dir, file));
     spec
 }
 
 /// Returns `path` relative to `dir` if it is inside it, and as an absolute path otherwise.
 fn relative_to(dir: &Path, path: &Path) -> PathBuf {
+    // A shell leaves this alone after `--certs=`.
+    if path.starts_with("~") && !path.exists() {
+        return path.to_owned();
+    }
+
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     absolute.strip_prefix(dir).unwrap_or(&absolute).to_owned()
 }
@@ -82,6 +91,22 @@ fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
         Ok(_) => Ok(()),
         Err(e) if e.error.kind() == ErrorKind::AlreadyExists => Err(already_exists_failure(file)),
         Err(e) => Err(fail(&e.error)),
+    }
+}
+
+fn warn_of_gaps(ui: &Ui, args: &InitArgs, draft: &Draft) {
+    if draft.spec().cluster.seeds.is_some() {
+        ui.say(format_args!(
+            "warning: no member answers at its own address, so only status and history work through {}; \
+             to change the cluster, run kwscale where the members can be reached",
+            args.seed
+        ));
+    }
+    if let Some(why) = draft.inspection_error() {
+        ui.say(format_args!(
+            "warning: not every host could be inspected: {why}\n  if SSH needs another login, delete the file, \
+             and run init with --ssh-user, --ssh-port or --ssh-key"
+        ));
     }
 }
 
@@ -108,7 +133,8 @@ fn report_draft(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> 
 
 /// Returns the result and the advice. `open` lists the hosts for which a value could not be determined.
 fn result_and_advice(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [String; 2] {
-    let result = format!("{} lists {} hosts: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
+    let noun = if hosts.len() == 1 { "host" } else { "hosts" };
+    let result = format!("{} lists {} {noun}: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
     let open = match Vec::from_iter(open).as_slice() {
         [] => String::new(),
         open => {
