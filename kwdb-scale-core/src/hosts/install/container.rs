@@ -49,7 +49,7 @@ fn mount(text: &mut String, directory: &str, target: &str) -> Result<(), String>
     let mount = file.mounts().find(|mount| mount.inside == target);
     let mount = mount.ok_or_else(|| format!("{FILE} mounts nothing at {target}"))?;
 
-    *text = file.edit(mount.node, |_| format!("{}:{target}", directory.trim_end_matches('/')))?;
+    *text = file.edit(mount.node, |_| mount.spelled_with(directory.trim_end_matches('/')))?;
     Ok(())
 }
 
@@ -65,10 +65,10 @@ fn publish(text: &mut String, name: &str, model: Option<&str>, wanted: &str) -> 
         // The node advertises the brpc port that it has in the container, so both sides must use the same
         // number.
         Some(published) if name == "brpc-addr" => {
-            *text = file.edit(published.node, |_| format!("{port}:{port}"))?;
+            *text = file.edit(published.node, |_| published.spelled_with(port, port))?;
             return Ok(join_address(&host, port).to_string());
         }
-        Some(published) => *text = file.edit(published.node, |_| format!("{port}:{inside}"))?,
+        Some(published) => *text = file.edit(published.node, |_| published.spelled_with(port, inside))?,
         None if port == inside => {}
         None => return Err(format!("{FILE} does not publish the port of --{name}")),
     }

@@ -72,7 +72,7 @@ fn has_only_own_values(environment: &Node) -> bool {
 }
 
 fn check_mount(mount: Mount<'_>) -> Option<Fault> {
-    let plain = format!("{}:{}", mount.outside, mount.inside);
+    let plain = mount.spelled_with(mount.outside);
     let is_own = [STORE, CERTS].contains(&mount.inside);
 
     let what = match mount.node.text() {
@@ -85,10 +85,13 @@ fn check_mount(mount: Mount<'_>) -> Option<Fault> {
 }
 
 fn check_port(port: Port<'_>) -> Option<Fault> {
-    let plain = format!("{}:{}", port.outside, port.inside);
+    let plain = port.spelled_with(port.outside, port.inside);
+    let is_of_this_machine = port.address.is_some_and(|ip| !ip.is_loopback() && !ip.is_unspecified());
+
     let what = match port.node.text() {
         // YAML 1.1 reads `2222:22` as one number in base 60.
         _ if port.inside < 60 => format!("the port {plain}"),
+        _ if is_of_this_machine => format!("the port {plain}, whose address the new host lacks"),
         Some(text) if text == plain => return None,
         _ => format!("a port that must read {plain}"),
     };

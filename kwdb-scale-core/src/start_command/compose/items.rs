@@ -1,6 +1,6 @@
 //! The mounts, the published ports and the command of a service, in each form that Compose accepts.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::yaml::Node;
 use crate::start_command::{file_name, split};
@@ -30,6 +30,11 @@ impl<'a> Mount<'a> {
         Some(Self { node, outside, inside: inside.trim_end_matches('/'), is_read_only })
     }
 
+    /// Returns the short form of this mount, with `outside` as its source.
+    pub(crate) fn spelled_with(&self, outside: &str) -> String {
+        format!("{outside}:{}{}", self.inside, if self.is_read_only { ":ro" } else { "" })
+    }
+
     pub(super) fn has_known_source(&self) -> bool {
         self.outside.starts_with('/') && !self.outside.contains('$')
     }
@@ -44,6 +49,14 @@ pub(crate) struct Port<'a> {
 }
 
 impl<'a> Port<'a> {
+    /// Returns the short form of this port with other numbers. It keeps its address.
+    pub(crate) fn spelled_with(&self, outside: u16, inside: u16) -> String {
+        match self.address {
+            Some(address) => format!("{}:{inside}", SocketAddr::new(address, outside)),
+            None => format!("{outside}:{inside}"),
+        }
+    }
+
     /// Returns `None` unless this publishes one TCP port under a fixed number.
     pub(super) fn parse(node: &'a Node) -> Option<Self> {
         let (inside, outside, address) = match node.text() {

@@ -34,7 +34,7 @@ printf '%s\n' '' "docker exec -i kaiwudb-container ./kwbase node status --certs-
 chmod +x $scripts/kw-status.sh
 ln -s $scripts/kw-status.sh /usr/bin/kw-status
 network='ports:
-      - 8080:8080
+      - 127.0.0.1:8080:8080
       - 26257:26257
       - 27257:27257
     networks:
@@ -49,7 +49,7 @@ services:
     hostname: kaiwudb-container
     $network
     volumes:
-      - $certs:/kaiwudb/certs
+      - $certs:/kaiwudb/certs:ro
       - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container
       - /dev:/dev
       - /etc/localtime:/etc/localtime:ro
