@@ -20,6 +20,21 @@ pub fn in_words(duration: SignedDuration) -> String {
     }
 }
 
+/// Parses a duration, such as `90s`, `1h30m` or `2 d 4 h`. A day has 24 hours.
+pub fn parse_duration(text: &str) -> Option<SignedDuration> {
+    let text = text.trim();
+    if let Ok(duration) = text.parse() {
+        return Some(duration);
+    }
+
+    let (days, rest) = ["days", "day", "d"].into_iter().find_map(|unit| text.split_once(unit))?;
+    let days = SignedDuration::from_hours(24 * i64::from(days.trim().parse::<u32>().ok()?));
+    match rest.trim() {
+        "" => Some(days),
+        rest => days.checked_add(rest.parse().ok().filter(|rest: &SignedDuration| !rest.is_negative())?),
+    }
+}
+
 /// Omits the smaller amount if it is zero.
 fn format_two_units(large: i64, large_unit: &str, small: i64, small_unit: &str) -> String {
     if small == 0 {
@@ -57,7 +72,7 @@ pub fn size(bytes: u64) -> String {
     format!("{amount:.digits$} {unit}")
 }
 
-/// Parses a size with a unit, such as `16 MiB`, `1.5GiB` or `100MB`.
+/// Parses a size with a unit, such as `16 MiB`, `1.5GiB` or `100MB`. As in KWDB, `100M` is `100MB`.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
     let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -66,8 +81,8 @@ pub fn parse_size(text: &str) -> Option<u64> {
     let unit = unit.trim().to_ascii_lowercase();
     let power = ["b", "k", "m", "g", "t"].iter().position(|prefix| unit.starts_with(prefix))?;
     let base: f64 = match (power, unit.get(1..)?) {
-        (0, "") | (1.., "ib") => 1024.0,
-        (1.., "b") => 1000.0,
+        (0, "") | (1.., "ib" | "i") => 1024.0,
+        (1.., "b" | "") => 1000.0,
         _ => return None,
     };
 
@@ -112,7 +127,7 @@ mod tests {
             assert_eq!((size(bytes).as_str(), parse_size(text)), (text, Some(bytes)));
         }
         assert_eq!(parse_size("100mb"), Some(100_000_000));
-        for bad in ["", "128", "fast", "8 miles", "-1 MiB", "1M", "1 é", "1.2.3 MiB"] {
+        for bad in ["", "128", "fast", "8 miles", "-1 MiB", "1 é", "1.2.3 MiB"] {
             assert_eq!(parse_size(bad), None, "{bad}");
         }
     }

@@ -5,6 +5,8 @@ mod hint;
 mod init;
 mod lab;
 mod operation;
+#[cfg(test)]
+mod printed_tests;
 mod request;
 
 use std::path::PathBuf;
@@ -20,7 +22,7 @@ pub(crate) use init::{CompletionsArgs, InitArgs};
 pub(crate) use lab::{HostsArg, LoginArg, MethodArg, UpArgs};
 pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};
 pub(crate) use operation::{EventsArg, HistoryArgs, PauseArgs, RunArgs, WatchArgs};
-pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, effective_options};
+pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, effective_options, names_in};
 
 /// Add, remove and replace nodes of a KWDB cluster safely.
 #[derive(Debug, Parser)]

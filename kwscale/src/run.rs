@@ -97,14 +97,24 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
             commands::status::status(ui, global, *deploy, journal.as_deref()).await
         }
         Command::Observe { output } => commands::status::observe(ui, global, output.as_deref()).await,
-        Command::Hosts { hosts } => commands::hosts::hosts(ui, global, hosts).await,
+        Command::Hosts { hosts } => commands::hosts::hosts(ui, global, &cli::names_in(hosts)).await,
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
         Command::OkToStop { nodes, wait, streams, require_proof } => {
-            commands::safety::ok_to_stop(ui, global, nodes, *wait, streams.is_some(), *require_proof).await
+            commands::safety::ok_to_stop(
+                ui,
+                global,
+                &cli::names_in(nodes),
+                *wait,
+                streams.is_some(),
+                *require_proof,
+            )
+            .await
         }
-        Command::SafeToWipe { nodes } => commands::safety::safe_to_wipe(ui, global, nodes).await,
+        Command::SafeToWipe { nodes } => {
+            commands::safety::safe_to_wipe(ui, global, &cli::names_in(nodes)).await
+        }
 
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,
         Command::Pause(args) => commands::pause::pause(ui, global, args).await,

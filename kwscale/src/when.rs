@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use jiff::civil::{Date, Time};
+use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::words::parse_duration;
 
 /// Formats the time of day, with the date unless it is today.
 pub(crate) fn clock(at: Timestamp) -> String {
@@ -20,7 +21,7 @@ pub(crate) fn date_and_time(at: Timestamp) -> String {
 /// Parses the value of `--until`.
 pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
     parse_until_in(&local_zone(), text, Timestamp::now()).ok_or_else(|| {
-        "expected a local time such as 06:00, or a positive duration such as 4h or 90m".to_owned()
+        "expected a local time such as 06:00 or '2030-01-31 06:00', or a positive duration such as 4h or 90m".to_owned()
     })
 }
 
@@ -31,8 +32,12 @@ fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timesta
 
     // The parser of durations would read 06:00:00 as six hours.
     if !text.contains(':') {
-        let duration = text.parse().ok().filter(SignedDuration::is_positive)?;
+        let duration = parse_duration(text).filter(SignedDuration::is_positive)?;
         return now.checked_add(duration).ok();
+    }
+
+    if let Ok(local) = text.parse::<DateTime>() {
+        return zone.to_timestamp(local).ok();
     }
 
     let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()?;

@@ -9,7 +9,7 @@ use crate::words::{parse_size, size};
 
 /// A limit for copies of relational ranges, in bytes a second for each copy. KWDB does not limit time-series copies.
 ///
-/// A rate is rounded to the precision with which KWDB shows its settings. The units `Kb`, `Mb` and `Gb` are refused, because they may
+/// A rate is rounded to the precision with which KWDB shows its settings. Units such as `M` and `Mb` are refused, because they may
 /// mean bits.
 ///
 /// ```
@@ -65,7 +65,8 @@ impl FromStr for Rate {
 
 /// Detects a unit such as `Mb`, which means bits for a network and bytes for KWDB.
 fn detect_ambiguous_unit(amount: &str) -> Option<Reason> {
-    let prefixed = amount.trim().strip_suffix('b')?;
+    let prefixed =
+        amount.trim().strip_suffix('b').map_or_else(|| amount.trim().to_ascii_uppercase(), str::to_owned);
     let number: f64 = prefixed.strip_suffix(['K', 'M', 'G', 'T'])?.trim().parse().ok()?;
     let prefix = prefixed.chars().last()?;
     Some(Reason::Ambiguous {
@@ -103,6 +104,8 @@ mod tests {
     fn a_unit_that_may_mean_bits_is_refused_with_both_spellings_in_bytes() {
         for (text, spellings) in [
             ("800Mb/s", ["100MB/s", "800MB/s"]),
+            ("128M", ["16MB/s", "128MB/s"]),
+            ("128m", ["16MB/s", "128MB/s"]),
             ("1 Gb", ["0.125GB/s", "1GB/s"]),
             ("80000Kb/s", ["10000KB/s", "80000KB/s"]),
         ] {

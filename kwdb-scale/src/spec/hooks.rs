@@ -38,7 +38,7 @@ pub struct HooksSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<Vec<String>>,
     /// The time after which a command is terminated. Defaults to 5 minutes.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::duration::deserialize", skip_serializing_if = "Option::is_none")]
     pub deadline: Option<SignedDuration>,
 }
 

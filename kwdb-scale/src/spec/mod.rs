@@ -1,6 +1,7 @@
 //! The configuration of a cluster, with the same keys as `cluster.toml`.
 
 mod certificates;
+mod duration;
 mod error;
 mod hooks;
 mod host;

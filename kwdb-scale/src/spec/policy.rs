@@ -8,6 +8,7 @@ use kwdb_scale_core::policy::Policy;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
+use super::duration::normalize;
 use super::plain::{explain_unknown_key, one_line_message};
 use super::{Place, ValidationError};
 
@@ -38,7 +39,7 @@ pub(super) fn from_table(table: &BTreeMap<String, toml::Value>) -> Result<Policy
         check_value(key, value).map_err(|what| error_at_key(key, format!("{key} = {value} {what}")))?;
     }
 
-    let given = toml::Table::from_iter(table.clone());
+    let given = toml::Table::from_iter(table.iter().map(|(key, value)| (key.clone(), normalize(value))));
     let policy: Policy = given.try_into().map_err(|e| error_at_key("", e.message()))?;
 
     if policy.poll > policy.stall_after {
@@ -67,7 +68,7 @@ fn known_keys() -> Vec<String> {
 
 /// Validates one entry by applying it alone to the default policy. The error continues `key = value`.
 fn check_value(key: &str, value: &toml::Value) -> Result<(), String> {
-    let alone = toml::Table::from_iter([(key.to_owned(), value.clone())]);
+    let alone = toml::Table::from_iter([(key.to_owned(), normalize(value))]);
     let policy: Policy = alone.try_into().map_err(|error| explain_unusable_value(key, &error))?;
     if !(2..=1000).contains(&policy.samples) {
         return Err("is out of range; expected 2 to 1000".to_owned());

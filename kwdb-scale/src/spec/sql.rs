@@ -30,16 +30,16 @@ pub struct SqlSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
     /// Timeout for opening a TCP connection. Defaults to 5 s.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::duration::deserialize", skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<SignedDuration>,
     /// Time after which the server cancels a statement. Defaults to 15 s.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::duration::deserialize", skip_serializing_if = "Option::is_none")]
     pub statement_timeout: Option<SignedDuration>,
     /// Total time limit for one query. Defaults to 30 s.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::duration::deserialize", skip_serializing_if = "Option::is_none")]
     pub deadline: Option<SignedDuration>,
     /// Total time limit for one observation of the cluster. Defaults to 2 min.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::duration::deserialize", skip_serializing_if = "Option::is_none")]
     pub observe_deadline: Option<SignedDuration>,
 }
 

@@ -12,6 +12,7 @@ use kwdb_scale_core::request::{
     Streams,
 };
 use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::words::parse_duration;
 
 use crate::failure::Failure;
 
@@ -64,12 +65,17 @@ pub(crate) struct RequestOptions {
 
 /// Parses a positive duration of at most one year.
 pub(super) fn wait(text: &str) -> Result<SignedDuration, String> {
-    match text.parse::<SignedDuration>() {
-        Ok(wait) if wait.is_positive() && wait <= LONGEST_WAIT => Ok(wait),
-        _ => Err("expected a positive duration of at most one year, in hours, minutes or seconds, such \
-                  as 30s, 10m or 1h"
-            .to_owned()),
-    }
+    parse_duration(text)
+        .filter(|wait| wait.is_positive() && *wait <= LONGEST_WAIT)
+        .ok_or_else(|| "expected a positive duration of at most one year, such as 30s, 10m or 1h".to_owned())
+}
+
+/// Returns the names in a list such as `n3, n5`, which clap has split at its commas.
+pub(crate) fn names_in(list: &[String]) -> Vec<String> {
+    let names = list.iter().map(|name| name.trim()).filter(|name| !name.is_empty());
+    let names: Vec<String> = names.map(str::to_owned).collect();
+    // A list of nothing but empty names must fail as an unknown name, and not mean all or none.
+    if names.is_empty() { list.to_vec() } else { names }
 }
 
 fn parse_batch(text: &str) -> Result<NonZeroU32, String> {
@@ -194,8 +200,8 @@ pub(crate) enum ChangeCommand {
 
 impl ChangeCommand {
     pub(crate) fn operation(&self) -> Goal {
-        let hosts = |names: &[String]| names.iter().map(|h| HostName::new(h.clone())).collect();
-        let refs = |names: &[String]| names.iter().map(|n| NodeRef::parse(n)).collect();
+        let hosts = |names: &[String]| names_in(names).into_iter().map(HostName::new).collect();
+        let refs = |names: &[String]| names_in(names).iter().map(|n| NodeRef::parse(n)).collect();
 
         match self {
             Self::ScaleOut { hosts: names } => Goal::ScaleOut { hosts: hosts(names) },

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::apply;
 use crate::advice::{command_in, plan};
-use crate::cli::{Global, RecommissionArgs};
+use crate::cli::{Global, RecommissionArgs, names_in};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, prepare_journal_dir};
 use crate::ui::Ui;
@@ -18,7 +18,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         ui.say(format_args!("warning: {e}; recommissioning without the lock"));
     }
 
-    let nodes = args.nodes.iter().map(|name| NodeRef::parse(name));
+    let nodes = names_in(&args.nodes).into_iter().map(|name| NodeRef::parse(&name));
     let mut recommission = match Recommission::plan(&cluster, nodes).await {
         Ok(recommission) => recommission,
         Err(refusal) => return Err(explain_refusal(global, &cluster, refusal).await),
