@@ -111,7 +111,7 @@ impl Capabilities {
         Self {
             brpc_addr: v >= Version::new(3, 0, 0),
             ts_store_dead_rebalance: v >= Version::new(3, 0, 0),
-            queries_may_be_incomplete: v < Version::new(3, 2, 0),
+            queries_may_be_incomplete: true,
             liveness_expiry_secs: if v >= Version::new(3, 2, 1) { 15 } else { 9 },
             snapshot_mib_per_s: if v >= Version::new(3, 2, 0) { 16 } else { 8 },
             time_budget_secs: if v >= Version::new(3, 2, 0) { 300 } else { 60 },

@@ -303,6 +303,8 @@ case!(refuses_mixed_releases, 4, |c| { c.node_row(2).build = Some("V3.2.0".into(
     refuse ["version-uniform"], warn []);
 case!(warns_about_a_newer_release, 4, |c| { c.all_nodes(|n| n.build = Some("V4.0.0".into())); scale_in(&[4]) },
     refuse [], warn ["version-known"]);
+case!(only_notes_a_newer_patch_release, 4, |c| { c.all_nodes(|n| n.build = Some("V3.2.2".into())); scale_in(&[4]) },
+    refuse [], warn []);
 case!(warns_about_an_unparsable_release, 4, |c| { c.all_nodes(|n| n.build = Some("unknown".into())); scale_in(&[4]) },
     refuse [], warn ["version-known"]);
 

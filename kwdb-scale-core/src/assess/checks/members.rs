@@ -283,6 +283,12 @@ fn is_known_release(version: Version, build: &str) -> bool {
     version < Version::NEWEST || (version == Version::NEWEST && !is_after_tag(build))
 }
 
+fn is_newer_patch(build: &str) -> bool {
+    let series = |version: Version| (version.major, version.minor);
+    !is_after_tag(build)
+        && Version::parse(build).is_ok_and(|version| series(version) == series(Version::NEWEST))
+}
+
 pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in cx.present_nodes() {
@@ -300,6 +306,7 @@ pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
                 comma_separated(nodes),
                 Version::NEWEST
             ))
+            .note_if(is_newer_patch(build))
         })
         .collect()
 }

@@ -151,8 +151,8 @@ impl Check {
         let Some(severity) = self.severity(context.change.kind) else { return Vec::new() };
 
         let mut findings = Vec::new();
-        for Problem { message, evidence, cure, remedies, retry, only_warns } in (self.run)(context) {
-            let severity = if only_warns { severity.min(Severity::Warn) } else { severity };
+        for Problem { message, evidence, cure, remedies, retry, at_most } in (self.run)(context) {
+            let severity = severity.min(at_most);
             let retry = (severity == Severity::Refuse).then_some(retry);
             let finding = Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry };
             findings.push((finding, remedies));
@@ -168,8 +168,8 @@ struct Problem {
     cure: Option<String>,
     remedies: Vec<Remedy>,
     retry: Retry,
-    /// `true` if this problem is only a warning, although its check can refuse.
-    only_warns: bool,
+    /// The limit of this problem's severity, which may be below that of its check.
+    at_most: Severity,
 }
 
 impl Problem {
@@ -180,7 +180,7 @@ impl Problem {
             cure: None,
             remedies: Vec::new(),
             retry: Retry::NeedsPerson,
-            only_warns: false,
+            at_most: Severity::Refuse,
         }
     }
 
@@ -222,7 +222,15 @@ impl Problem {
 
     /// Makes this a warning if `is_mild`, although its check can refuse.
     fn warn_if(mut self, is_mild: bool) -> Self {
-        self.only_warns = is_mild;
+        self.at_most = if is_mild { Severity::Warn } else { Severity::Refuse };
+        self
+    }
+
+    /// Makes this a note if `is_harmless`.
+    fn note_if(mut self, is_harmless: bool) -> Self {
+        if is_harmless {
+            self.at_most = Severity::Info;
+        }
         self
     }
 
@@ -336,7 +344,7 @@ static CATALOGUE: &[Check] = table! {
     "version-uniform", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], members::check_version_uniform,
         "every node runs the same release", "membership does not change during an upgrade";
     "version-known", [WARN WARN WARN NO], [Cluster], [Plan Start], members::check_version_known,
-        "the release is one that was tested", "release table";
+        "the release is known; a newer patch release is only a note", "release table";
     // The number of remaining members.
     "members-remain", [NO REFUSE REFUSE NO], [Cluster], [Plan Start Mark] Members, members::check_enough_remain,
         "at least 3 live members remain", PAGE;
@@ -589,7 +597,7 @@ static CATALOGUE: &[Check] = table! {
     "locality-tiers", [WARN NO WARN NO], [Cluster Configuration Hosts], [Plan Start Status], configuration::check_locality_tiers,
         "a new host has the same locality tiers as most members, in the same order", "DiversityScore (roachpb/metadata.go)";
     // The notes in KWDB's manual.
-    "note-queries", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_incomplete_queries, "queries may be incomplete meanwhile, by release", PAGE;
+    "note-queries", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_incomplete_queries, "queries may be incomplete meanwhile", PAGE;
     "note-ts-ddl", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_index_ddl_timeouts, "DDL of time-series indexes may time out meanwhile", PAGE;
     "note-disk", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_disk_usage_rises, "disk usage may rise meanwhile", PAGE;
     "note-off-peak", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::note_off_peak, "scale during off-peak hours", PAGE;

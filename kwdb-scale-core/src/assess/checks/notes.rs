@@ -5,18 +5,16 @@ use crate::assess::Context;
 use crate::fact::Fact;
 use crate::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::request::{Finish, Redistribution};
-use crate::version::Capabilities;
 
 fn note(text: impl Into<String>) -> Vec<Problem> {
     vec![Problem::new(text)]
 }
 
-pub(super) fn note_incomplete_queries(cx: &Context<'_>) -> Vec<Problem> {
-    if Capabilities::of(cx.obs.version().known().copied()).queries_may_be_incomplete {
-        note("queries may be temporarily incomplete during the operation; afterwards the data is complete")
-    } else {
-        Vec::new()
-    }
+pub(super) fn note_incomplete_queries(_: &Context<'_>) -> Vec<Problem> {
+    note(
+        "queries may be temporarily incomplete during the operation, and last_row may return NULL for a device; \
+         afterwards the data is complete",
+    )
 }
 
 pub(super) fn note_index_ddl_timeouts(_: &Context<'_>) -> Vec<Problem> {
