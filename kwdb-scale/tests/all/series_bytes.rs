@@ -8,7 +8,7 @@ use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::ports::{FactSource, PortError, PortErrorKind, async_trait};
 use kwdb_scale::core::rows::{Answer, MoveRow, Query, RangeKind, Rows};
 use kwdb_scale::core::topology::{Address, StoreId};
-use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Event, Forecast, NodeId, Pace};
 
 use crate::large;
@@ -196,6 +196,22 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     let led = held.iter().filter(|row| row.lease_store == Some(store_of_n4(&world))).count();
     assert!(ending.contains(&format!("n4 {} % / {} %", held.len() * 5, led * 5)), "{ending}");
     assert!(ending.contains("send clients to n4") && ending.contains("VACUUM TS DATABASES"), "{ending}");
+}
+
+#[tokio::test]
+async fn shares_are_weighed_by_bytes_and_a_large_one_gets_the_recipe() {
+    let world = sensors(3, 20);
+    let table = TableSpec::new("plant", "huge", 1);
+    let bytes_per_range = (100 * RANGE_MIB) << 20;
+    world
+        .cluster()
+        .create_table(TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..table })
+        .unwrap();
+    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+
+    // The large range has five sixths of the bytes.
+    assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
+    assert!(ending.contains("Even out bytes by hand"), "{ending}");
 }
 
 #[tokio::test]

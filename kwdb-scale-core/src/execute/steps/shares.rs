@@ -10,6 +10,9 @@ use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::NodeClass;
 use crate::version::Capabilities;
 
+/// The factor by which a node must exceed an even share before it is worth moving ranges by hand.
+const FAR_ABOVE_EVEN: f64 = 1.2;
+
 /// Returns the query that [`describe`] needs, if the operation has grown a cluster that has time-series data.
 pub(super) fn query(ctx: &Ctx<'_>) -> Option<Query> {
     let change = &ctx.state.ledger.plan.change;
@@ -52,19 +55,30 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
         .collect();
     let all_bytes: u64 = rows.iter().map(|row| row.bytes).sum::<Option<u64>>()?;
 
+    let ledger = &ctx.state.ledger;
     let mut shares = Vec::new();
+    let mut held_by = Vec::new();
     for node in ctx.obs.of_class(NodeClass::Member) {
-        let bytes = rows.iter().filter(|row| node.holds(&row.range)).filter_map(|row| row.bytes).sum();
-        let leases =
-            rows.iter().filter_map(|row| row.lease_store).filter(|store| node.stores.contains_key(store));
-        shares.push(format!(
-            "{} {:.0} % / {:.0} %",
-            short_name(&ctx.state.ledger, node.id),
-            percent(bytes, all_bytes),
-            percent(leases.count() as u64, rows.len() as u64),
+        let held = rows.iter().filter(|row| node.holds(&row.range));
+        let led =
+            rows.iter().filter(|row| row.lease_store.is_some_and(|store| node.stores.contains_key(&store)));
+        let held = percent(held.filter_map(|row| row.bytes).sum(), all_bytes);
+        let led = percent(led.filter_map(|row| row.bytes).sum(), all_bytes);
+
+        shares.push(format!("{} {held:.0} % / {led:.0} %", short_name(ledger, node.id)));
+        held_by.push((node.id, held));
+    }
+
+    let mut text = format!("time-series bytes held / led: {}", shares.join(", "));
+    let even = held_by.iter().map(|(_, held)| held).sum::<f64>() / held_by.len() as f64;
+    held_by.retain(|(node, _)| !ledger.joined.values().any(|new| new == node));
+    if let Some((node, _)) = held_by.iter().find(|(_, held)| *held > even * FAR_ABOVE_EVEN) {
+        text.push_str(&format!(
+            "; {} holds far more than an even {even:.0} %: see \"Even out bytes by hand\" in docs/time-series.md",
+            short_name(ledger, *node)
         ));
     }
-    Some(format!("time-series bytes held / ranges led: {}", shares.join(", ")))
+    Some(text)
 }
 
 /// Returns `true` if a new node has received a time-series range.
