@@ -128,7 +128,7 @@ impl From<kwdb_scale::Error> for Failure {
         let mut failure = Self { reason: error.reason(), ..Self::new(exit, error.to_string()) };
         match &error {
             Error::Spec(e) if e.is_unreadable() => {
-                failure.message.push_str("; name the configuration file with --cluster or KWSCALE_CLUSTER");
+                failure.message.push_str("; name the configuration file with --cluster or KWSCALE_CLUSTER, or write it with kwscale init --seed HOST:PORT");
             }
             Error::Unsound { violations, .. } => failure.details = serde_json::to_value(violations).ok(),
             _ => {}

@@ -70,6 +70,9 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
 
     let survey = Survey::read(global, &cluster, journals).await?;
+    if !args.yes {
+        must_not_be_done(&cluster, &survey, &plan).await?;
+    }
     warn_of_unfinished(ui, &cluster, &survey, &plan).await;
     if !args.yes && !confirm_plan(ui, &cluster, &plan, &args.plan).await? {
         return Err(Failure::other("not confirmed: nothing was done"));
@@ -91,6 +94,24 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     warn_never_start_again(ui, exit, &gone);
     tidy_after_success(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)
+}
+
+/// Spares the user a question about a plan that was carried out already, which its preflight would refuse.
+async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -> Result<(), Failure> {
+    let mut runs = survey.history.operations().filter(|past| past.ledger().plan.id == plan.id);
+    let Some(done) = runs.find(|past| matches!(past.ledger().ended, Some(End::Done(_)))) else {
+        return Ok(());
+    };
+
+    // A recommission can make it valid again.
+    if cluster.plan(change_of(plan)).await.is_ok_and(|now| now.fingerprint == plan.fingerprint) {
+        return Ok(());
+    }
+    let at = clock(done.last_record());
+    Err(Failure::new(
+        Exit::Refused,
+        format!("plan {} was carried out at {at}; make a new plan for another change", plan.id),
+    ))
 }
 
 /// Names the unfinished operations that the plan ends first. If it ends none, warns about all of them.

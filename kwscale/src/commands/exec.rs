@@ -360,7 +360,7 @@ async fn fleet(global: &Global, args: &ExecArgs) -> Result<(Arc<dyn HostTranspor
                 matches!(&e, Error::Port { error, .. } if error.kind() != PortErrorKind::NotFound);
             let mut failure = Failure::from(e);
             if !is_of_ssh {
-                failure.message.push_str("; or name a file of hosts with --hosts-file");
+                failure.message.push_str("\n  or name a file of hosts with --hosts-file");
             }
             failure
         };

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
-use kwdb_scale_core::assess::{Change as Resolved, Finding, OperationKind};
+use kwdb_scale_core::assess::{Change as Resolved, Choice, Finding, OperationKind, Remedy};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
 use kwdb_scale_core::schema::ReadError;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::topology::{HostName, PORT};
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
@@ -111,7 +111,7 @@ async fn make_plan(
         }
         forecast.extend(describe_displaced_operations(&review));
         // With `-o`, reserve lines for the `apply` command that is printed below the plan.
-        let taken = if options.output.is_some() { 4 } else { 1 };
+        let taken = if options.output.is_some() { 4 } else { 2 };
         let shown =
             CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
         print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, taken);
@@ -119,6 +119,8 @@ async fn make_plan(
 
     if let Some(file) = &options.output {
         say_how_to_apply(ui, global, &cluster, &review.observation, plan, file).await;
+    } else if !plan.is_empty() && !ui.json() {
+        ui.say("nothing was saved: add -o plan.json to apply this plan");
     }
     Ok(Exit::Done)
 }
@@ -345,6 +347,26 @@ async fn suggest_commands(
     commands(global, cluster, observation, request, assessment, output).await
 }
 
+/// Prints a table to paste for each host that is to join, but is not configured.
+fn suggest_host_tables(ui: &Ui, review: &Review) {
+    let Review { request, assessment, .. } = review;
+    let asks_for_table =
+        |finding| assessment.remedies(finding).contains(&Remedy::Choose(Choice::DescribeHost));
+    if !assessment.refusals().any(asks_for_table) {
+        return;
+    }
+
+    let known = &request.inventory.hosts;
+    let port = known.values().find_map(|host| host.address.port()).unwrap_or(PORT);
+    for host in request.operation.joining().iter().filter(|host| !known.contains_key(host)) {
+        ui.say(format_args!(
+            "for a new machine, add this to the configuration, with its address in place of ADDRESS:\n  [[host]]\n  \
+             name = {}\n  transport = \"ssh\"\n  ssh = \"ADDRESS\"\n  advertise_addr = \"ADDRESS:{port}\"",
+            toml::Value::from(host.as_str())
+        ));
+    }
+}
+
 /// Prints the findings of the checks.
 fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
     let Review { request, observation, assessment, .. } = review;
@@ -375,5 +397,6 @@ fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), F
     // After a forecast, reserve lines for the `plan` command that `check` prints.
     let reserved = if forecast.is_empty() { 1 } else { 4 };
     ui.show(render_to_fit(room, reserved, |evidence| checked.text(evidence)));
+    suggest_host_tables(ui, review);
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `--until`, and the conditions for a pause.
 
+use jiff::Timestamp;
 use kwdb_scale_core::plan::Plan;
 
 use crate::cli::RunArgs;
@@ -16,6 +17,11 @@ pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failur
     let Some(until) = args.until else { return Ok(()) };
     must_be_pausable(plan)
         .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
+
+    // Times are typed to the minute. The process of --detach gets one that was checked already.
+    if Timestamp::now().duration_since(until).as_mins() > 0 && !args.own_session {
+        return Err(Failure::usage(format!("--until: {} has passed; name a later time", clock(until))));
+    }
 
     let regrowth = plan.regrowth().map(|warning| format!("; {warning}")).unwrap_or_default();
     ui.say(format_args!("pauses at {} unless it is done by then{regrowth}", clock(until)));
