@@ -56,6 +56,7 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     let release = Capabilities::of(version);
     match name {
         TS_REBALANCE | TS_DEAD_REBALANCE => value == "true",
+        DEDUP_RULE => value == "override",
         READ_ONLY => value == "false",
         TIME_UNTIL_DEAD => equals_seconds(value, 30 * 60),
         SYNC_PERIOD => equals_seconds(value, release.sync_period_secs),

@@ -12,15 +12,16 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize, Serializer};
 
 macro_rules! id {
-    ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal) => {
+    ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal, $word:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
         #[serde(transparent)]
         pub struct $name(pub $inner);
 
+        /// The alternate form, `{:#}`, has a whole word before the number.
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!($prefix, "{}"), self.0)
+                write!(f, "{}{}", if f.alternate() { $word } else { $prefix }, self.0)
             }
         }
 
@@ -36,18 +37,21 @@ id!(
     /// The id of a node, as `kwbase node status` shows it. Ids are assigned in the order of joining and never
     /// reused.
     NodeId(u32),
+    "node ",
     "node "
 );
 id!(
     /// The id of a store. A node has one or more stores. The `replicas` column of
     /// `kwdb_internal.ranges_no_leases` holds *store* ids, which may differ from node ids.
     StoreId(u32),
-    "s"
+    "s",
+    "store "
 );
 id!(
     /// The id of a range.
     RangeId(u64),
-    "r"
+    "r",
+    "range "
 );
 
 impl FromStr for NodeId {

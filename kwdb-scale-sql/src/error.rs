@@ -30,6 +30,14 @@ impl Peer<'_> {
             Some(db) => self.explain_refused_login(db),
             None => self.explain_security_failure(&error).unwrap_or_else(|| explain_network_failure(&error)),
         };
+
+        // The driver's own message would only repeat that it cannot connect.
+        if kind == PortErrorKind::Unreachable
+            && let Some(cause) = find_cause::<io::Error>(&error)
+            && let Some(code) = cause.raw_os_error()
+        {
+            return self.error(kind, text).with_source(io::Error::from_raw_os_error(code));
+        }
         self.error(kind, text).with_source(error)
     }
 

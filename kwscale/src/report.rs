@@ -60,7 +60,7 @@ impl Report<'_> {
             "{label}cluster {}, {}, {}, {} live members, via {}\n\n",
             or_unknown(self.0.cluster_id.as_ref()),
             or_unknown(self.0.version.as_ref()),
-            or_unknown(self.0.start_mode.as_ref()),
+            or_unknown(self.0.start_mode.as_deref().map(describe_start_mode)),
             self.0.members,
             self.0.gateway
         );
@@ -218,6 +218,10 @@ impl Report<'_> {
         }
         text
     }
+}
+
+fn describe_start_mode(command: &str) -> &str {
+    if command == "start" { "multi-replica" } else { command.trim_start_matches("start-") }
 }
 
 /// Formats the table of nodes, and moves columns out of it until it fits `max_width`. Returns the table,

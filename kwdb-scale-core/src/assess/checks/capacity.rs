@@ -44,7 +44,7 @@ pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|(_, _, fraction)| *fraction >= FULL)
         .map(|(node, store, fraction)| {
             Problem::new(format!(
-                "{store} of {} is {} full, and a store that is {} full takes no replica",
+                "{store:#} of {} is {} full, and a store that is {} full takes no replica",
                 node.id,
                 percent(fraction),
                 percent(FULL)
@@ -234,12 +234,12 @@ pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let mut missing = Vec::new();
     for (node, store, disk) in staying_stores(cx) {
         if disk.is_none() {
-            missing.push(format!("{store} of {}", node.id));
+            missing.push(format!("{store:#} of {}", node.id));
         }
     }
     for (node, store, bytes) in leaving_stores(cx) {
         if bytes.is_none() {
-            missing.push(format!("{store} of {}", node.id));
+            missing.push(format!("{store:#} of {}", node.id));
         }
     }
     if missing.is_empty() {

@@ -231,7 +231,7 @@ impl Nudges {
             self.requests_small = true;
             self.list_next = None;
             sender.notes.push(match pace {
-                Pace::Full if leaving.is_empty() => "speeding up the copies",
+                _ if leaving.is_empty() => "speeding up the copies",
                 Pace::Full => "speeding up the moves",
                 _ => "speeding up the last ranges",
             });

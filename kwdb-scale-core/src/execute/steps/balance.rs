@@ -252,7 +252,9 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         // A large copy can outlast the patience.
         let promising = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
         if let Some((range, store)) = promising.and_then(Copies::under_way) {
-            return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
+            return Verdict::Wait(format!(
+                "{range} to be copied to {store:#}, for an even spread: {figures}"
+            ));
         }
         if let Some(failure) = failure {
             return end_unbalanced(ctx, &format!("{failure}; check its disks and its log"), &figures);

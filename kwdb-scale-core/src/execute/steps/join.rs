@@ -440,7 +440,7 @@ fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdic
 
     let mut waiting = format!("every range to have its replicas: {first}");
     if let Some((range, times, store)) = moves.watch.copies().failing().next() {
-        waiting.push_str(&format!("; the copy of {range} to {store} failed (failures seen: {times})"));
+        waiting.push_str(&format!("; the copy of {range} to {store:#} failed (failures seen: {times})"));
     }
     let fallen = verdict::fallen_members(ctx);
     if !fallen.is_empty() {

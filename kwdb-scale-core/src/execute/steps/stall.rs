@@ -34,7 +34,7 @@ pub(super) fn wait_for_replicas(ctx: &mut Ctx<'_>, moves: &Moves, nodes: &[NodeI
 
     let reason = WaitReason::Replicas { nodes: nodes.to_vec(), left };
     if let Some((range, _, store)) = copies.failing().next() {
-        return Verdict::Wait(format!("{reason}; copies fail, such as that of {range} to {store}"));
+        return Verdict::Wait(format!("{reason}; copies fail, such as that of {range} to {store:#}"));
     }
     if copies.wait_for_scanner() {
         return Verdict::Wait(format!(
@@ -44,7 +44,7 @@ pub(super) fn wait_for_replicas(ctx: &mut Ctx<'_>, moves: &Moves, nodes: &[NodeI
 
     let is_slow = moves.watch.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
     if is_slow && let Some((range, store)) = copies.under_way() {
-        return Verdict::Wait(format!("{reason}; {range} is being copied to {store}"));
+        return Verdict::Wait(format!("{reason}; {range} is being copied to {store:#}"));
     }
     Verdict::Moving(reason)
 }
@@ -96,10 +96,10 @@ fn likely_cause(
 ) -> (String, Option<String>) {
     if let Some((range, times, store)) = moves.watch.copies().failing().next() {
         let cause = format!(
-            "KWDB begins to copy {range} and fails, the last time to {store} (failures seen: {times})"
+            "KWDB begins to copy {range} and fails, the last time to {store:#} (failures seen: {times})"
         );
         let advice = format!(
-            "search the log of the node with {store} for {range}, and check its free space, time-series \
+            "search the log of the node with {store:#} for {range}, and check its free space, time-series \
              directories included"
         );
         return (cause, Some(advice));
@@ -131,7 +131,7 @@ fn collect_evidence(ctx: &Ctx<'_>, moves: &Moves, down: &[NodeId], ranges: &[Ran
     // The message names the first failing copy, or else the nodes that are down.
     let failing: Vec<_> = moves.watch.copies().failing().collect();
     for (range, times, store) in failing.iter().skip(1).take(most) {
-        evidence.push(format!("{range}: its copy to {store} failed (failures seen: {times})"));
+        evidence.push(format!("{range}: its copy to {store:#} failed (failures seen: {times})"));
     }
     if !failing.is_empty() && !down.is_empty() {
         evidence.push(format!("down: {}", names(&ctx.state.ledger, down)));
