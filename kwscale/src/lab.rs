@@ -122,8 +122,8 @@ fn cluster_file_text(info: &LabInfo) -> String {
         toml_string("lab")
     );
 
-    let seeds: Vec<String> = info.hosts.iter().map(|h| toml_string(h.sql_address.as_str())).collect();
-    let _ = writeln!(text, "seeds = [{}]", seeds.join(", "));
+    // Without seeds, the hosts are used, so no seed is stale after a change.
+    text.push_str("seeds = []\n");
     if secure {
         let _ = writeln!(text, "certs = \"certs\"");
     }

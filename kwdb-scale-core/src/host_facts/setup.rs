@@ -16,6 +16,8 @@ pub(crate) struct Setup {
     /// The machine's own host name.
     pub(crate) name: Option<String>,
     pub(crate) logout: Logout,
+    /// `true` if its `kwbase` says that it is our simulator.
+    pub(crate) is_simulated: bool,
     /// The bytes of the machine's memory.
     pub(crate) memory: Option<u64>,
     /// The flags of memory with which a new node would start. `None` if they were not read.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use kwdb_scale_sim::lab::{Hosts, Lab, LabError, LabHost, LabOptions, Login, NetnsOptions};
 use serde_json::json;
@@ -62,6 +63,11 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
 
     let info = started.info();
     let file = lab::cluster_file(info);
+    // At a low speed, the first minute of the nodes is too long to wait for.
+    if args.speed >= 10.0 {
+        let _ = tokio::time::timeout(Duration::from_secs(10), await_measured_disks(&file)).await;
+    }
+
     if ui.json() {
         let hosts = info.hosts.iter().map(|host| json!({"name": host.name, "address": host.address}));
         ui.print_json(&json!({
@@ -77,6 +83,19 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     }
     suggest_first_commands(ui, args, &file, info.hosts.len());
     Ok(Exit::Done)
+}
+
+/// Waits until every store reports its disk usage, which takes a node a minute.
+async fn await_measured_disks(file: &Path) -> Result<(), kwdb_scale::Error> {
+    let cluster = kwdb_scale::Cluster::open(file).await?;
+    loop {
+        let observation = cluster.observe().await?;
+        let mut stores = observation.nodes.values().flat_map(|node| node.stores.values());
+        if stores.all(|store| store.status.used > Some(0) || store.status.range_count == Some(0)) {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
 }
 
 /// Rejects arguments of `lab up` that are invalid or contradict each other.

@@ -210,7 +210,7 @@ pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
         .spawn()
         .unwrap();
     let process = node.id().to_string();
-    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "runs", &process, "cure"]);
+    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "already running", &process, "cure"]);
     lab.kwscale(&["hosts", "n4"]).exit(0).says(&["n4", &process, "absent"]);
     drop(node.stdin.take());
     node.wait().unwrap();

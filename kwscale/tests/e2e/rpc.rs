@@ -100,7 +100,8 @@ fn stopped_on_the_way(case: &Case, lab: &TestLab<'_>) {
 fn at_full_speed(lab: &TestLab<'_>) {
     lab.control("rpc");
     // Remove all hosts from the configuration. Nodes can still be named by id.
-    lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].to_owned());
+    let seeds = format!("seeds = [{:?}]", lab.listen_addr("n1"));
+    lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].replace("seeds = []", &seeds));
     let plan = lab.path("in.json");
     lab.kwscale(&["plan", "--verbose", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
         "by the admin RPC (control = \"rpc\" in the configuration file; node 1 at",

@@ -384,6 +384,11 @@ fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
     let by_service = new.facts.by_service;
     let mut lines = Vec::new();
 
+    // A simulated node needs none of these. A unit is still checked, because it would run a real one too.
+    if setup.is_simulated && !by_service {
+        return lines;
+    }
+
     let good = open_files_needed(new, FILES_RECOMMENDED);
     // The check `host-open-files` reports a session's limit that is below the minimum.
     if let Some(hard) = open_files_limit_below(new, good)

@@ -165,6 +165,7 @@ fn read_items(
         },
         machine,
         setup: Setup {
+            is_simulated: is_simulator(&inner),
             reserved_bytes: reserved_bytes_by_mount(&inner),
             unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),
             processes: surroundings,
@@ -362,6 +363,11 @@ pub(crate) fn parse_release_and_key_match(
 ) -> (Fact<String>, Option<Fact<KeyMatch>>) {
     let facts = Facts::from_items(items);
     (kwbase_release(program, &facts, SILENT), facts.one("pair").map(parse_key_match))
+}
+
+fn is_simulator(facts: &Facts<'_>) -> bool {
+    let version = facts.one("version").and_then(|printed| output::version(printed).ok());
+    version.is_some_and(|version| version.sha1.as_deref() == Some("TWIN"))
 }
 
 /// Returns the release that `kwbase version` printed.
