@@ -1,6 +1,7 @@
 //! The command line of `kwscale`.
 
 mod bench;
+mod help;
 mod hint;
 mod init;
 mod lab;
@@ -11,7 +12,7 @@ mod request;
 
 use std::path::PathBuf;
 
-use clap::{ArgGroup, Args, Parser, Subcommand};
+use clap::{ArgGroup, Args, FromArgMatches as _, Parser, Subcommand};
 use jiff::SignedDuration;
 
 use crate::ui::Format;
@@ -46,14 +47,14 @@ const DEFAULT_CLUSTER: &str = "cluster.toml";
 /// Options of every command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Global {
-    /// The configuration file of the cluster.
-    #[arg(long, global = true, value_name = "FILE", env = "KWSCALE_CLUSTER", default_value = DEFAULT_CLUSTER, value_parser = parse_cluster_path)]
+    /// The configuration.
+    #[arg(long, global = true, help_heading = "General", value_name = "FILE", env = "KWSCALE_CLUSTER", hide_env_values = true, default_value = DEFAULT_CLUSTER, value_parser = parse_cluster_path)]
     pub(crate) cluster: PathBuf,
     /// The output format.
-    #[arg(long, global = true, value_enum, default_value = "text")]
+    #[arg(long, global = true, help_heading = "General", value_enum, default_value = "text")]
     pub(crate) format: Format,
     /// Print all details and notes.
-    #[arg(short, long, global = true)]
+    #[arg(short, long, global = true, help_heading = "General")]
     pub(crate) verbose: bool,
 }
 
@@ -266,7 +267,8 @@ fn parse_at_once(text: &str) -> Result<usize, String> {
 
 /// Parses the command line. Exits if it is invalid or asks for help.
 pub(crate) fn parse() -> Cli {
-    Cli::try_parse().unwrap_or_else(|error| hint::explain(error).exit())
+    let parsed = help::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
+    parsed.unwrap_or_else(|error| hint::explain(error).exit())
 }
 
 #[cfg(test)]

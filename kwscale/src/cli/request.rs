@@ -25,41 +25,84 @@ pub(crate) struct RequestOptions {
     /// Write the plan to this file, for apply.
     #[arg(short, long, global = true, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
-    /// Wait up to this time (30s, 10m, 1h) for temporary refusals to clear.
+    /// Wait this long (30s, 10m, 1h) for temporary refusals to clear.
     #[arg(long, global = true, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
     pub(crate) wait_healthy: Option<SignedDuration>,
-    /// What to do with the balancing of time-series ranges.
-    #[arg(long, global = true, value_enum, default_value = "leave")]
+    /// The balancing of time-series ranges.
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        default_value = "leave",
+        help_heading = "Moving data"
+    )]
     pub(crate) redistribution: RedistributionArg,
     /// What to do with a node once it is empty.
-    #[arg(long, global = true, value_enum, default_value = "stop")]
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        default_value = "stop",
+        help_heading = "Leaving nodes"
+    )]
     pub(crate) finish: FinishArg,
-    /// Do not wait until ranges and leases are spread evenly after a scale-out.
-    #[arg(long, global = true)]
+    /// Do not wait until the data is spread evenly.
+    #[arg(long, global = true, help_heading = "New hosts")]
     pub(crate) no_await_balance: bool,
     /// Drain empty nodes in a separate step before they are stopped.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = "Leaving nodes")]
     pub(crate) drain: bool,
-    /// Clear the data of a removed node from a new host. The plan lists the directories, and apply requires its consent token.
-    #[arg(long, global = true, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "aside")]
+    /// Clear the data of a removed node from a new host.
+    ///
+    /// The plan lists the directories, and apply requires its consent token.
+    #[arg(long, global = true, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "aside", help_heading = "New hosts")]
     pub(crate) wipe_old_data: Option<WipeArg>,
     /// How new hosts of a secure cluster get their certificates.
-    #[arg(long, global = true, value_enum, default_value = "present")]
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        default_value = "present",
+        help_heading = "New hosts"
+    )]
     pub(crate) certificates: CertificatesArg,
-    /// Install KWDB on new hosts that do not have it, by copying a member. HOST names that member.
-    #[arg(long, global = true, value_name = "HOST", num_args = 0..=1, require_equals = true)]
+    /// Install KWDB where it is missing, as a copy of a member (HOST).
+    #[arg(long, global = true, value_name = "HOST", num_args = 0..=1, require_equals = true, help_heading = "New hosts")]
     pub(crate) install: Option<Option<String>>,
     /// When to ask KWDB to move ranges without waiting for its scanner.
-    #[arg(long, global = true, value_enum, default_value = "tail")]
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        default_value = "tail",
+        help_heading = "Moving data"
+    )]
     pub(crate) pace: PaceArg,
-    /// Set KWDB's rate limits for copies of relational ranges during the operation, such as 128MiB (a second).
-    #[arg(long, global = true, value_name = "BYTES", allow_hyphen_values = true)]
+    /// The rate limit of relational copies, such as 128MiB (a second).
+    #[arg(
+        long,
+        global = true,
+        value_name = "BYTES",
+        allow_hyphen_values = true,
+        help_heading = "Moving data"
+    )]
     pub(crate) rate: Option<Rate>,
-    /// The number of nodes that leave at a time. The default is all of them, or 1 with --one-by-one.
-    #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch)]
+    /// The number of nodes that leave at a time. The default is all of them, unless they are replaced one by one.
+    #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch, help_heading = "Leaving nodes")]
     pub(crate) batch: Option<NonZeroU32>,
     /// What to do while a stream is enabled.
-    #[arg(long, global = true, value_enum, default_value = "refuse")]
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        default_value = "refuse",
+        help_heading = "Moving data"
+    )]
     pub(crate) streams: StreamsArg,
 }
 

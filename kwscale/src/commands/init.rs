@@ -144,9 +144,23 @@ fn result_and_advice(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [
     [result, format!("{open}next: {}", command(global, "status"))]
 }
 
+/// The generated function offers options where a plan's file is expected. Without a reply, bash offers files.
+const BASH_PLAN_FILES: &str = r#"
+_kwscale_with_files() {
+    _kwscale "$@"
+    if [[ $2 != -* && ${COMPREPLY[0]-} == -* && "${COMP_WORDS[*]}" =~ \ (apply|show)\  ]]; then
+        COMPREPLY=()
+    fi
+}
+complete -F _kwscale_with_files -o bashdefault -o default kwscale
+"#;
+
 pub(crate) fn completions(ui: &Ui, args: &CompletionsArgs) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "kwscale", &mut script);
+    if args.shell == clap_complete::Shell::Bash {
+        script.extend(BASH_PLAN_FILES.bytes());
+    }
     ui.print(String::from_utf8_lossy(&script));
     Ok(Exit::Done)
 }

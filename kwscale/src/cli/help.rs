@@ -1,0 +1,106 @@
+//! Arranges the help pages: the order of commands, their examples, and the options that apply.
+
+use clap::{Command, CommandFactory as _};
+
+use super::Cli;
+
+/// The everyday commands, which are listed first.
+const FIRST: [&str; 8] = ["status", "check", "plan", "apply", "watch", "pause", "resume", "history"];
+
+/// A page shows the first example that begins with its command.
+const EXAMPLES: &[&str] = &[
+    "status --verbose",
+    "check scale-out n5",
+    "check scale-in n4",
+    "check replace n4 --with n5",
+    "check reach n1 n2 n3 n5",
+    "plan scale-out n5 --install --certificates issue -o plan.json",
+    "plan scale-in n4 -o plan.json",
+    "plan replace n4 --with n5 --gone -o plan.json",
+    "plan reach n1 n2 n3 n5 -o plan.json",
+    "apply plan.json --detach --until 06:00",
+    "watch --events json",
+    "pause --yes",
+    "resume --undo",
+    "history 1",
+    "recommission n4",
+    "show plan.json",
+    "ok-to-stop n2 --wait 10m --require-proof",
+    "safe-to-wipe n4",
+    "hosts n1 n2",
+    "observe -o observation.json",
+    "exec --command df -h",
+    "lab up --dir lab --nodes 4 --speed 20",
+    "lab add --dir lab",
+    "lab kill --dir lab n4",
+    "lab restart --dir lab n4",
+    "lab cut --dir lab n4",
+    "lab heal --dir lab n4",
+    "lab run --dir lab n1 -- hostname",
+    "lab status --dir lab",
+    "lab stop-sshd --dir lab n4",
+    "lab start-sshd --dir lab n4",
+    "lab rekey --dir lab n4",
+    "lab down --dir lab",
+    "bench scale-in --kwbase ./kwbase --dir bench",
+    "bench scale-out --kwbase ./kwbase --dir bench",
+    "bench repair --kwbase ./kwbase --dir bench",
+];
+
+pub(super) fn command() -> Command {
+    let command =
+        Cli::command().mut_subcommand("plan", hide_ineffective_options).mut_subcommand("check", |check| {
+            hide_ineffective_options(check.mut_arg("output", |output| output.hide(true)))
+        });
+
+    command.mut_subcommands(|command| {
+        let rank = FIRST.iter().position(|name| *name == command.get_name());
+        let rank = rank.unwrap_or(FIRST.len() + command.get_display_order());
+        with_examples(command.display_order(rank), "")
+    })
+}
+
+/// Hides the options that a kind of change rejects. They are still parsed, so that the error can say why.
+fn hide_ineffective_options(mut command: Command) -> Command {
+    for (change, heading) in [("scale-out", "Leaving nodes"), ("scale-in", "New hosts")] {
+        let options = command.get_arguments().filter(|option| option.get_help_heading() == Some(heading));
+        let hidden: Vec<_> = options.map(|option| option.clone().hide(true)).collect();
+        command = command.mut_subcommand(change, |change| change.args(hidden));
+    }
+    command
+}
+
+fn with_examples(mut command: Command, parents: &str) -> Command {
+    let path = format!("{parents}{} ", command.get_name());
+    if let Some(example) = EXAMPLES.iter().find(|example| example.starts_with(&path)) {
+        let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+        command = command.after_help(format!("{before}Example: kwscale {example}"));
+    }
+    command.mut_subcommands(|below| with_examples(below, &path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_page_has_an_example_that_parses() {
+        for example in EXAMPLES {
+            let parsed = command().try_get_matches_from(format!("kwscale {example}").split(' '));
+            assert!(parsed.is_ok(), "{example}: {}", parsed.unwrap_err());
+        }
+        for top in command().get_subcommands() {
+            for page in top.get_subcommands().chain([top]) {
+                assert!(page.get_after_help().is_some(), "{page}");
+            }
+        }
+    }
+
+    #[test]
+    fn help_of_a_scale_out_fits_a_screen_and_has_only_its_options() {
+        let help = command().term_width(100).try_get_matches_from(["kwscale", "plan", "scale-out", "-h"]);
+        let help = help.unwrap_err().to_string();
+        assert!(help.lines().count() <= 40 && help.lines().all(|line| line.len() <= 100), "{help}");
+        assert!(help.contains("--install") && !help.contains("--batch"), "{help}");
+    }
+}
