@@ -175,6 +175,7 @@ const SLOW: &[Entry] = &[
         store::store_of_another_cluster_is_left_alone,
         "it is about the store, and needs two labs",
     ),
+    both("systemd_first_day", fleet::first_day::first_day),
     both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),

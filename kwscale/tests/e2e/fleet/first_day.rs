@@ -1,0 +1,74 @@
+//! An operator with sudo works on the first node, and follows the manual and what the program prints.
+
+use super::{Fleet, Layout};
+use crate::support::{Case, Out};
+
+/// Returns the printed lines from the one that begins with `start`.
+#[track_caller]
+fn printed(out: &Out, start: &str, count: usize) -> String {
+    let lines = out.stdout.lines().chain(out.stderr.lines()).map(str::trim);
+    let lines = Vec::from_iter(lines.skip_while(|line| !line.starts_with(start)).take(count));
+    assert_eq!(lines.len(), count, "{start} is not printed: {}{}", out.stdout, out.stderr);
+    lines.join("\n")
+}
+
+pub(crate) fn first_day(case: &Case) {
+    const INIT: &str = "kwscale init --seed 10.77.5.11:26257";
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
+    let ops = |line: &str| fleet.start(&["ssh", "db1", line]).end(case);
+    fleet.root("db1", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale");
+    ops("mv .ssh/id_ed25519 .ssh/kwdb").exit(0);
+
+    ops("kwscale status").exit(2).says(&["kwscale init --seed"]);
+    let denied = ops(&format!("{INIT} --certs /etc/kaiwudb/certs")).exit(2);
+    ops(&printed(&denied, "mkdir", 1)).exit(0);
+    assert_eq!(ops("stat -c %a kwdb-certs/*").stdout, "600\n600\n600\n");
+    ops(&format!("{INIT} --certs ~/kwdb-certs")).exit(0).says(&["delete the file", "--ssh-key"]);
+    ops(&format!("rm cluster.toml; {INIT} --certs ~/kwdb-certs --ssh-key ~/.ssh/kwdb"))
+        .exit(0)
+        .says(&["db1, db2, db3"]);
+
+    let unknown = ops("kwscale plan scale-out db4").exit(3);
+    let table = printed(&unknown, "[[host]]", 5).replace("ADDRESS", "10.77.5.14");
+    ops(&format!("echo '{table}' >>cluster.toml")).exit(0);
+
+    let change = |words: &str| {
+        let plan = ops(&format!("kwscale plan {words} -o plan.json --wait-healthy 5m")).exit(0);
+        let applied = ops(&format!("{} --yes", printed(&plan, "kwscale apply", 1))).exit(0);
+        assert!(!applied.stdout.contains("warning"), "{}", applied.stdout);
+        plan
+    };
+    change("scale-out db4 --install --certificates issue");
+    ops("kwscale apply plan.json").exit(3).says(&["was carried out"]);
+    ops("kwscale apply plan.json --until '2020-01-01 06:00'").exit(2).says(&["has passed"]);
+    local_sudo_keeps_its_password_and_its_deadline(&fleet, ops);
+
+    change("scale-in db1").says(&["ca_host = \"db2\""]);
+    ops("kwscale safe-to-wipe db1").exit(0);
+    ops(r#"awk -v RS= -v ORS='\n\n' '!/name = "db1"/' cluster.toml >new.toml; mv new.toml cluster.toml"#)
+        .exit(0);
+    ops("kwscale status").exit(0).says(&["3 live members", "ca_host 'db1'"]);
+
+    ops(&format!("echo '{}' >>cluster.toml", table.replace('4', "5"))).exit(0);
+    let issuing = "kwscale check scale-out db5 --install --certificates issue --wait-healthy 5s";
+    ops(issuing).exit(3).says(&["ca_host"]);
+    ops(r#"sed -i 's/^ca_host.*/ca_host = "db2"/' cluster.toml"#).exit(0);
+    ops(issuing).exit(0);
+}
+
+fn local_sudo_keeps_its_password_and_its_deadline(fleet: &Fleet<'_>, ops: impl Fn(&str) -> Out) {
+    const PASSWORD: &str = "not-for-output";
+    fleet.root("db1", &format!("echo ops:{PASSWORD} | chpasswd; sed -i s/NOPASSWD:// /etc/sudoers.d/ops"));
+    ops("kwscale hosts db1").exit(3).says(&["sudo_password_file"]);
+    ops(&format!(
+        r#"echo {PASSWORD} >password; sed -i '/^.ssh.$/a sudo_password_file = "~/password"' cluster.toml"#
+    ))
+    .exit(0);
+
+    let out = ops(r#"KWSCALE_LOG=debug kwscale exec --command sh -c 'cat; ps -eo args | tr -d " "; id -un'"#)
+        .exit(0);
+    assert!(!out.stdout.contains(PASSWORD) && !out.stderr.contains(PASSWORD));
+
+    assert_ne!(ops("kwscale exec --deadline 5s --command sh -c 'sleep 777 & wait'").code, Some(0));
+    assert_eq!(fleet.root("db1", "pgrep -xf 'sleep 777' || true"), "");
+}
