@@ -107,6 +107,8 @@ pub(crate) enum Action {
     /// Gives a command to one of the operations that the turn has listed. The newest has the index 0.
     Tell(usize, Command, Course),
     Recommission(NodeId),
+    /// Runs a [`Recommission`](kwdb_scale::Recommission), which may undo an operation. It may name any node.
+    Keep(NodeId),
     /// Restarts these members in turn, each as soon as `ok_to_stop` allows it. Ends at the first no.
     RestartInTurn(Vec<NodeId>),
 }

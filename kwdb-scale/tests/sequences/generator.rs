@@ -65,6 +65,11 @@ impl Generator {
     fn choose_turn(&mut self, scene: &Scene) -> Vec<Action> {
         match self.random.below(11) {
             0..2 => Vec::from_iter(self.choose_fault(scene).map(Action::Inject)),
+            5 if !scene.listed.is_empty() && self.random.below(2) == 0 => {
+                let is_mistaken = self.random.below(3) == 0;
+                let node = self.random.pick(&scene.ids(|node| is_mistaken || node.is_leaving()));
+                Vec::from_iter(node.map(Action::Keep))
+            }
             2..6 if !scene.listed.is_empty() => vec![self.choose_command(scene)],
             2 => {
                 // For a removed node, the call comes too late.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::{
-    Cluster, End, Error, ErrorReason, Hook, NodeId, Operation, Past, Plan, Start, StopReason, Unfinished, Why,
+    Cluster, End, Error, ErrorReason, Hook, NodeId, Operation, Past, Plan, Recommission, Start, StopReason,
+    Unfinished, Why,
 };
 use tokio::sync::Notify;
 
@@ -105,6 +106,22 @@ impl Scene {
             for node in nodes {
                 self.probe.record().excuses.grant_for_hook(*node, Hook::Joined);
             }
+        }
+    }
+
+    pub(crate) async fn keep(&self, operator: Operator, node: NodeId) {
+        let keeping = async {
+            let mut recommission = Recommission::plan(&self.cluster(operator), [node]).await?;
+            if let Some(undo) = recommission.start_undo().await? {
+                self.probe.clone().transcribe_events(undo.events()).await;
+            }
+            recommission.run().await
+        };
+        let result = keeping.await;
+        self.probe.note(format_args!("  {result:?}"));
+
+        if result.is_err_and(|error| error.reason() == Some(ErrorReason::HookFailed)) {
+            self.probe.record().excuses.grant_for_hook(node, Hook::Joined);
         }
     }
 

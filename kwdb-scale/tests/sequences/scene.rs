@@ -88,9 +88,13 @@ impl Scene {
                 let operation = self.listed.get(index).ok_or("the operation to tell is not unfinished")?;
                 self.tell(self.operator, &operation.past().clone(), command, course).await?;
             }
-            Action::Recommission(node) => {
+            Action::Recommission(node) | Action::Keep(node) => {
                 let before = self.node(node);
-                self.recommission(self.operator, &[node]).await;
+                if matches!(action, Action::Keep(_)) {
+                    self.keep(self.operator, node).await;
+                } else {
+                    self.recommission(self.operator, &[node]).await;
+                }
                 if before.is_removed() && !before.has_fresh_fault && self.node(node).is_dead() {
                     return Err(format!("14: the removed {node} was recommissioned"));
                 }
