@@ -7,9 +7,11 @@ use std::time::Duration;
 use kwdb_scale::core::execute::{Act, Progress};
 use kwdb_scale::core::plan::Step;
 use kwdb_scale::core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
-use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, PortErrorKind, Ports, ReplicateQueue};
-use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
-use kwdb_scale::core::topology::{RangeId, StoreId};
+use kwdb_scale::core::ports::{
+    Enqueued, FactSource, Gateway, PortError, PortErrorKind, Ports, ReplicateQueue,
+};
+use kwdb_scale::core::rows::{Answer, Query, RangeKind, RangeRow, Rows};
+use kwdb_scale::core::topology::{Address, RangeId, StoreId};
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, TableSpec, Which, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, Event, NodeId, Operation, Pace, async_trait};
 
@@ -183,6 +185,29 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
+/// Lets the test run before each query. On a virtual clock, an operation would wait without yielding.
+#[derive(Debug)]
+struct Yielding(Arc<dyn FactSource>);
+
+impl Yielding {
+    async fn cluster(world: &World) -> Cluster {
+        let wrap = |ports: Ports| Ports { facts: Arc::new(Self(ports.facts)), ..ports };
+        ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
+    }
+}
+
+#[async_trait]
+impl FactSource for Yielding {
+    fn seeds(&self) -> Vec<Address> {
+        self.0.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        tokio::task::yield_now().await;
+        self.0.fetch(gateway, query).await
+    }
+}
+
 /// Starts the replacement of n3 among four members, and returns when only system ranges wait for the mark.
 async fn waiting_for_mark(world: &World, cluster: &Cluster) -> Operation {
     let operation = start(cluster, replace_n3()).await;
@@ -235,7 +260,7 @@ async fn tables_are_repaired_while_the_mark_waits() {
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let world = lose_n3(world);
 
-    waiting_for_mark(&world, &Cluster::simulated(&world)).await.wait().await.unwrap();
+    waiting_for_mark(&world, &Yielding::cluster(&world).await).await.wait().await.unwrap();
     assert_eq!(world.cluster().take_weakened_ranges(), [].into());
     assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
 }
@@ -243,7 +268,7 @@ async fn tables_are_repaired_while_the_mark_waits() {
 #[tokio::test]
 async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_again() {
     let world = lose_n3(settled(4));
-    let cluster = Cluster::simulated(&world);
+    let cluster = Yielding::cluster(&world).await;
     let operation = waiting_for_mark(&world, &cluster).await;
 
     world.restart("n3");
@@ -288,7 +313,7 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
     for is_undone in [false, true] {
         let world = lose_n3(settled(4));
         world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
-        let cluster = Cluster::simulated(&world);
+        let cluster = Yielding::cluster(&world).await;
         waiting_for_mark(&world, &cluster).await.stop().await.unwrap_err();
 
         let later = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
@@ -305,7 +330,7 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
 #[tokio::test]
 async fn stop_and_status_say_that_the_dead_time_is_low() {
     let world = lose_n3(settled(4));
-    let cluster = Cluster::simulated(&world);
+    let cluster = Yielding::cluster(&world).await;
     let is_reported =
         async || cluster.status().await.unwrap().findings.iter().any(|finding| finding.check == "gone-known");
 
@@ -316,4 +341,37 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
 
     operation.undo().await.unwrap();
     assert!(!is_reported().await);
+}
+
+#[tokio::test]
+async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
+    let world = lose_n3(settled(5));
+    let polls = Arc::new(AtomicUsize::new(0));
+    let counter = polls.clone();
+    let count_polls = Fault::Falsify(Arc::new(move |query, answer| {
+        if *query == Query::Liveness {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        // After the first lists, all ranges seem to be on their way.
+        if let Rows::Ranges(ranges) = &mut answer.rows
+            && ranges.iter().filter(|range| range.replicas.contains(&StoreId(13))).count() < 60
+        {
+            for range in ranges {
+                range.learners = vec![StoreId(11)];
+            }
+        }
+    }));
+    let facts =
+        Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, count_polls));
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    let cluster = builder.build().await.unwrap();
+
+    let began = world.now();
+    let plan = cluster.review(Change::remove(["n3"]).gone()).await.unwrap().into_plan().unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    let simulated_seconds = usize::try_from(world.now().duration_since(began).as_secs()).unwrap();
+    let polls = polls.load(Ordering::Relaxed);
+    assert!(polls < 4 * simulated_seconds, "{polls} polls in {simulated_seconds} s");
 }

@@ -202,9 +202,11 @@ impl Nudges {
             self.list_next = Some(soonest);
         }
 
+        // A list stays overdue while the step has no range to list, which must not hasten the polls.
         if is_needed
             && self.wants_list()
             && let Some(next) = self.list_next
+            && (has_moved || next > sender.at)
         {
             sender.wake = Some(next);
         }
