@@ -170,6 +170,24 @@ impl Cluster {
         self.events.push(at, Event::Finish { range, number });
     }
 
+    /// Leaves a learner on `store` in up to `count` ranges, as copies do whose rollback has failed. Each stays
+    /// until a replicate queue processes its range. Returns the ranges.
+    pub fn leave_learners(&mut self, store: StoreId, count: usize) -> Vec<RangeId> {
+        let ranges = self.ranges.iter_mut().enumerate().rev();
+        let elsewhere =
+            ranges.filter(|(_, range)| range.learners.is_empty() && !range.voters.contains(&store));
+
+        let mut left = BTreeMap::new();
+        for (index, range) in elsewhere.take(count) {
+            range.learners.push(store);
+            left.insert(index, RangeId(range.id));
+        }
+        if let Some(store) = self.store_mut(store) {
+            store.replicas.extend(left.keys());
+        }
+        left.into_values().collect()
+    }
+
     /// Schedules a snapshot of `range` and returns its arrival time. A store receives one at a time, except
     /// empty ones (`reserveSnapshot`).
     fn receive(&mut self, range: usize, store: StoreId) -> Nanos {

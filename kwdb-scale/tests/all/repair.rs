@@ -375,3 +375,17 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     let polls = polls.load(Ordering::Relaxed);
     assert!(polls < 4 * simulated_seconds, "{polls} polls in {simulated_seconds} s");
 }
+
+#[tokio::test]
+async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
+    let world = lose_n3(settled(4));
+    let abandoned = world.cluster().leave_learners(StoreId(13), 10);
+    let (cluster, requests) = Requests::watch(&world).await;
+
+    let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    // KWDB's scanner comes to a few of them first.
+    let requested = abandoned.iter().filter(|range| requests.so_far().contains(range)).count();
+    assert!(requested > 5, "{requested} of {abandoned:?}");
+}

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::permission::{self, is_balancing_series, may_request};
+use super::permission::{self, is_balancing_series, is_being_copied, may_request};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
 use super::watch::{DrainWatch, LAST_REPLICAS};
@@ -252,8 +252,8 @@ impl Nudges {
         let wanted = wanted.filter(|row| !has_live_data || !row.range.is_dropped_series());
         self.has_large = wanted.clone().any(|row| speed.is_large(row));
 
-        let ready =
-            wanted.filter(|row| row.range.learners.is_empty() && sender.requests.is_free(row.range.range_id));
+        let idle = wanted.filter(|row| !is_being_copied(obs, &sender.gone, &row.range));
+        let ready = idle.filter(|row| sender.requests.is_free(row.range.range_id));
         let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
             ready.partition(|row| speed.is_large(row) && (row.range.is_series() || !moving.only_drops));
 

@@ -10,7 +10,7 @@ use crate::assess::{Disk, REBALANCE_LIMIT};
 use crate::fact::Fact;
 use crate::observation::{Observation, Store};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
-use crate::rows::{MoveRow, Query, RangeKind};
+use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::NodeId;
 
 /// Returns the query for the settings that requests depend on. It belongs in the poll that lists the ranges.
@@ -31,6 +31,12 @@ pub(super) fn may_request(sender: &Sender<'_>, row: &MoveRow) -> bool {
         }
         RangeKind::Unknown => false,
     }
+}
+
+/// Returns `true` if a request would interrupt a copy. A learner on a `gone` node receives nothing, and stays
+/// until its range is processed.
+pub(in crate::execute) fn is_being_copied(obs: &Observation, gone: &[NodeId], range: &RangeRow) -> bool {
+    range.learners.iter().any(|store| obs.node_of_store(*store).is_none_or(|node| !gone.contains(&node.id)))
 }
 
 /// Returns `true` if KWDB is known to balance time-series ranges.

@@ -15,6 +15,7 @@ use super::verdict::{Ctx, Verdict};
 use super::view::{describe_missing_nodes, health_queries, remaining_members};
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
+use crate::execute::moves::permission::is_being_copied;
 use crate::execute::state::State;
 use crate::execute::work::{Moves, Removal};
 use crate::fact::Fact;
@@ -173,6 +174,7 @@ struct Ranges {
     surplus: BTreeSet<RangeId>,
     /// Those of `on_dead` that need a copy which no member can take.
     without_receiver: BTreeSet<RangeId>,
+    being_copied: BTreeSet<RangeId>,
 }
 
 impl Ranges {
@@ -181,6 +183,7 @@ impl Ranges {
         let Fact::Known(zones) = &ctx.obs.zones else { return Self::default() };
         let zones = ZoneSet::build(zones);
         let members = ctx.obs.counted_members();
+        let gone = ctx.state.ledger.plan.gone();
 
         let mut ranges = Self::default();
         for range in rows {
@@ -188,11 +191,26 @@ impl Ranges {
             if is_on_dead {
                 ranges.on_dead.push(range.clone());
             }
+            if is_being_copied(ctx.obs, &gone, range) {
+                ranges.being_copied.insert(range.range_id);
+            }
 
+            let needs_copy = range.replicas.iter().any(|store| stores.contains(store));
             if has_surplus_voters(range, &zones, members) {
                 ranges.surplus.insert(range.range_id);
-            } else if is_on_dead && ctx.obs.of_class(NodeClass::Member).all(|node| node.holds(range)) {
+            } else if needs_copy && ctx.obs.of_class(NodeClass::Member).all(|node| node.holds(range)) {
                 ranges.without_receiver.insert(range.range_id);
+            }
+        }
+        ranges
+    }
+
+    /// Returns `on_dead` without the learners on dead nodes, which would count as progress for ever.
+    fn without_dead_learners(&self) -> Vec<RangeRow> {
+        let mut ranges = self.on_dead.clone();
+        for range in &mut ranges {
+            if !self.being_copied.contains(&range.range_id) {
+                range.learners.clear();
             }
         }
         ranges
@@ -202,13 +220,14 @@ impl Ranges {
     /// go before all others, unless they may have to wait for a member. Time-series ranges hold no other range up,
     /// because they may be left to KWDB.
     fn to_send(&self, rows: &[RangeRow], are_all_aware: bool) -> Vec<RangeId> {
+        let is_idle = |range: &&RangeRow| !self.being_copied.contains(&range.range_id);
         let surplus = rows.iter().filter(|range| self.surplus.contains(&range.range_id));
-        let mut ready: Vec<&RangeRow> = surplus.filter(|range| range.learners.is_empty()).collect();
+        let mut ready: Vec<&RangeRow> = surplus.filter(is_idle).collect();
 
         if !are_all_aware || !ready.iter().any(|range| range.kind == RangeKind::Relational) {
             let others = self.on_dead.iter().filter(|range| !self.surplus.contains(&range.range_id));
             let others = others.filter(|range| !self.without_receiver.contains(&range.range_id));
-            ready.extend(others.filter(|range| range.learners.is_empty()));
+            ready.extend(others.filter(is_idle));
         }
         ready.sort_by_key(|range| (range.kind != RangeKind::Relational, range.is_dropped_series()));
         ready.iter().map(|range| range.range_id).collect()
@@ -336,7 +355,7 @@ fn wait_unless_stalled(
     hindered: Option<String>,
 ) -> Verdict {
     let limit = ctx.state.policy().stall_after;
-    moves.watch.record_copies(ctx.at, &ranges.on_dead);
+    moves.watch.record_copies(ctx.at, &ranges.without_dead_learners());
     let idle = moves.watch.idle(ctx.at);
 
     // Most repairs finish before the last member considers the stores dead, so mention that member only when
