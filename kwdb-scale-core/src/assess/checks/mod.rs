@@ -555,7 +555,7 @@ static CATALOGUE: &[Check] = table! {
     "rate-not-default", [WARN WARN WARN NO], [Cluster Queries], [Plan Start], rate::warn_not_default,
         "with `--rate`: those values are KWDB's defaults", "an operation on another machine may have raised them";
     "balancing-off", [WARN WARN WARN WARN], [Cluster Journals], [Plan Start Status], settings::check_balancing_not_paused,
-        "the settings do not have the values of a [pause](much-data.md)", "its journal may be lost, or on another machine";
+        "the settings do not have the values of a [pause](large-changes.md)", "its journal may be lost, or on another machine";
     "ts-rebalance-off", [WARN NO WARN NO], [Cluster], [Plan Start], settings::check_ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
     "ts-duplicates", [WARN WARN WARN NO], [Cluster], [Plan Start], series::warn_moves_may_double_rows,
