@@ -30,3 +30,21 @@ jobs:
           name: archives
           path: target/archives
           if-no-files-found: error
+
+  # Only this job may write, and it runs no code of the repository or its dependencies.
+  publish:
+    if: github.ref_type == 'tag'
+    needs: archives
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: archives
+      - run: sha256sum --check SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." ./*.tar.gz SHA256SUMS
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
