@@ -539,9 +539,8 @@ fn main() -> ExitCode {
     let real = env::var_os("KWDB_SCALE_KWBASE").map(PathBuf::from);
     let control = env::var("KWDB_SCALE_CONTROL").ok().filter(|control| !control.is_empty());
     let mut arguments = Arguments::from_args();
-    // Simulated nodes mostly sleep, so more cases can run at once. Two cores can run about fifteen real
-    // nodes.
-    arguments.test_threads.get_or_insert(if real.is_some() { 3 } else { 6 });
+    // Simulated nodes mostly sleep, so more cases can run at once. Several real labs overload two cores.
+    arguments.test_threads.get_or_insert(if real.is_some() { 1 } else { 6 });
 
     let mut trials = Vec::new();
     for (entries, is_slow) in [(SLOW, true), (QUICK, false)] {
