@@ -24,6 +24,7 @@ mod contract;
 mod deploy;
 mod disks;
 mod exec;
+mod faults;
 mod flags;
 mod fleet;
 mod gone;
@@ -149,6 +150,7 @@ const QUICK: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both("faults_lose_no_row_and_leave_nothing_behind", faults::lose_no_row_and_leave_nothing_behind),
     both(
         "store_lets_another_machine_watch_pause_and_resume",
         store::store_lets_another_machine_watch_pause_and_resume,
@@ -533,6 +535,12 @@ fn main() -> ExitCode {
     }
     if env::args().nth(1).is_some_and(|flag| flag == "--service") {
         run(in_memory::service());
+        return ExitCode::SUCCESS;
+    }
+    if let [_, flag, file, task] = &env::args().collect::<Vec<_>>()[..]
+        && flag == "--operator"
+    {
+        run(faults::operator::main(file, task));
         return ExitCode::SUCCESS;
     }
 

@@ -28,8 +28,8 @@ const BUSY: u32 = 5;
 const SHOWN: usize = 6000;
 
 /// Runs an asynchronous case to its end.
-pub(crate) fn run(case: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case);
+pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case)
 }
 
 /// Returns a command for `program` with `kwscale` on its PATH.

@@ -1,4 +1,6 @@
 //! The time-series tables of a benchmark, and the proof that no replica has lost or doubled a row.
+//!
+//! The end-to-end case with faults includes this file and `session.rs`.
 
 use std::fmt::Write as _;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -11,8 +13,7 @@ use kwdb_scale_core::topology::StoreId;
 use tokio::time::sleep;
 
 use super::session::Session;
-use super::{HOSTS, POLL};
-use crate::failure::Failure;
+use super::{Failure, HOSTS, POLL};
 
 /// KWDB creates this many ranges for a table, and spreads the devices over them.
 const RANGES_OF_TABLE: u64 = 5;

@@ -4,8 +4,7 @@ use kwdb_scale_core::topology::Address;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use super::LONGEST;
-use crate::failure::Failure;
+use super::{Failure, LONGEST};
 
 pub(super) struct Session(Client);
 

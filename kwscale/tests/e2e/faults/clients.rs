@@ -1,0 +1,97 @@
+//! A client that writes and reads relational and time-series rows throughout a run.
+
+use std::path::Path;
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use kwdb_scale::Cluster;
+use tokio::time::sleep;
+
+use super::series::Sensors;
+use super::session::Session;
+use super::{Failure, HOSTS, POLL, running_hosts};
+use crate::support::{TestLab, run};
+
+const THINKING: Duration = Duration::from_millis(200);
+const LONGEST_OUTAGE: Duration = Duration::from_secs(300);
+/// Counts the ranges of the relational table whose replicas all have the same checksum.
+const CONSISTENT_RANGES: &str = "SELECT count(*) FROM kwdb_internal.check_consistency(false, \
+    (SELECT start_key FROM kwdb_internal.ranges_no_leases WHERE table_name = 'client'), \
+    (SELECT end_key FROM kwdb_internal.ranges_no_leases WHERE table_name = 'client')) \
+    WHERE status LIKE 'RANGE_CONSISTENT%'";
+
+pub(super) struct Clients {
+    sensors: Sensors,
+    /// The client ends when this is dropped.
+    keep_going: Sender<()>,
+    written: JoinHandle<u64>,
+}
+
+impl Clients {
+    pub(super) fn start(lab: &TestLab<'_>) -> Self {
+        let sensors = Sensors::new(2, None);
+        let dir = lab.inside("");
+        run(async {
+            let session = connect(&dir, 0).await.unwrap();
+            let cluster = Cluster::open(lab.cluster_file()).await.unwrap();
+            session.run("CREATE TABLE client (k INT PRIMARY KEY)").await.unwrap();
+            sensors.load(&session, &cluster, HOSTS).await.unwrap();
+        });
+
+        let (keep_going, signal) = channel();
+        let written = thread::spawn(move || run(write_until_told(&dir, sensors, &signal)));
+        Self { sensors, keep_going, written }
+    }
+
+    /// Proves that every replica has each acknowledged row once. Returns the number of rows of each kind.
+    pub(super) fn stop_and_prove(self, lab: &TestLab<'_>) -> u64 {
+        drop(self.keep_going);
+        let written = self.written.join().unwrap();
+
+        run(async {
+            let session = connect(&lab.inside(""), 0).await.unwrap();
+            assert_eq!(session.number("SELECT count(*) FROM client").await.unwrap(), written);
+            assert_eq!(session.number(CONSISTENT_RANGES).await.unwrap(), 1);
+
+            let cluster = Cluster::open(lab.cluster_file()).await.unwrap();
+            self.sensors.prove(&session, &cluster, written).await.unwrap();
+        });
+        written
+    }
+}
+
+async fn write_until_told(dir: &Path, sensors: Sensors, signal: &Receiver<()>) -> u64 {
+    let mut written = 0;
+    while signal.try_recv() == Err(TryRecvError::Empty) {
+        // A failed write may have happened. Repeating it with the same key keeps the total known.
+        let began = Instant::now();
+        let mut turn = written as usize;
+        while let Err(Failure(why)) = write_and_read(dir, turn, sensors, written).await {
+            assert!(began.elapsed() < LONGEST_OUTAGE, "the client is not served: {why}");
+            turn += 1;
+            sleep(POLL).await;
+        }
+
+        written += 1;
+        sleep(THINKING).await;
+    }
+    written
+}
+
+async fn write_and_read(dir: &Path, turn: usize, sensors: Sensors, row: u64) -> Result<(), Failure> {
+    let session = connect(dir, turn).await?;
+    session.run(&format!("UPSERT INTO client VALUES ({row})")).await?;
+    assert_eq!(session.number("SELECT count(*) FROM client").await?, row + 1, "a row is lost");
+
+    for statement in sensors.client_round(row) {
+        session.run(&statement).await?;
+    }
+    Ok(())
+}
+
+/// Connects to the running nodes in turn.
+async fn connect(dir: &Path, turn: usize) -> Result<Session, Failure> {
+    let hosts = running_hosts(dir);
+    Session::connect(&hosts[turn % hosts.len()].sql_address).await
+}

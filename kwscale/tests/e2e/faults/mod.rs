@@ -1,0 +1,113 @@
+//! Random changes and faults on a lab, beside clients.
+//!
+//! A seed chooses a few rounds (`round.rs`). In each, another process makes a change with the library
+//! (`operator.rs`), while this one injects a fault. The operator then follows our cures, and `judge.rs` reads the
+//! result from the servers' tables. Only real nodes have rows, which `clients.rs` writes and proves.
+
+mod clients;
+mod judge;
+pub(crate) mod operator;
+#[allow(dead_code, reason = "shared with the sequences")]
+#[path = "../../../../kwdb-scale/tests/sequences/random.rs"]
+mod random;
+mod round;
+#[allow(unused_imports, reason = "its unit test needs a harness")]
+#[path = "../../../src/commands/bench/series.rs"]
+mod series;
+#[path = "../../../src/commands/bench/session.rs"]
+mod session;
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use kwdb_scale_sim::lab::{Lab, LabHost};
+
+use self::clients::Clients;
+use self::random::Random;
+use self::round::Round;
+use crate::support::{Case, TestLab};
+
+const ROUNDS: usize = 3;
+/// The speed of simulated nodes.
+const SPEED: u32 = 20;
+/// Number of members at the start.
+const HOSTS: usize = 4;
+/// Deadline of a statement.
+const LONGEST: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_secs(1);
+
+/// The error of the files that are shared with the benchmark.
+#[derive(Debug)]
+struct Failure(String);
+
+impl Failure {
+    fn other(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+}
+
+impl From<kwdb_scale::Error> for Failure {
+    fn from(error: kwdb_scale::Error) -> Self {
+        Self(error.to_string())
+    }
+}
+
+pub(crate) fn lose_no_row_and_leave_nothing_behind(case: &Case) {
+    let seeds = env::var("KWDB_SCALE_FAULT_SEEDS").unwrap_or_else(|_| "1".to_owned());
+    for seed in seeds.split(',') {
+        run_seed(case, seed.trim().parse().expect("KWDB_SCALE_FAULT_SEEDS is a list such as 1,2,3"));
+    }
+}
+
+fn run_seed(case: &Case, seed: u64) {
+    let lab = case.lab(HOSTS as u32, SPEED, &["--ranges", "10"]);
+    let _logs = KeepLogs { lab: &lab, seed };
+    let clients = case.real.is_some().then(|| Clients::start(&lab));
+    let settings = judge::settings(&lab);
+    lab.await_store_gossip(SPEED);
+
+    let mut random = Random::new(seed);
+    for _ in 0..ROUNDS {
+        let round = Round::choose(&mut random, &lab);
+        println!("seed {seed}: {round:?}");
+        round.play(case, &lab);
+
+        case.until("every range is whole", 120, || judge::is_whole(&lab));
+        assert_eq!(judge::settings(&lab), settings, "the settings are not restored");
+    }
+
+    if let Some(clients) = clients {
+        println!("seed {seed}: {} rows of each kind are on every replica", clients.stop_and_prove(&lab));
+    }
+}
+
+fn running_hosts(dir: &Path) -> Vec<LabHost> {
+    let lab = Lab::open(dir).unwrap();
+    lab.info().hosts.iter().filter(|host| lab.runs(host.name.as_str()).unwrap()).cloned().collect()
+}
+
+/// Saves the nodes' logs and the journals if the case fails.
+struct KeepLogs<'a> {
+    lab: &'a TestLab<'a>,
+    seed: u64,
+}
+
+impl Drop for KeepLogs<'_> {
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            return;
+        }
+
+        let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{}", self.seed));
+        let _ = fs::remove_dir_all(&kept);
+        let _ = fs::create_dir_all(&kept);
+
+        let mut copy = Command::new("find");
+        copy.args([".", "(", "-name", "logs", "-o", "-name", "kwscale-journal", ")", "-prune"]);
+        copy.args(["-exec", "cp", "-r", "--parents", "{}"]).arg(&kept).arg(";");
+        let _ = copy.current_dir(self.lab.inside("")).status();
+        println!("seed {} has failed; its logs are in {}", self.seed, kept.display());
+    }
+}

@@ -1,0 +1,161 @@
+//! One change with one fault.
+
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+use std::{env, fs};
+
+use kwdb_scale::Change;
+use kwdb_scale_sim::lab::Lab;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::operator::{FAULT_IS_DUE, Interruption, Task};
+use super::random::Random;
+use super::{SPEED, running_hosts};
+use crate::support::{Case, Running, TestLab};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Out,
+    In,
+    Replace,
+    Repair,
+}
+
+#[derive(Debug)]
+enum Fault {
+    KillOperator,
+    /// A node is down for some seconds. Then it returns, or is lost.
+    Outage {
+        host: String,
+        is_frozen: bool,
+        seconds: usize,
+        returns: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Round {
+    kind: Kind,
+    leaving: String,
+    new: String,
+    /// What the operator does, and at which percentage of the steps.
+    interruption: Option<(Interruption, usize)>,
+    fault: Fault,
+    /// The percentage of the steps at which the fault comes.
+    fault_at: usize,
+}
+
+impl Round {
+    pub(super) fn choose(random: &mut Random, lab: &TestLab<'_>) -> Self {
+        let mut members =
+            Vec::from_iter(running_hosts(&lab.inside("")).iter().map(|host| host.name.to_string()));
+        let kind = match random.one_of([Kind::Out, Kind::In, Kind::Replace, Kind::Repair]) {
+            Kind::In if members.len() <= 3 => Kind::Out,
+            Kind::Out if members.len() >= 5 => Kind::In,
+            kind => kind,
+        };
+        let leaving = random.take(&mut members);
+        let new = add_host(lab);
+
+        let mut victims = vec![random.take(&mut members), leaving.clone()];
+        if kind != Kind::In {
+            victims.push(new.clone());
+        }
+
+        // Only one node is down at a time, and a repair has one already.
+        let fault = if kind == Kind::Repair || random.one_in(4) {
+            Fault::KillOperator
+        } else {
+            Fault::Outage {
+                host: random.take(&mut victims),
+                is_frozen: random.one_in(2),
+                seconds: 15 + random.below(30),
+                returns: !random.one_in(3),
+            }
+        };
+
+        let mut interruption = None;
+        if kind != Kind::Repair && random.one_in(2) {
+            interruption =
+                Some((random.one_of([Interruption::Pause, Interruption::Undo]), random.below(100)));
+        }
+        Self { kind, leaving, new, interruption, fault, fault_at: random.below(100) }
+    }
+
+    pub(super) fn play(&self, case: &Case, lab: &TestLab<'_>) {
+        if self.kind == Kind::Repair {
+            lab.lab("kill", &[&self.leaving]);
+        }
+
+        let task =
+            Task::Change { change: self.change(), interruption: self.interruption, fault_at: self.fault_at };
+        let mut operator = start_operator(case, lab, &task);
+        case.until("the step of the fault", 180, || {
+            !operator.runs() || operator.stderr().contains(FAULT_IS_DUE)
+        });
+
+        // After a loss the operation may wait for the node, and only a person knows that this is futile.
+        let may_finish = self.fault.inject(case, lab);
+        if !may_finish && operator.runs() {
+            operator.signal(Signal::KILL);
+        }
+        assert!(matches!(operator.end(case).code, Some(0) | None), "the operator has failed");
+
+        let task = Task::FollowCures { spare: add_host(lab) };
+        start_operator(case, lab, &task).end(case).exit(0);
+    }
+
+    fn change(&self) -> Change {
+        let leaving = [self.leaving.as_str()];
+        let new = [self.new.as_str()];
+        let change = match self.kind {
+            Kind::Out => Change::add(new),
+            Kind::In => Change::remove(leaving),
+            Kind::Replace => Change::replace(leaving, new),
+            Kind::Repair => Change::replace(leaving, new).gone(),
+        };
+
+        // With a rate, every change has settings to restore.
+        change.rate("64MiB".parse().unwrap())
+    }
+}
+
+impl Fault {
+    /// Returns `true` if the operator can go on afterwards.
+    fn inject(&self, case: &Case, lab: &TestLab<'_>) -> bool {
+        let Self::Outage { host, is_frozen, seconds, returns } = self else { return false };
+
+        // The new node may not have started yet, and the leaving one may have been stopped.
+        let running = running_hosts(&lab.inside(""));
+        let victim = running.iter().find(|running| running.name.as_str() == host).unwrap_or(&running[0]);
+        let host = victim.name.as_str();
+        let pid = fs::read_to_string(&victim.pid_file).unwrap();
+        let pid = Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
+        case.note(&format!("{host} goes down"));
+
+        // The simulator notices only the end of a process. A node that we are stopping may end first.
+        let is_frozen = *is_frozen && case.real.is_some();
+        let _ = kill_process(pid, if is_frozen { Signal::STOP } else { Signal::KILL });
+        sleep(Duration::from_secs(*seconds as u64) / if case.real.is_some() { 1 } else { SPEED });
+
+        if is_frozen {
+            let _ = kill_process(pid, if *returns { Signal::CONT } else { Signal::KILL });
+        } else if *returns {
+            lab.lab("restart", &[host]);
+        }
+        *returns
+    }
+}
+
+fn add_host(lab: &TestLab<'_>) -> String {
+    lab.lab("add", &[]);
+    Lab::open(&lab.inside("")).unwrap().info().hosts.last().unwrap().name.to_string()
+}
+
+fn start_operator(case: &Case, lab: &TestLab<'_>, task: &Task) -> Running {
+    let task = serde_json::to_string(task).unwrap();
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--operator", &lab.cluster_file(), &task]);
+    case.start_command(&mut command, format!("operator {task}"))
+}
