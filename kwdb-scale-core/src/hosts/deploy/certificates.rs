@@ -6,7 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::DeployHost;
-use super::adapter::{DeployScript, READ_TIMEOUT};
+use super::adapter::DeployScript;
+use super::script::READ_TIMEOUT;
 use crate::fact::Fact;
 use crate::hosts::certs::{archive, brief, find_archive, put_archive, remove_archive, remove_partial_upload};
 use crate::hosts::command::{KwbaseHost, Security};

@@ -86,9 +86,12 @@
 mod adapter;
 mod certificates;
 mod compose;
+mod decommission;
 mod host;
+mod join;
 mod look;
 pub mod output;
+mod script;
 mod shown;
 
 pub use adapter::DeployScript;

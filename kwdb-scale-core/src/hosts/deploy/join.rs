@@ -1,0 +1,351 @@
+//! Starts a node with `deploy.sh join`, and explains a failure.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::adapter::DeployScript;
+use super::compose;
+use super::host::DeployHost;
+use super::output::{self, DeployError, ScriptCommand};
+use super::script::{
+    JOIN_SCRIPT, LEFTOVERS_SCRIPT, READ_TIMEOUT, output_file, script_argv, script_search_words,
+    spawn_detached, take_output, terminal_argument, word_or_empty,
+};
+use crate::host_facts::{CONTAINER, InstallMethod};
+use crate::hosts::command::output::last_lines;
+use crate::hosts::kwbase::{
+    CommandError, CommandLine, KwbaseHost, PROGRAM_IN_CONTAINER, StatusOptions, quote,
+};
+use crate::hosts::probe::installed::Mode;
+use crate::hosts::reply::{self, Reply};
+use crate::ports::{CommandEnd, HostTransport, PortError, PortErrorKind, Spawned, StartNode, StartOutcome};
+use crate::topology::Address;
+
+impl<H: HostTransport + ?Sized> DeployScript<H> {
+    pub(super) async fn join(
+        &self,
+        deploy: &DeployHost,
+        node: &StartNode,
+    ) -> Result<StartOutcome, PortError> {
+        let kwbase = self.kwbase.require_host(&node.host)?;
+        let seeds = usable_seeds(kwbase, &node.join)?;
+        let installation = self.inspect_installation(deploy, kwbase).await?;
+        let mode = installation.check_can_join(deploy, kwbase, &node.mode)?;
+
+        let argv = join_argv(deploy, kwbase, &mode, seeds, node.deadline)?;
+        let file = output_file(deploy, ScriptCommand::Join);
+        let dir = deploy.install_dir.trim_end_matches('/');
+
+        tracing::debug!(host = %deploy.name, dir, "deploy.sh join");
+        match spawn_detached(&**self.kwbase.transport(), kwbase, argv, &file, node.deadline).await? {
+            Spawned::Running(pid) => Ok(StartOutcome::StillStarting(pid)),
+            // On success the script removes its own output file, in case the caller is gone.
+            Spawned::Ended(end) if end.success() => Ok(StartOutcome::Started),
+            Spawned::Ended(end) => {
+                let text = take_output(&**self.kwbase.transport(), kwbase, &file).await?;
+                Ok(StartOutcome::Failed(explain_failed_join(end, &text)))
+            }
+        }
+    }
+
+    /// Returns the paths that an interrupted join left on a host, each with the host's name. With
+    /// `take_back`, cleans them up first.
+    pub(super) async fn join_leftovers(
+        &self,
+        host: &DeployHost,
+        take_back: bool,
+    ) -> Result<Vec<String>, PortError> {
+        let kwbase = self.kwbase.require_host(&host.name)?;
+        let verb = if take_back { "take-back" } else { "look" };
+        let keep = if host.keep_ca_key { "keep" } else { "" };
+        let dir = host.install_dir.trim_end_matches('/');
+        let arguments = [verb, dir, host.root.as_str(), keep].map(str::to_owned);
+        let output =
+            self.kwbase.run_script(kwbase, script_argv(LEFTOVERS_SCRIPT, arguments), READ_TIMEOUT).await?;
+
+        let reply = Reply::read(&output.stdout);
+        if !reply.is_complete() {
+            let message = format!("the search for files left by a join on {} was cut off", host.name);
+            return Err(PortError::new(PortErrorKind::Malformed, message));
+        }
+        Ok(reply.all('L').map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect())
+    }
+
+    /// Finds a running `deploy.sh join` on a host, or our script around it.
+    pub(super) async fn find_running_join(&self, deploy: &DeployHost) -> Result<Option<String>, PortError> {
+        let groups = script_search_words(deploy, ScriptCommand::Join);
+        let host = self.kwbase.require_host(&deploy.name)?;
+        self.kwbase.find_running_command(host, "deploy.sh join", &groups).await
+    }
+}
+
+/// Returns the members of `join` that the script accepts: IPv4 addresses with a port.
+fn usable_seeds(host: &KwbaseHost, join: &[Address]) -> Result<Vec<String>, PortError> {
+    let mut found: Vec<String> = Vec::new();
+    for address in join {
+        let is_usable = is_ipv4_with_port(address) && !host.is_own(address);
+        if is_usable && !found.iter().any(|seed| seed == address.as_str()) {
+            found.push(address.to_string());
+        }
+    }
+
+    if found.is_empty() {
+        let given: Vec<&str> = join.iter().map(Address::as_str).collect();
+        let message = format!(
+            "deploy.sh join on {}: none of '{}' is the IPv4 address and port of another node, the only form \
+             that the script accepts; nothing was started",
+            host.name,
+            given.join(", ")
+        );
+        return Err(PortError::new(PortErrorKind::Config, message));
+    }
+    Ok(found)
+}
+
+fn is_ipv4_with_port(address: &Address) -> bool {
+    address.host().parse::<Ipv4Addr>().is_ok() && address.port().is_some_and(|port| port != 0)
+}
+
+/// Returns the command that runs `join.sh`, our script around `deploy.sh join`.
+fn join_argv(
+    deploy: &DeployHost,
+    kwbase: &KwbaseHost,
+    mode: &Mode,
+    seeds: Vec<String>,
+    deadline: Duration,
+) -> Result<Vec<String>, CommandError> {
+    let status = own_status_command(kwbase, mode)?;
+    let mut seeds = seeds.into_iter();
+    let first_seed = seeds.next().unwrap_or_default();
+
+    let mut arguments = vec![
+        deploy.install_dir.trim_end_matches('/').to_owned(),
+        first_seed,
+        word_or_empty(kwbase.secure(), "tls"),
+        deploy.ca_dir().to_owned(),
+        deploy.root.clone(),
+        word_or_empty(deploy.keep_ca_key, "keep"),
+        terminal_argument(mode.method),
+        output_file(deploy, ScriptCommand::Join),
+        deadline.as_secs().to_string(),
+        // The script passes this to `eval`. `quote::line` makes that reproduce the argv exactly.
+        quote::line(status.argv()),
+    ];
+    if deploy.all_seeds {
+        arguments.extend(seeds);
+    }
+    Ok(script_argv(JOIN_SCRIPT, arguments))
+}
+
+/// Returns the `node status` command with which a host asks its own node.
+fn own_status_command(kwbase: &KwbaseHost, mode: &Mode) -> Result<CommandLine, CommandError> {
+    match mode.method {
+        InstallMethod::Bare => kwbase.node_status(&mode.address(), StatusOptions::default()),
+        // The same command as the script's, without the terminal.
+        InstallMethod::Container => {
+            let exec_prefix = ["docker", "exec", "-i", CONTAINER].map(str::to_owned).to_vec();
+            let program = PROGRAM_IN_CONTAINER.to_owned();
+            let inside = KwbaseHost { exec_prefix, program, ..kwbase.clone() };
+            inside.node_status(&Address::new(compose::ADDRESS), StatusOptions::default())
+        }
+    }
+}
+
+/// Explains why a join failed, in one or more lines.
+fn explain_failed_join(end: CommandEnd, text: &str) -> String {
+    let join = JoinOutput::parse(text);
+
+    let mut lines = Vec::new();
+    if let Some(code) = join.exit_code {
+        lines.push(join.explain_exit(code));
+        lines.extend(join.failures.iter().map(|what| with_last_output(what, &join.after_exit)));
+    } else {
+        lines.push(join.explain_early_end(end));
+    }
+
+    if !join.log.is_empty() {
+        lines.push(last_lines(&join.log.join("\n"), 12));
+    }
+    lines.join("\n")
+}
+
+/// The parsed output of `join.sh`.
+#[derive(Default)]
+struct JoinOutput<'a> {
+    /// The exit code of `deploy.sh`. `None` if `join.sh` did not get that far.
+    exit_code: Option<i32>,
+    node_died: bool,
+    /// The steps of `join.sh` that failed.
+    failures: Vec<&'a str>,
+    /// The end of the node's log.
+    log: Vec<&'a str>,
+    /// The output of `deploy.sh` and of the commands before it.
+    before_exit: Vec<&'a str>,
+    /// The output of the commands that restore the files.
+    after_exit: Vec<&'a str>,
+}
+
+impl<'a> JoinOutput<'a> {
+    fn parse(text: &'a str) -> Self {
+        let mut join = Self::default();
+        for line in text.lines() {
+            match reply::line(line) {
+                Some(("exit", code)) if join.exit_code.is_none() => join.exit_code = code.trim().parse().ok(),
+                Some(("died", _)) => join.node_died = true,
+                Some(("failed", what)) => join.failures.push(what),
+                Some(("log", text)) => join.log.push(text),
+                Some(_) => {}
+                None if join.exit_code.is_none() => join.before_exit.push(line),
+                None => join.after_exit.push(line),
+            }
+        }
+        join
+    }
+
+    /// Explains a failed join in which `deploy.sh` exited with `code`.
+    fn explain_exit(&self, code: i32) -> String {
+        match output::judge(ScriptCommand::Join, CommandEnd::Exit(code), &self.before_exit.join("\n")) {
+            // The node died, so the script's own result is misleading: it was killed, or it checked too
+            // early.
+            Err(DeployError::NoMarker { .. } | DeployError::NotJoinedYet(_) | DeployError::Start(_))
+            | Ok(_)
+                if self.node_died =>
+            {
+                "the unit was started and its process ended; see the logs of the node".to_owned()
+            }
+            Ok(words) => format!("the script reported '{words}', and the node does not answer"),
+            Err(e) => e.to_string(),
+        }
+    }
+
+    /// Explains why `join.sh` ended without an exit code of `deploy.sh`.
+    fn explain_early_end(&self, end: CommandEnd) -> String {
+        if !self.failures.is_empty() {
+            let what = with_last_output(&self.failures.join("; "), &self.before_exit);
+            return format!("deploy.sh join was not run, because {what}; fix that and try again");
+        }
+
+        let last = last_output(&self.before_exit);
+        if last.is_empty() {
+            return format!(
+                "deploy.sh join ended early ({end}) and printed nothing; check whether the host restarted or \
+                 was out of memory, and try again"
+            );
+        }
+        format!("deploy.sh join ended early ({end}); its last output was: {last}")
+    }
+}
+
+/// Returns the last lines that are not blank, joined into one.
+fn last_output(lines: &[&str]) -> String {
+    last_lines(&lines.join("\n"), 3).replace('\n', "; ")
+}
+
+fn with_last_output(what: &str, lines: &[&str]) -> String {
+    let reason = last_output(lines);
+    if reason.is_empty() { what.to_owned() } else { format!("{what}: {reason}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXIT_1: CommandEnd = CommandEnd::Exit(1);
+
+    #[test]
+    fn a_failed_join_distinguishes_a_dead_node_from_an_error_of_the_script() {
+        let ended = "the unit was started and its process ended";
+        let red =
+            |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
+        let killed = "Terminated\nkwdb-scale exit 143\nkwdb-scale died\nkwdb-scale log no such flag\n";
+        let early = red("Join to cluster failed. For more information, check kwbase's log.");
+        for text in [killed, &format!("{early}kwdb-scale exit 1\nkwdb-scale died\n")] {
+            let words = explain_failed_join(EXIT_1, text);
+            assert!(words.contains(ended) && !words.contains("the node runs"), "{words}");
+        }
+        // Failures before the unit was started.
+        let unlogged = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
+        for (text, told) in [
+            (unlogged, "could not write to its log /opt/k/log/2026-11-27"),
+            (&red("Join failed: tar: x"), "the certificates could not be made: tar: x"),
+            ("bash: no such thing\n", "bash: no such thing"),
+        ] {
+            let words = explain_failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
+            assert!(words.contains(told) && !words.contains(ended), "{words}");
+        }
+        // The script's loop was killed before the script itself, which then reports a failed start.
+        let first = format!("{}kwdb-scale exit 1\nkwdb-scale died\n", red("Start KaiwuDB failed."));
+        assert!(explain_failed_join(EXIT_1, &first).contains(ended));
+    }
+
+    #[test]
+    fn a_join_that_did_not_run_to_its_end_reports_why() {
+        const KILLED: CommandEnd = CommandEnd::Signal(9);
+        for (end, text, told) in [
+            (
+                CommandEnd::Exit(96),
+                "cp: no space left\nkwdb-scale failed x could not be kept aside\n",
+                "was not run, because x could not be kept aside: cp: no space left; fix that",
+            ),
+            (KILLED, "", "ended early (signal 9) and printed nothing; check whether the host restarted"),
+            (
+                KILLED,
+                "sh: fork: no memory\n",
+                "ended early (signal 9); its last output was: sh: fork: no memory",
+            ),
+            // A failed restore is reported with its own reason.
+            (
+                EXIT_1,
+                "tar: x\nkwdb-scale exit 2\ncp: read-only\nkwdb-scale failed the unit could not be put back\n",
+                "\nthe unit could not be put back: cp: read-only",
+            ),
+        ] {
+            let words = explain_failed_join(end, text);
+            assert!(words.contains(told), "{told}: {words}");
+        }
+    }
+
+    /// Runs `join.sh` in a temporary tree without systemd. `deploy` is the body of a fake `deploy.sh`.
+    fn run_join(deploy: &str, change: impl FnOnce(&std::path::Path)) -> String {
+        use std::fs;
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        for path in ["bin", "etc/systemd/system", "etc/kaiwudb/info", "etc/kaiwudb/certs"] {
+            fs::create_dir_all(at(path)).unwrap();
+        }
+        for path in ["etc/systemd/system/kaiwudb.service", "etc/kaiwudb/info/MODE"] {
+            fs::write(at(path), "bare\n").unwrap();
+        }
+        let sudo = "shift; exec \"$@\"";
+        for (path, text) in
+            [("bin/sudo", sudo), ("bin/systemctl", ""), ("bin/journalctl", ""), ("deploy.sh", deploy)]
+        {
+            crate::testing::programs::write_program(&at(path), &format!("#!/bin/sh\n{text}\n")).unwrap();
+        }
+        change(dir.path());
+        let home = dir.path().to_str().unwrap();
+        let output = at("out").to_str().unwrap().to_owned();
+        let arguments = [home, "10.0.0.1:26257", "", home, home, "", "", &output, "60", "false"];
+        let argv = script_argv(JOIN_SCRIPT, arguments.map(str::to_owned));
+        let path = format!("{home}/bin:{}", std::env::var("PATH").unwrap());
+        let file = fs::File::create(&output).unwrap();
+        let mut command = std::process::Command::new(&argv[0]);
+        command.args(&argv[1..]).env("PATH", path).env("LC_ALL", "C");
+        let ended = command.stdout(file.try_clone().unwrap()).stderr(file).status().unwrap();
+        explain_failed_join(CommandEnd::Exit(ended.code().unwrap()), &fs::read_to_string(output).unwrap())
+    }
+
+    #[test]
+    fn the_join_script_reports_why_it_failed() {
+        // The last line has no line break, as after a prompt on a terminal.
+        let words = run_join("printf 'out of luck'; exit 3", |_| {});
+        assert!(words.contains("out of luck") && words.contains("exit code 3"), "{words}");
+        let words = run_join("", |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());
+        assert!(words.contains("was not run, because") && words.contains("No such file"), "{words}");
+        let words = run_join("", |dir| {
+            std::fs::create_dir(dir.join("etc/kaiwudb/before-join")).unwrap();
+            std::fs::write(dir.join("etc/kaiwudb/before-join/complete"), "").unwrap();
+        });
+        assert!(words.contains("what an earlier join kept in") && words.contains("No such file"), "{words}");
+    }
+}
