@@ -34,7 +34,7 @@ impl Request {
     /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
         // Dead nodes are marked in one call, and adopted nodes are marked already.
-        if self.operation.is_gone() || self.operation.takes_over() {
+        if self.operation.is_repair() || self.operation.takes_over() {
             return leaving.max(1);
         }
         if self.options.batch.is_none() && self.operation.is_one_by_one() {
@@ -152,8 +152,13 @@ impl Goal {
     }
 
     /// Returns `true` if the caller confirms that the machines of the leaving nodes will not return.
-    pub fn is_gone(&self) -> bool {
+    pub fn is_repair(&self) -> bool {
         matches!(self.base(), Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
+    }
+
+    /// The older name of [`is_repair`](Self::is_repair).
+    pub fn is_gone(&self) -> bool {
+        self.is_repair()
     }
 
     /// Returns `true` if the leaving nodes are marked already, and the operation adopts their mark.
@@ -408,7 +413,7 @@ pub enum Pace {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Streams {
-    /// Refuse the change. The removal of [gone](Goal::is_gone) nodes only warns, because a repair must not wait.
+    /// Refuse the change. The removal of [gone](Goal::is_repair) nodes only warns, because a repair must not wait.
     #[default]
     Refuse,
     /// Continue with a warning.

@@ -180,7 +180,7 @@ impl Cluster {
         let Some(request) = request else { return Ok(observation) };
 
         // A repair first undoes the operations that block it, so it is planned for the state after that.
-        if request.operation.is_gone() {
+        if request.operation.is_repair() {
             for past in self.operations_blocking_repair(&observation).await {
                 past.ledger().assume_gave_way(&mut observation);
             }

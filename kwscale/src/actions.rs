@@ -30,7 +30,7 @@ impl Actions {
         // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are
         // never recommissioned by name.
         let can_undo_by_node =
-            !outlook.marked.is_empty() && !journal.is_some_and(Path::is_file) && plan.gone().is_empty();
+            !outlook.marked.is_empty() && !journal.is_some_and(Path::is_file) && !plan.marks_dead_nodes();
 
         let mut actions = Self::default();
         for cure in &outlook.cures {

@@ -105,13 +105,13 @@ impl<'a> Context<'a> {
     }
 
     /// Returns `true` if the leaving nodes are dead ones whose machines will not come back, as the caller states.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.request.operation.is_gone()
+    pub(crate) fn is_repair(&self) -> bool {
+        self.request.operation.is_repair()
     }
 
     /// Returns `true` if this node leaves and the caller states that its machine will not come back.
     pub(crate) fn states_gone(&self, node: &Node) -> bool {
-        self.is_gone() && self.change.remove.contains(&node.id)
+        self.is_repair() && self.change.remove.contains(&node.id)
     }
 
     /// Returns `true` if this node is already marked as decommissioning, and the change takes that over

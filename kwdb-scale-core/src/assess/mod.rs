@@ -225,7 +225,7 @@ fn passes_once_dead_members_return(check: &Check, cx: &Context<'_>) -> bool {
     let mut down =
         cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)).peekable();
     // If some machines are lost, the other dead nodes may be lost too, so do not suggest restarting them.
-    if cx.is_gone() || !check.is_about(Subject::Members) || down.peek().is_none() {
+    if cx.is_repair() || !check.is_about(Subject::Members) || down.peek().is_none() {
         return false;
     }
 

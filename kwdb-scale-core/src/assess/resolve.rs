@@ -64,7 +64,7 @@ pub(super) fn resolve_with_remedies(
         inventory: &request.inventory,
         hosts: HostMap::new(obs, &request.inventory),
         finish: request.options.finish,
-        is_gone: request.operation.is_gone(),
+        is_repair: request.operation.is_repair(),
         is_one_by_one: request.operation.is_one_by_one(),
         has_hooks: !request.operation.extra_options().hooks.is_empty(),
         gone: Vec::new(),
@@ -115,7 +115,7 @@ struct Resolver<'a> {
     hosts: HostMap<'a>,
     finish: Finish,
     /// `true` if the machines of the leaving nodes will not come back.
-    is_gone: bool,
+    is_repair: bool,
     is_one_by_one: bool,
     has_hooks: bool,
     /// Dead nodes whose addresses new hosts may reuse.
@@ -281,7 +281,7 @@ impl<'a> Resolver<'a> {
                     self.report_already_done(format!("{id} is already removed{hooks}"));
                 }
                 // The check `gone-down` refuses the node if it is still running.
-                Some(_) if self.is_gone => remove.push(id),
+                Some(_) if self.is_repair => remove.push(id),
                 Some(node) if node.is_drained() && self.finish == Finish::LeaveDrained => {
                     self.report_already_done(format!("{id} is already empty, and was left running"));
                 }
@@ -328,7 +328,7 @@ impl<'a> Resolver<'a> {
             NodeRef::Host(host) => {
                 let address = self.look_up_address(host)?;
                 let mut there = self.hosts.nodes_on(host);
-                if self.is_gone && there.iter().any(|n| is_down(obs, n)) {
+                if self.is_repair && there.iter().any(|n| is_down(obs, n)) {
                     // A new machine may have taken over the address, so consider only the dead nodes.
                     there.retain(|n| is_down(obs, n));
                 }

@@ -124,7 +124,7 @@ async fn dry_run_stops(
     request: &Request,
     leaving: &[NodeId],
 ) -> BTreeMap<NodeId, (PortErrorKind, String)> {
-    if request.operation.is_gone() || request.options.finish != Finish::Stop {
+    if request.operation.is_repair() || request.options.finish != Finish::Stop {
         return BTreeMap::new();
     }
 

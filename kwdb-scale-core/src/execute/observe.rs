@@ -219,7 +219,7 @@ fn other_views_wanted(request: Option<&Request>) -> usize {
     // Ask all members when removing dead nodes, because a node counts as dead only if no member sees it live.
     // Do the same in a one-by-one replacement, where the first node to leave may be one of the gateways.
     match request {
-        Some(request) if request.operation.is_gone() || request.operation.is_one_by_one() => usize::MAX,
+        Some(request) if request.operation.is_repair() || request.operation.is_one_by_one() => usize::MAX,
         _ => OTHER_VIEWS,
     }
 }
@@ -401,7 +401,7 @@ impl AvoidedGateways {
                     avoided.ids.insert(*id);
                 }
                 // Another machine may have taken over the dead node's address.
-                NodeRef::Host(_) if request.operation.is_gone() => {}
+                NodeRef::Host(_) if request.operation.is_repair() => {}
                 NodeRef::Host(host) => avoided.add_host(request, host),
             }
         }

@@ -321,7 +321,7 @@ fn validate(plan: &Plan) -> Result<(), ExecuteError> {
 
 async fn take_lock(ports: &Ports, plan: &Plan) -> Result<Box<dyn LockGuard>, ExecuteError> {
     let label = Operation::lock_label(plan);
-    let is_repair = plan.request.operation.is_gone();
+    let is_repair = plan.request.operation.is_repair();
     let lock = if is_repair { ports.lock.acquire_for_repair(&label) } else { ports.lock.acquire(&label) };
     lock.await.map_err(ExecuteError::Lock)
 }

@@ -163,7 +163,7 @@ impl State {
 
         // A repair does not wait for its hooks, so a finished step may have an unfinished hook.
         let mut run = Run { is_resumed: ledger.admitted, ..Run::default() };
-        if stage == Stage::Step && ledger.plan.request.operation.is_gone() {
+        if stage == Stage::Step && ledger.plan.request.operation.is_repair() {
             let unfinished = ledger.hooks.iter().filter(|run| run.result.is_none());
             run.interrupted_hooks = unfinished.map(|run| (run.hook, run.node)).collect();
         }
@@ -185,7 +185,7 @@ impl State {
 
     /// Returns `true` if the operation removes dead nodes.
     pub(super) fn is_repair(&self) -> bool {
-        self.ledger.plan.request.operation.is_gone()
+        self.ledger.plan.request.operation.is_repair()
     }
 
     /// Returns `true` if an undo was accepted, and the guard still runs in its place.

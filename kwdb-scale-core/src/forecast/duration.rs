@@ -252,7 +252,7 @@ fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f6
 
 /// Returns the seconds until every remaining member starts to replace the replicas of the dead nodes.
 fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
-    if plan.gone().is_empty() {
+    if !plan.marks_dead_nodes() {
         return Fact::Known(0.0);
     }
 

@@ -61,7 +61,7 @@ impl Measured {
 
         // The further queries would make a repair wait for its dead node.
         let mut queries = vec![Query::Sizes];
-        if !databases.is_empty() && plan.gone().is_empty() {
+        if !databases.is_empty() && !plan.marks_dead_nodes() {
             queries.extend(
                 [RangeKind::TimeSeries, RangeKind::Relational].map(|kind| sample_query(ranges, kind)),
             );

@@ -245,7 +245,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns `true` if the request states that the machines of the leaving nodes will not come back.
-    fn is_gone(&self) -> bool {
+    fn is_repair(&self) -> bool {
         matches!(self.plan.request.operation.base(), Goal::ScaleInGone { .. } | Goal::ReplaceGone { .. })
     }
 
@@ -264,7 +264,7 @@ impl<'a> Case<'a> {
 
     /// Returns `true` if the plan removes this node as a dead one.
     fn removes_as_dead(&self, node: NodeId) -> bool {
-        self.is_gone() && self.plan.leaving.iter().any(|leaving| leaving.node == node)
+        self.is_repair() && self.plan.leaving.iter().any(|leaving| leaving.node == node)
     }
 
     /// Returns `true` if the node was already leaving when the plan was made.

@@ -21,6 +21,11 @@ impl Plan {
         nodes.flatten().copied().collect()
     }
 
+    /// Returns `true` if the plan has [`gone`](Self::gone) nodes. A repair has none if they are removed already.
+    pub fn marks_dead_nodes(&self) -> bool {
+        !self.gone().is_empty()
+    }
+
     pub(crate) fn lowers_dead_time(&self) -> bool {
         self.steps.iter().any(Step::lowers_dead_time)
     }

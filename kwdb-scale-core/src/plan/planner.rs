@@ -279,7 +279,7 @@ fn leaving_node(
         return Err(format!("stores of node {}", node.id.0));
     }
 
-    let started_at = if request.operation.is_gone() {
+    let started_at = if request.operation.is_repair() {
         // Gossip forgets a dead node, so `node.started_at` may be unknown.
         require_known(&started_at(node), "start time")?
     } else {
@@ -377,15 +377,15 @@ fn plan_steps(
     leaving: &[Leaving],
     time_budget: Option<String>,
 ) -> Result<Vec<Step>, String> {
-    let is_repair = request.operation.is_gone() && !leaving.is_empty();
-    let settings = setting_changes(observation, request, is_repair, time_budget)?;
+    let marks_dead_nodes = request.operation.is_repair() && !leaving.is_empty();
+    let settings = setting_changes(observation, request, marks_dead_nodes, time_budget)?;
 
     let mut steps = Vec::new();
     for setting in &settings {
         steps.push(Step::SetSetting { name: setting.name.to_owned(), value: setting.value.clone() });
     }
 
-    steps.extend(membership_steps(observation, request, change, mode, gateways, leaving, is_repair)?);
+    steps.extend(membership_steps(observation, request, change, mode, gateways, leaving, marks_dead_nodes)?);
     // In single-replica mode the replicate queue is off: there is nothing to wait for.
     if request.options.await_balance && !change.add.is_empty() && *mode == StartMode::MultiReplica {
         steps.push(Step::AwaitBalance);
@@ -401,7 +401,7 @@ fn plan_steps(
         members: members.filter(|id| !left.contains(id)).collect(),
         joined: change.add.clone(),
         left,
-        finish: if is_repair { Finish::Stop } else { request.options.finish },
+        finish: if marks_dead_nodes { Finish::Stop } else { request.options.finish },
     });
     Ok(steps)
 }
@@ -417,7 +417,7 @@ struct SettingChange {
 fn setting_changes(
     observation: &Observation,
     request: &Request,
-    is_repair: bool,
+    marks_dead_nodes: bool,
     time_budget: Option<String>,
 ) -> Result<Vec<SettingChange>, String> {
     let mut changes = Vec::new();
@@ -425,7 +425,7 @@ fn setting_changes(
         let is_temporary = request.options.redistribution == Redistribution::OffDuring;
         changes.push(SettingChange { name: TS_REBALANCE, value: "false".to_owned(), is_temporary });
     }
-    if is_repair && switches_repair_on(observation, request)? {
+    if marks_dead_nodes && switches_repair_on(observation, request)? {
         changes.push(SettingChange { name: TS_DEAD_REBALANCE, value: "true".to_owned(), is_temporary: true });
     }
 
@@ -446,7 +446,7 @@ fn membership_steps(
     mode: &StartMode,
     gateways: &[Gateway],
     leaving: &[Leaving],
-    is_repair: bool,
+    marks_dead_nodes: bool,
 ) -> Result<Vec<Step>, String> {
     let authority = issuer_fingerprint(observation, request, change)?;
     let hosts = HostMap::new(observation, &request.inventory);
@@ -486,7 +486,7 @@ fn membership_steps(
         if leave.is_empty() {
             continue;
         }
-        if is_repair {
+        if marks_dead_nodes {
             steps.extend(repair_steps(&leave, request, lowers_dead_time(observation, change)));
             steps.extend(hook_steps(request, Hook::Joined, &successors));
         } else {

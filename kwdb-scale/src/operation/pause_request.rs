@@ -41,7 +41,7 @@ pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
 }
 
 fn must_be_no_repair(plan: &CorePlan) -> Result<(), Error> {
-    if plan.gone().is_empty() {
+    if !plan.marks_dead_nodes() {
         return Ok(());
     }
     Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish"))

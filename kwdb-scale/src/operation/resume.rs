@@ -119,7 +119,7 @@ impl Cluster {
         }
 
         // A recommission during an outage of the store undoes the operation that set the mark.
-        let is_repair = ledger.plan.request.operation.is_gone()
+        let is_repair = ledger.plan.request.operation.is_repair()
             || (self.bypasses_store() && purpose == Some(Purpose::Undo));
         let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
         if options.needs_listed_state {

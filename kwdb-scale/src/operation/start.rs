@@ -98,7 +98,7 @@ impl Cluster {
             runs_checks: false,
             joining: operation.ledger().plan.change.add.clone(),
         }));
-        if operation.ledger().plan.request.operation.is_gone() {
+        if operation.ledger().plan.request.operation.is_repair() {
             let observation = self.observe().await?;
             self.make_way_for_repair(&mut operation, &id, &observation, lock.clone()).await;
         }
@@ -133,7 +133,7 @@ impl Cluster {
         }
         self.must_have_planned_hooks(&plan.request)?;
 
-        let is_repair = plan.request.operation.is_gone();
+        let is_repair = plan.request.operation.is_repair();
         if self.bypasses_store() && !is_repair {
             let message =
                 "a local journal is only for removing dead nodes, because other machines use the store";

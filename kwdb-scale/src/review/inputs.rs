@@ -64,7 +64,7 @@ impl Cluster {
 
         // The checks test stopping a node with the ports that an operation would use. An error in creating
         // them can be ignored, because observing has already reported it.
-        let ports = if leaving.is_empty() || gateways.is_empty() || request.operation.is_gone() {
+        let ports = if leaving.is_empty() || gateways.is_empty() || request.operation.is_repair() {
             self.ports()
         } else {
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())

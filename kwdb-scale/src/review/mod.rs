@@ -98,7 +98,7 @@ impl Cluster {
             && !plan.is_empty()
         {
             review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
-            if !plan.gone().is_empty() {
+            if plan.marks_dead_nodes() {
                 // Observe again, because the review's observation assumes that these operations are already
                 // undone.
                 review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
@@ -158,7 +158,7 @@ impl Cluster {
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
     async fn review_once(&self, request: &Request) -> Result<Review, Error> {
         let observation = self.observe_request(request).await?;
-        if !for_observation(request, &observation).operation.is_gone() {
+        if !for_observation(request, &observation).operation.is_repair() {
             self.check_store().await?;
         }
 

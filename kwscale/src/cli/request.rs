@@ -363,7 +363,7 @@ impl RequestOptions {
 /// Resets the options that have no effect on `goal` to their defaults.
 pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
     let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
-    if goal.is_gone() || matches!(goal.base(), Goal::ScaleOut { .. }) {
+    if goal.is_repair() || matches!(goal.base(), Goal::ScaleOut { .. }) {
         options = Options { finish, drain, batch, ..options };
     }
     if goal.takes_over() {
@@ -380,7 +380,7 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     let extra = goal.extra_options();
     let mut words = vec![change_subcommand(goal)];
 
-    if goal.is_gone() {
+    if goal.is_repair() {
         words.push("--gone".to_owned());
     }
     if goal.takes_over() {

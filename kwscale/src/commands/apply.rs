@@ -116,7 +116,7 @@ async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -
 
 /// Names the unfinished operations that the plan ends first. If it ends none, warns about all of them.
 async fn warn_of_unfinished(ui: &Ui, cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) {
-    let may_end_others = !plan.gone().is_empty() && !survey.history.unfinished().is_empty();
+    let may_end_others = plan.marks_dead_nodes() && !survey.history.unfinished().is_empty();
     if may_end_others
         && let Ok(review) = cluster.review(change_of(plan)).await
         && !review.gives_way.is_empty()
@@ -159,7 +159,7 @@ async fn advise_after_refusal(
 ) {
     // The removal of dead nodes does not wait for an unfinished operation.
     if let Ok(Some(before)) = survey.newest_unfinished()
-        && plan.gone().is_empty()
+        && !plan.marks_dead_nodes()
     {
         ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
         return;
@@ -271,7 +271,7 @@ fn describe_means(plan: &CorePlan, means: &Means) -> String {
         Means::CommandLine { why, .. } if plan.leaving.is_empty() => {
             format!("whether new nodes are ready is judged by SQL ({why})")
         }
-        _ if !plan.gone().is_empty() => format!("dead nodes are marked and counted by {means}"),
+        _ if plan.marks_dead_nodes() => format!("dead nodes are marked and counted by {means}"),
         _ => format!("nodes are marked and counted by {means}"),
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
             ))
             .cure(format!("free or add disk space, or {}", recommission_first(cx, "scale out first")))
             .retry(Retry::WhenFactChanges(format!("disk of {}", node.id)))
-            .warn_if(cx.is_gone())
+            .warn_if(cx.is_repair())
         })
         .collect()
 }
@@ -138,7 +138,7 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
             format_bytes(total_room),
             percent(FULL)
         );
-        return vec![space_problem(cx, message).warn_if(cx.is_gone())];
+        return vec![space_problem(cx, message).warn_if(cx.is_repair())];
     }
 
     receivers.iter().filter_map(|receiver| check_share_fits(cx, receiver)).collect()
@@ -182,7 +182,7 @@ fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
             percent(FULL),
             format_bytes(share.forced)
         );
-        return Some(space_problem(cx, message).warn_if(cx.is_gone()));
+        return Some(space_problem(cx, message).warn_if(cx.is_repair()));
     }
 
     if afterwards > REBALANCE_LIMIT {

@@ -68,5 +68,5 @@ fn check_node(
     let problem = Problem::new(message)
         .cure("delete other files there, or add disk space: a node dies when its disk is full")
         .retry(Retry::WhenFactChanges(format!("disk of {name}")));
-    Some(problem.warn_if(too_small.is_none() || cx.is_gone()))
+    Some(problem.warn_if(too_small.is_none() || cx.is_repair()))
 }

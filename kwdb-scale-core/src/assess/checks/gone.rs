@@ -15,7 +15,7 @@ use crate::topology::{NodeClass, NodeId, format_node_ids};
 /// takes over their mark. They must be removed together.
 fn dead_nodes(cx: &Context<'_>) -> Vec<NodeId> {
     let is_marked =
-        |n: &Node| (cx.is_gone() || cx.adopts(n)) && n.class == NodeClass::Leaving && is_down(cx.obs, n);
+        |n: &Node| (cx.is_repair() || cx.adopts(n)) && n.class == NodeClass::Leaving && is_down(cx.obs, n);
     cx.obs.nodes.values().filter(|n| n.class == NodeClass::Dead || is_marked(n)).map(|n| n.id).collect()
 }
 
@@ -35,7 +35,7 @@ pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
 
 /// Returns the remedy for a change that leaves too few members.
 pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
-    if cx.is_gone() {
+    if cx.is_repair() {
         return Some(Remedy::ReplaceDead(dead_nodes(cx)));
     }
     if cx.request.operation.takes_over() {
@@ -70,7 +70,7 @@ fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
 
 /// Finds nodes that the caller declared gone, but that are still running or not known to be down.
 pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.is_gone() {
+    if !cx.is_repair() {
         return Vec::new();
     }
 
@@ -119,7 +119,7 @@ fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
 
 /// Finds remaining members that did not answer the liveness query.
 pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.is_gone() {
+    if !cx.is_repair() {
         return Vec::new();
     }
 
@@ -140,7 +140,7 @@ pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Reports what it costs that members do not know the dead nodes' stores: a lowered setting, or a wait.
 pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.is_gone() || cx.leaving.is_empty() {
+    if !cx.is_repair() || cx.leaving.is_empty() {
         return Vec::new();
     }
 
@@ -183,7 +183,7 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
 /// Warns that the dead nodes may hold the only copy of time-series rows, which KWDB acknowledged before
 /// replicating them.
 pub(super) fn warn_last_copy(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.is_gone() || cx.leaving.is_empty() {
+    if !cx.is_repair() || cx.leaving.is_empty() {
         return Vec::new();
     }
     let Fact::Known(Some(period)) = cx.obs.sync_period() else { return Vec::new() };

@@ -159,13 +159,13 @@ fn verify_key_survives(cx: &Context<'_>) -> Result<(), Vec<String>> {
 /// copy of the CA's key. `down` selects either the nodes that are down or the others.
 fn uninspected_host_problems<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
     let Err(lines) = verify_key_survives(cx) else { return Vec::new() };
-    let is_down = |n: &Node| cx.is_gone() || n.is_live == Fact::Known(false);
+    let is_down = |n: &Node| cx.is_repair() || n.is_live == Fact::Known(false);
     let nodes = cx.leaving.iter().filter(|n| is_down(n) == down);
 
     let mut found = Vec::new();
     for host in nodes.filter_map(|node| cx.hosts.host_of(node)) {
         // `unseen_holder_problem` reports the configured CA host separately.
-        if !cx.is_gone() && is_configured_holder(cx, host) {
+        if !cx.is_repair() && is_configured_holder(cx, host) {
             continue;
         }
         if let Some(Fact::Unknown(why)) = cx.obs.hosts.get(host) {
@@ -221,7 +221,7 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
 fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     // If the machine is gone, the key is lost whether or not its node is removed, and `warn_key_on_dead_hosts`
     // only warns.
-    if !is_configured_holder(cx, host) || cx.is_gone() {
+    if !is_configured_holder(cx, host) || cx.is_repair() {
         return None;
     }
 

@@ -25,7 +25,8 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
 pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
-    let gone = |host: &HostName| cx.is_gone() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
+    let gone =
+        |host: &HostName| cx.is_repair() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !gone(host));
     others
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))

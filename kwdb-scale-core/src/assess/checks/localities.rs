@@ -137,7 +137,7 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     let message = if is_less_diverse(cx.layout_before()) {
         "KWDB moves replicas to the new nodes to spread ranges over more zones; a pause does not stop \
          that for relational ranges"
-    } else if !cx.is_gone() && is_less_diverse(cx.layout_after()) {
+    } else if !cx.is_repair() && is_less_diverse(cx.layout_after()) {
         "during a pause, KWDB moves relational replicas back to the leaving nodes to spread ranges over \
          more zones"
     } else {

@@ -30,7 +30,7 @@ pub(super) fn report_how_nodes_are_controlled(cx: &Context<'_>) -> Vec<Problem> 
             }
             Means::CommandLine { why, .. } => format!("whether new nodes are ready is judged by SQL ({why})"),
         }
-    } else if cx.is_gone() {
+    } else if cx.is_repair() {
         format!("dead nodes are marked and counted by {means}")
     } else {
         format!("nodes are marked and counted by {means}")
@@ -46,7 +46,7 @@ fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
         lines.push(format!("a node is added on host {host} by deploy.sh join"));
     }
 
-    if means.marks_on_hosts() && !cx.is_gone() {
+    if means.marks_on_hosts() && !cx.is_repair() {
         for node in &cx.leaving {
             if let Some(host) = cx.hosts.host_of(node)
                 && uses_script(host)
@@ -56,7 +56,7 @@ fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
         }
     }
 
-    if cx.request.options.finish == Finish::Stop && !cx.is_gone() {
+    if cx.request.options.finish == Finish::Stop && !cx.is_repair() {
         for (node, host) in stopped_by_service(cx) {
             lines.push(format!("node {} is stopped through its service manager on host {host}", node.id.0));
         }
@@ -95,7 +95,7 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
 /// Checks that the host of each node in [`owned`] can query the cluster, because its stop command does that
 /// first.
 pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.request.options.finish != Finish::Stop || cx.is_gone() {
+    if cx.request.options.finish != Finish::Stop || cx.is_repair() {
         return Vec::new();
     }
 

@@ -103,7 +103,7 @@ fn cure_if_gone(cx: &Context<'_>) -> String {
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     cx.leaving
         .iter()
-        .filter(|n| n.class == NodeClass::Dead && !cx.is_gone())
+        .filter(|n| n.class == NodeClass::Dead && !cx.is_repair())
         .map(|n| {
             Problem::new(format!(
                 "{} is down, and a dead node is removed only if you state that its machine is gone",
@@ -332,7 +332,7 @@ pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
          removal would hang indefinitely",
         if after == 1 { "" } else { "s" }
     );
-    let cure = if cx.is_gone() {
+    let cure = if cx.is_repair() {
         gone::replace_cure(cx)
     } else {
         let add_nodes = format!("scale out by {} first, or replace instead", MIN_MEMBERS - after);

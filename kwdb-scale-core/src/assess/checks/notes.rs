@@ -69,7 +69,7 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.is_gone() {
+    if cx.is_repair() {
         return Vec::new();
     }
     let stop = match cx.request.options.finish {
@@ -119,7 +119,7 @@ pub(super) fn estimate_moves(cx: &Context<'_>) -> Vec<Problem> {
     if together == 0 {
         return note("the leaving nodes hold nothing: no replica will move");
     }
-    if cx.is_gone() {
+    if cx.is_repair() {
         return note(format!("about {together} replicas will be replaced"));
     }
     if all <= 1 {
@@ -151,7 +151,7 @@ fn percent_more(value: u64, base: u64) -> u64 {
 
 pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     let options = &cx.request.options;
-    if cx.is_gone() || !options.drain || options.finish != Finish::LeaveDrained {
+    if cx.is_repair() || !options.drain || options.finish != Finish::LeaveDrained {
         return Vec::new();
     }
     let message = "a drained node that keeps running still fires SQL schedules but cannot run them, which \
@@ -160,7 +160,7 @@ pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.is_gone() || cx.request.options.finish != Finish::Stop {
+    if cx.is_repair() || cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
 

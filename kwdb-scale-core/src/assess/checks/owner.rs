@@ -175,7 +175,7 @@ pub(super) fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
 
-    let stops_nodes = cx.request.options.finish == Finish::Stop && !cx.is_gone();
+    let stops_nodes = cx.request.options.finish == Finish::Stop && !cx.is_repair();
     if !stops_nodes {
         return problems;
     }
@@ -325,7 +325,7 @@ fn check_leaving_owner(node: &Node, host: &HostName, facts: &HostFacts) -> Vec<P
 
 /// Finds leaving nodes whose unit or container the lifecycle does not report, so that its stop is not verified.
 pub(super) fn find_unreported_owners(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.is_gone() {
+    if cx.is_repair() {
         return Vec::new();
     }
 

@@ -56,7 +56,7 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| !live_nodes(cx.obs).any(|live| live.id == n.id))
         .map(|n| n.id)
         .collect();
-    let cure = if cx.is_gone() {
+    let cure = if cx.is_repair() {
         format!(
             "restart enough of {} with their existing stores; a range that does not regain its quorum \
              must be restored from a backup",
@@ -84,7 +84,7 @@ fn describe_under_replicated(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Ve
 pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     // Removing dead nodes is what repairs these ranges, and it needs only a live quorum.
-    if health.under_replicated.is_empty() || cx.is_gone() {
+    if health.under_replicated.is_empty() || cx.is_repair() {
         return Vec::new();
     }
 
@@ -182,7 +182,7 @@ pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
 
     // Under-replication is expected in single-replica mode and while dead nodes are removed. The
     // gauges cannot show whether only the dead nodes' replicas are missing.
-    let under = if cx.single_replica() || cx.is_gone() { 0 } else { sums.under_replicated };
+    let under = if cx.single_replica() || cx.is_repair() { 0 } else { sums.under_replicated };
     if sums.unavailable == 0 && under == 0 {
         return Vec::new();
     }

@@ -16,7 +16,7 @@ const SLOWDOWN: u64 = 10;
 pub(super) fn check_repair_not_slowed(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rate) = cx.request.operation.extra_options().rate else { return Vec::new() };
     let current = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
-    if !cx.is_gone() || rate.bytes_per_second() >= current {
+    if !cx.is_repair() || rate.bytes_per_second() >= current {
         return Vec::new();
     }
 

@@ -161,7 +161,7 @@ fn check_member_room(
     let per_node = match inflow.onto(&Member::Node(node.id)).and_then(|share| share.expected) {
         Some(bytes) => bytes,
         // Without time-series ranges, it is unknown where such data would go.
-        None if !cx.has_series && cx.change.add.is_empty() && !cx.is_gone() => 0,
+        None if !cx.has_series && cx.change.add.is_empty() && !cx.is_repair() => 0,
         None => return None,
     };
     let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
@@ -177,7 +177,7 @@ fn check_member_room(
 
     let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
     let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
-    let is_mild = (target.is_shared && cx.is_gone()) || relieves_members(cx);
+    let is_mild = (target.is_shared && cx.is_repair()) || relieves_members(cx);
     Some(problem.cure(cure).retry(retry).warn_if(is_mild))
 }
 
@@ -208,7 +208,7 @@ pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
 /// Returns `true` if a refusal would only fill the members' disks further. KWDB repairs the ranges of a dead node
 /// by itself unless that is switched off, and without the new node all of that data goes to the members.
 fn relieves_members(cx: &Context<'_>) -> bool {
-    cx.is_gone() && !cx.change.add.is_empty() && !super::settings::is_off(cx, TS_DEAD_REBALANCE)
+    cx.is_repair() && !cx.change.add.is_empty() && !super::settings::is_off(cx, TS_DEAD_REBALANCE)
 }
 
 /// Checks the time-series disk of a new host. A new node starts empty and ends with as much data as the
@@ -230,7 +230,9 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
 
     let problem = target.check_room("the new node", share, "the data")?;
     let retry = Retry::WhenFactChanges(format!("disk of host {host}"));
-    Some(problem.cure("free or add disk space there").retry(retry).warn_if(target.is_shared && cx.is_gone()))
+    Some(
+        problem.cure("free or add disk space there").retry(retry).warn_if(target.is_shared && cx.is_repair()),
+    )
 }
 
 /// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or else

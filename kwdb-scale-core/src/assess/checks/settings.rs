@@ -34,7 +34,7 @@ pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
     });
 
     // A repair must not wait.
-    problems.into_iter().map(|problem| problem.warn_if(cx.is_gone())).collect()
+    problems.into_iter().map(|problem| problem.warn_if(cx.is_repair())).collect()
 }
 
 fn describe_job(job: &JobRow) -> String {
@@ -63,7 +63,7 @@ pub(crate) fn switches_rebalance_off(observation: &Observation, request: &Reques
 
 /// Returns `true` if a plan has to switch the repair of time-series ranges on. Their replicas would stay on dead stores otherwise.
 pub(crate) fn switches_repair_on(observation: &Observation, request: &Request) -> Result<bool, String> {
-    Ok(request.operation.is_gone()
+    Ok(request.operation.is_repair()
         && setting_value(observation, TS_DEAD_REBALANCE)?
             .is_some_and(|value| !value.eq_ignore_ascii_case("true")))
 }

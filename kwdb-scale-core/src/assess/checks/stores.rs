@@ -88,7 +88,7 @@ pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
     for facts in hosts {
         // On a lost machine, report only known exports. Unknown ones are expected.
         for (path, why_unknown) in
-            facts.exports().into_iter().filter(|(_, why)| why.is_none() || !cx.is_gone())
+            facts.exports().into_iter().filter(|(_, why)| why.is_none() || !cx.is_repair())
         {
             found.push(Problem::new(exports_message(&facts.host, &path, why_unknown)).cure(KEEP_EXPORTS));
         }

@@ -10,7 +10,7 @@ use crate::rows::StreamRow;
 
 /// Returns `true` if enabled streams only cause a warning.
 pub(crate) fn ignores_streams(goal: &Goal) -> bool {
-    goal.is_gone() || goal.extra_options().streams == Streams::Ignore
+    goal.is_repair() || goal.extra_options().streams == Streams::Ignore
 }
 
 fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {

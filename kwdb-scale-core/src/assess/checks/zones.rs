@@ -48,7 +48,7 @@ pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let message = format!("zones that need more replicas than {live} live members can hold: {}", short.len());
-    let cure = if cx.is_gone() {
+    let cure = if cx.is_repair() {
         gone::replace_cure(cx)
     } else {
         super::take_over::recommission_first(cx, "scale out first, or replace instead")
@@ -107,7 +107,7 @@ pub(super) fn report_fewer_replicas(cx: &Context<'_>) -> Vec<Problem> {
 /// Describes how long ranges take to drop their surplus replicas. The operation must keep running during that
 /// time, to react if a node fails.
 fn describe_shrink_time(cx: &Context<'_>) -> Option<String> {
-    if cx.is_gone() {
+    if cx.is_repair() {
         return None;
     }
 
@@ -143,7 +143,7 @@ pub(super) fn report_more_replicas(cx: &Context<'_>) -> Vec<Problem> {
 /// Such a range drops replicas before it gets any new one. When only the leaseholder's replica is left to
 /// drop, no store may take the lease, and the range is stuck (`removeDecommissioning`, replicate_queue.go).
 pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.is_gone() || cx.request.operation.is_one_by_one() {
+    if cx.is_repair() || cx.request.operation.is_one_by_one() {
         return Vec::new();
     }
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };

@@ -118,7 +118,7 @@ impl Machine {
 
     fn schedule_pause(&mut self, when: Timestamp) {
         // The removal of dead nodes is never paused.
-        if self.state.ledger.plan.gone().is_empty() {
+        if !self.state.ledger.plan.marks_dead_nodes() {
             self.state.ending.pause_no_later_than(when);
             self.sleep = None;
         }

@@ -216,8 +216,8 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
     }
 
     // An upper bound would remain as the total, so wait for the measurements. A repair takes none.
-    let is_repair = nodes.iter().any(|node| plan.gone().contains(node));
-    if work.sizes.next_query().is_some() && !is_repair {
+    let are_dead = nodes.iter().any(|node| plan.gone().contains(node));
+    if work.sizes.next_query().is_some() && !are_dead {
         return;
     }
 

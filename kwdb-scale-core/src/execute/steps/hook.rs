@@ -91,7 +91,7 @@ pub(super) fn build_poll(state: &State, at: Timestamp, hook: Hook, node: &NodeRe
     let mut look = Look::default();
     if hook == Hook::Leaving
         && let NodeRef::Id(node) = node
-        && !state.ledger.plan.request.operation.is_gone()
+        && !state.is_repair()
     {
         let count = Query::ReplicaCounts(planned_stores(&state.ledger.plan, &[*node]).into_iter().collect());
         let queries = [Query::Liveness, count];
@@ -110,7 +110,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     let what = format!("the {hook} hook for {}", name(ledger, node));
     let run = ledger.hook(hook, node);
 
-    if ledger.plan.request.operation.is_gone() {
+    if ledger.plan.request.operation.is_repair() {
         return match run {
             Some(_) => Verdict::Done(format!("{what} was started; a repair does not wait for hooks")),
             None => start_or_skip(ctx, hook, node),
@@ -209,7 +209,7 @@ pub(in crate::execute) fn failures(ledger: &Ledger) -> impl Iterator<Item = Warn
 }
 
 fn continues_past_failures(ledger: &Ledger) -> bool {
-    ledger.plan.request.operation.is_gone() || ledger.cancel == Some(Cancel::Undo)
+    ledger.plan.request.operation.is_repair() || ledger.cancel == Some(Cancel::Undo)
 }
 
 fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {

@@ -53,7 +53,7 @@ pub(super) fn await_open(ctx: &mut Ctx<'_>, work: &mut Joining, host: &HostName)
         record_connections(ctx, work, facts);
     }
     if let Some(wait) = work.blocked.values().next()
-        && !ctx.state.ledger.goal.is_gone()
+        && !ctx.state.is_repair()
     {
         return Some(Verdict::Wait(wait.clone()));
     }

@@ -56,7 +56,7 @@ pub(super) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
     look.hosts = hosts_to_inspect(plan);
     look.checks = Some(Box::new(checks));
 
-    if plan.request.operation.is_gone() {
+    if plan.request.operation.is_repair() {
         super::mark_gone::ask_every_member(state, &mut look);
     }
     if plan.request.concerns_authority() {

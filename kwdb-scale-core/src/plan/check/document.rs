@@ -425,7 +425,7 @@ fn check_gateways_stay(case: &Case<'_>, report: &mut Report) {
         let leaves = leaving.any(|leaving| {
             let shares_address = leaving.address == gateway.address || leaving.address == gateway.sql_address;
             // A new machine may have taken over a dead node's address.
-            leaving.node == gateway.node || (shares_address && !case.is_gone())
+            leaving.node == gateway.node || (shares_address && !case.is_repair())
         });
         if leaves {
             report.in_plan(format!("gateway {gateway} leaves"));

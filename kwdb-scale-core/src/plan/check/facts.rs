@@ -231,7 +231,7 @@ fn check_observed_leaving(case: &Case<'_>, observation: &Observation, report: &m
         let may_be_marked =
             was_left_drained(node) || (case.adopted_count() > 0 && node.class == NodeClass::Leaving);
         let is_marked_and_up = may_be_marked && node.is_healthy() == Fact::Known(true);
-        if case.is_gone() {
+        if case.is_repair() {
             if !has_expired(node, observation) {
                 report.in_plan(format!("leaving node {id} ({}) is not proven to be dead", node.class));
             }
@@ -259,7 +259,7 @@ fn check_same_incarnation(case: &Case<'_>, leaving: &Leaving, node: &Node, repor
     }
 
     // Gossip forgets a dead node, so its start time may be unknown.
-    let forgotten = case.is_gone() && node.started_at.known().is_none();
+    let forgotten = case.is_repair() && node.started_at.known().is_none();
     if node.started_at.known() != Some(&leaving.started_at) && !forgotten {
         report.in_plan(format!(
             "leaving node {id} started at {}, observed {}: another incarnation",
@@ -522,7 +522,7 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
         let voters = range.replicas.len();
 
         // Removing dead nodes repairs the replicas that were on them, so these do not count as missing.
-        let on_dead = if case.is_gone() {
+        let on_dead = if case.is_repair() {
             range.replicas.iter().filter(|store| is_leaving_store(case, store)).count()
         } else {
             0

@@ -42,7 +42,7 @@ pub(super) const RULES: &[Rule] = &[
 
 fn check_gone_as_stated(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
-        match (step, case.is_gone()) {
+        match (step, case.is_repair()) {
             (Step::MarkGone { nodes } | Step::AwaitRepair { nodes }, false) => {
                 report.in_step(index, format!("{} are treated as dead unasked", list(nodes)));
             }
@@ -55,7 +55,7 @@ fn check_gone_as_stated(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_gone_untouched(case: &Case<'_>, report: &mut Report) {
-    if case.is_gone() {
+    if case.is_repair() {
         for (index, node) in case.stops().chain(case.drains()) {
             report.in_step(index, format!("node {} is dead, and is drained or stopped", node.0));
         }
@@ -63,7 +63,7 @@ fn check_gone_untouched(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
-    if !case.is_gone() {
+    if !case.is_repair() {
         return;
     }
     let leaving = case.leaving_ids();
@@ -75,7 +75,7 @@ fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
-    if !case.is_gone() || case.plan.leaving.is_empty() {
+    if !case.is_repair() || case.plan.leaving.is_empty() {
         return;
     }
 
@@ -115,7 +115,7 @@ fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
 
 /// Allows the steps for [`DEAD_AFTER`] but never requires them, because older plans lack them.
 fn check_dead_after(case: &Case<'_>, report: &mut Report) {
-    if !case.is_gone() {
+    if !case.is_repair() {
         return;
     }
     let mark = case.marks().map(|(index, _)| index).min();

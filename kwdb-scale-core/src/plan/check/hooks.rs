@@ -55,13 +55,13 @@ fn due_hooks(case: &Case<'_>) -> Vec<DueHook> {
         let shutdown =
             case.drains().chain(case.stops()).filter(|(_, it)| *it == node).map(|(index, _)| index).min();
 
-        let leaving_from = if case.is_gone() { marked } else { empty };
+        let leaving_from = if case.is_repair() { marked } else { empty };
         if let Some(from) = leaving_from {
             let until = shutdown.unwrap_or(end);
             due.push(DueHook { hook: Hook::Leaving, node: node.into(), steps: from..until });
         }
 
-        let removed_from = if case.is_gone() { empty } else { stopped };
+        let removed_from = if case.is_repair() { empty } else { stopped };
         if let Some(from) = removed_from {
             due.push(DueHook { hook: Hook::Removed, node: node.into(), steps: from..end });
         }

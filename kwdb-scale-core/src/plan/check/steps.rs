@@ -424,7 +424,7 @@ fn check_balance_as_asked(case: &Case<'_>, report: &mut Report) {
 fn check_mark_once(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
     let at_a_time =
-        if case.is_gone() { leaving.len().max(1) } else { case.plan.request.at_a_time(leaving.len()) };
+        if case.is_repair() { leaving.len().max(1) } else { case.plan.request.at_a_time(leaving.len()) };
 
     let mut marked = BTreeSet::new();
     for (index, nodes) in case.marks() {
@@ -544,7 +544,7 @@ fn check_stop_once(case: &Case<'_>, report: &mut Report) {
 
 fn check_finish_as_asked(case: &Case<'_>, report: &mut Report) {
     // Dead nodes are not stopped: see `gone-untouched`.
-    if case.is_gone() {
+    if case.is_repair() {
         return;
     }
     match case.plan.request.options.finish {
@@ -563,7 +563,7 @@ fn check_finish_as_asked(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
-    if case.is_gone() {
+    if case.is_repair() {
         return;
     }
     if !case.plan.request.options.drain {
@@ -580,7 +580,7 @@ fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
 }
 
 fn has_own_rule(case: &Case<'_>, setting: &str) -> bool {
-    (case.is_gone() && [super::gone::REPAIR, super::gone::DEAD_AFTER].contains(&setting))
+    (case.is_repair() && [super::gone::REPAIR, super::gone::DEAD_AFTER].contains(&setting))
         || RATE_SETTINGS.contains(&setting)
 }
 
@@ -750,7 +750,7 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
         );
     }
 
-    let expected = if case.is_gone() { Finish::Stop } else { case.plan.request.options.finish };
+    let expected = if case.is_repair() { Finish::Stop } else { case.plan.request.options.finish };
     if *finish != expected {
         report.in_step(index, "the verification expects another finish than was asked for");
     }

@@ -123,7 +123,7 @@ async fn start_next_cure(cluster: &Cluster, lab: &Path, spare: &str) -> Result<O
     let unfinished = cluster.unfinished().await?.pop();
 
     let is_repairing =
-        unfinished.as_ref().is_some_and(|left| left.past().ledger().plan.request.operation.is_gone());
+        unfinished.as_ref().is_some_and(|left| left.past().ledger().plan.request.operation.is_repair());
     let mut down = nodes.iter().filter(|node| !running.contains(&node.host));
     let lost = down.find(|node| node.decommissioning == Some(false) || node.replicas > Some(0));
     if let Some(lost) = lost
