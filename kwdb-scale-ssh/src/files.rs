@@ -32,10 +32,10 @@ const ABSENT: &str = include_str!("files/absent.sh");
 ///
 /// Starting programs dominates the cost, so it starts only one each to write and sync, hash, set the mode,
 /// rename, and sync the directory.
-const PUT: &str = include_str!("files/put.sh");
+const PUT: &[&str] = &[ABSENT, SHA, include_str!("files/put.sh")];
 
 /// Script that reads a file. Arguments: `$1` path, `$2` size limit.
-const GET: &str = include_str!("files/get.sh");
+const GET: &[&str] = &[ABSENT, SHA, include_str!("files/get.sh")];
 
 /// Writes a file; `owner` is `user`, `user:group` or `:group`.
 pub(crate) async fn put(
@@ -53,7 +53,7 @@ pub(crate) async fn put(
         return Err(config_error(format!("'{}' is not an owner", owner.escape_default())));
     }
 
-    let text = format!("{ABSENT}{SHA}{PUT}");
+    let text = PUT.concat();
     let mode = format!("{:o}", mode & 0o7777);
     let size = content.len().to_string();
     let sum = sha256_hex(content);
@@ -112,7 +112,7 @@ pub(crate) async fn get(
     max: usize,
 ) -> Result<Vec<u8>, PortError> {
     check_path(path)?;
-    let text = format!("{ABSENT}{SHA}{GET}");
+    let text = GET.concat();
     let failed = |kind, why: &str| PortError::new(kind, format!("'{path}' on '{}' {why}", host.endpoint()));
     // Shell arithmetic uses signed 64-bit integers.
     let limit = max.min(i64::MAX as usize).to_string();
@@ -176,4 +176,17 @@ fn first_error_line(finished: &Finished) -> String {
     let text = String::from_utf8_lossy(&finished.outputs.err);
     let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("no reason given");
     line.chars().filter(|c| !c.is_control()).take(200).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_script(&PUT.concat());
+        shellcheck::lint_script(&GET.concat());
+    }
 }

@@ -118,6 +118,9 @@ mod probe;
 mod run;
 mod running;
 mod script;
+#[cfg(test)]
+#[path = "../../kwdb-scale-core/src/testing/shellcheck.rs"]
+mod shellcheck;
 mod ssh_config;
 mod stream;
 mod transport;

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use proptest::prelude::*;
 
 use super::*;
+use crate::shellcheck;
 
 /// Returns the path of a shell. If it is missing, panics in CI, and elsewhere prints a notice once.
 fn installed(shell: &'static str) -> Option<PathBuf> {
@@ -382,5 +383,24 @@ proptest! {
             let arrived: Vec<&str> = out.split_terminator('\0').skip(1).collect();
             prop_assert_eq!(&arrived, &args, "{}: {}", shell, err);
         }
+    }
+}
+
+#[test]
+#[ignore = "needs shellcheck"]
+fn scripts_pass_shellcheck() {
+    let argv = words(&["true"]);
+    let env = BTreeMap::from([("NAME".to_owned(), "value".to_owned())]);
+    let watched =
+        run("MARK", &Privilege::AsIs, &argv, &env, Input::Empty, Backstop::Watcher(Duration::from_secs(30)))
+            .unwrap()
+            .0;
+    let detached = spawn("MARK", &Privilege::AsIs, &argv, &env, "/dev/null").unwrap();
+    let ending = end("MARK", &Privilege::AsIs, Process { pid: 2, group: 2 }).unwrap();
+
+    for line in [plain(&["true"]), watched, detached, ending] {
+        // The shell prints the words of the line instead of running them.
+        let printed = login("sh", &line.replacen("exec", r"printf '%s\0'", 1)).stdout;
+        shellcheck::lint_command(&Vec::from_iter(String::from_utf8(printed).unwrap().split('\0')));
     }
 }

@@ -3,3 +3,4 @@
 pub(crate) mod mutation;
 mod parser_tests;
 pub(crate) mod programs;
+pub(crate) mod shellcheck;

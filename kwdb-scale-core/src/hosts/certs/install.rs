@@ -29,11 +29,13 @@ use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 /// * `D` if the directory is not readable;
 /// * `M<path>` for the topmost directory that is missing;
 /// * `Q<stem>`, before the result of comparing that certificate with its key (see [`LOOKS`]).
-const SCRIPT: &str = include_str!("install.sh");
+const SCRIPT: &[&str] = &[COMMON, LOOKS, include_str!("install.sh")];
 
-/// The action `seek`, which inspects an archive and reports a partial upload. It prints items like
+/// Returns the action `seek`, which inspects an archive and reports a partial upload. It prints items like
 /// [`SCRIPT`].
-const SEEK: &str = include_str!("seek.sh");
+fn seek_script() -> String {
+    [COMMON, &found::shell_function(), include_str!("seek.sh")].concat()
+}
 
 /// The contents of a certificate directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -163,7 +165,7 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         args: &[&str],
         stdin: Option<Vec<u8>>,
     ) -> Result<String, PortError> {
-        self.run_script(&[COMMON, LOOKS, SCRIPT].concat(), verb, args, stdin).await
+        self.run_script(&SCRIPT.concat(), verb, args, stdin).await
     }
 
     async fn run_script(
@@ -347,8 +349,7 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     deadline: Duration,
 ) -> Result<FoundArchive, PortError> {
     let directory = CertificateDirectory { transport, host, dir, tag, deadline };
-    let script = format!("{COMMON}{}{SEEK}", found::shell_function());
-    let stdout = directory.run_script(&script, "seek", &[archive::NAME], None).await?;
+    let stdout = directory.run_script(&seek_script(), "seek", &[archive::NAME], None).await?;
     let reply = Reply::read(&stdout);
 
     let place = format!("{}/{}", dir.trim_end_matches('/'), archive::NAME);
@@ -402,4 +403,17 @@ async fn remove_uploads<H: HostTransport + ?Sized>(
     what: &str,
 ) -> Result<(), PortError> {
     directory.run("remove", &[archive::NAME, what], None).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_script(&SCRIPT.concat());
+        shellcheck::lint_script(&seek_script());
+    }
 }

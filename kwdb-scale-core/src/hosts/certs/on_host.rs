@@ -25,7 +25,7 @@ use crate::topology::HostName;
 ///
 /// The reply has NUL-terminated items: `F<name>:<content>`, `+` or `-` (the key is readable or not), `M<the
 /// key's mode>`, the items of `probe::LOOKS`, `L<path>`, `A<base64>`, and `E` at the end.
-const SCRIPT: &str = include_str!("on_host.sh");
+const SCRIPT: &[&str] = &[COMMON, LOOKS, include_str!("on_host.sh")];
 
 /// Issues certificates on the host that has the CA's key. That is a node of the cluster, or the operator's
 /// own machine if the transport reaches it.
@@ -80,7 +80,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         args: &[&str],
         deadline: Duration,
     ) -> Result<String, PortError> {
-        let script = format!("{COMMON}{LOOKS}{SCRIPT}");
+        let script = SCRIPT.concat();
         let fixed = ["sh", "-c", &script, "sh", what, tag, &self.ca_key, &self.ca_crt];
         let argv = fixed.into_iter().chain(args.iter().copied()).map(str::to_owned);
         let line = self.host.script(what, argv);
@@ -244,5 +244,17 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
     async fn clean(&self, tag: &str, deadline: Duration) -> Result<(), PortError> {
         check_tag(tag)?;
         self.run("clean", tag, &[], deadline).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_script(&SCRIPT.concat());
     }
 }

@@ -425,3 +425,15 @@ impl KwbaseHost {
 fn drain_wait_flag(wait: Duration) -> String {
     format!("--drain-wait={}ms", wait.as_millis().max(1))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_script(IMAGE);
+    }
+}

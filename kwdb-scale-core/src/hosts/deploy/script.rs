@@ -80,3 +80,17 @@ pub(super) fn terminal_argument(method: InstallMethod) -> String {
 pub(super) fn word_or_empty(is_on: bool, word: &str) -> String {
     if is_on { word.to_owned() } else { String::new() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        for script in [JOIN_SCRIPT, DECOMMISSION_SCRIPT, TIDY_SCRIPT, SHOW_SCRIPT, LEFTOVERS_SCRIPT] {
+            shellcheck::lint_command(&script_argv(script, []));
+        }
+    }
+}

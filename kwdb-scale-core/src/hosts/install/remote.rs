@@ -99,3 +99,16 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         PortError::new(PortErrorKind::CommandFailed, text)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_command(&sh(MODEL));
+        shellcheck::lint_command(&sh(TARGET));
+    }
+}

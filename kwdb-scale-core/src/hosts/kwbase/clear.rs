@@ -94,6 +94,7 @@ mod tests {
     use crate::hosts::kwbase::{Security, StoreSpec};
     use crate::plan::OldEntry;
     use crate::ports::CommandEnd;
+    use crate::testing::shellcheck;
     use crate::topology::HostName;
 
     fn host(stores: &[&Path]) -> KwbaseHost {
@@ -366,5 +367,11 @@ mod tests {
         }
         let error = read_summary(&host, &output("Cone\0Ftwo\0", 1)).unwrap_err().to_string();
         assert_eq!(error, "host n5: two: no space (before that one)");
+    }
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_command(command(&host(&[Path::new("/data")]), &[]).unwrap().argv());
     }
 }

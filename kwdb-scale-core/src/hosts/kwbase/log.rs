@@ -71,6 +71,7 @@ fn excerpt(log: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::shellcheck;
 
     #[test]
     fn statistics_do_not_hide_the_last_warning() {
@@ -79,5 +80,11 @@ mod tests {
         let config = "I261226 08:00:00.000000 1 util/log/clog.go:1200  [config] arguments: [kwbase start --key=secret]";
         let log = [cause, stats, stats, stats, stats, config].join("\n");
         assert_eq!(excerpt(&log), [cause, stats, stats, stats]);
+    }
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_script(SCRIPT);
     }
 }

@@ -29,3 +29,15 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(resolved)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::shellcheck;
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_command(&sh(&[SCRIPT]));
+    }
+}

@@ -116,6 +116,7 @@ mod tests {
     use super::*;
     use crate::hosts::kwbase::{Security, StoreSpec};
     use crate::ports::Gateway;
+    use crate::testing::shellcheck;
     use crate::topology::{Address, NodeId};
 
     fn host() -> KwbaseHost {
@@ -215,5 +216,11 @@ mod tests {
         assert_eq!(at("--advertise-addr=10.0.0.5"), Some(true));
         assert_eq!(at("--listen-addr=0.0.0.0:26257"), Some(true));
         assert_eq!(at("--advertise-addr=10.0.0.6:26257"), None, "the port decides");
+    }
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_command(&check_argv(&host()));
     }
 }

@@ -123,6 +123,7 @@ mod tests {
     use super::*;
     use crate::hosts::command::Security;
     use crate::ports::CommandEnd;
+    use crate::testing::shellcheck;
 
     fn look(groups: &WordGroups) -> Vec<u32> {
         let host = KwbaseHost::new("n5", Security::Insecure);
@@ -188,5 +189,12 @@ mod tests {
         }
         assert_eq!(read_pids(&host, &output("P17\0P4\nsh\0E\0", 0), |_| true).unwrap(), [17, 4]);
         assert_eq!(read_pids(&host, &output("P17\0P4\nsh\0E\0", 0), |words| words == ["sh"]).unwrap(), [4]);
+    }
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        let host = KwbaseHost::new("n4", crate::hosts::command::Security::Insecure);
+        shellcheck::lint_command(command(&host, &Vec::new()).argv());
     }
 }

@@ -23,6 +23,7 @@ mod tests {
 
     use super::*;
     use crate::hosts::command::{Security, StoreSpec};
+    use crate::testing::shellcheck;
     use crate::topology::HostName;
 
     #[test]
@@ -41,5 +42,11 @@ mod tests {
         assert_eq!(fs::read_to_string(dir.join(START_MODE)).unwrap(), "start");
         fs::remove_dir_all(&dir).unwrap();
         assert!(!run(&StartMode::MultiReplica), "there is no store");
+    }
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        shellcheck::lint_script(SCRIPT);
     }
 }

@@ -56,12 +56,12 @@ const COMMON: &str = include_str!("common.sh");
 /// Defines the shell function that asks a remaining member whether the node is marked and empty.
 const GUARD_SCRIPT: &str = include_str!("guard.sh");
 /// Asks a remaining member whether the node is marked and empty, then runs `kwbase quit`.
-const QUIT_SCRIPT: &str = include_str!("quit.sh");
+const QUIT_SCRIPT: &[&str] = &[COMMON, GUARD_SCRIPT, include_str!("quit.sh")];
 /// Finds the process, confirms that the node is empty, stops and disables its unit or container, and verifies
 /// that the process has ended.
-const STOP_SCRIPT: &str = include_str!("stop.sh");
+const STOP_SCRIPT: &[&str] = &[COMMON, RETURNS, GUARD_SCRIPT, include_str!("stop.sh")];
 /// Reports the state of the unit or container, or starts it.
-const START_SCRIPT: &str = include_str!("start.sh");
+const START_SCRIPT: &[&str] = &[COMMON, include_str!("start.sh")];
 
 /// The commands that confirm with a remaining member that a node may be stopped.
 #[derive(Clone, Debug)]
@@ -110,7 +110,7 @@ pub(crate) fn stop_argv(
     };
 
     let more = guard.arguments().into_iter().chain([grace.to_string(), places, quote::line(drain.argv())]);
-    script_argv(&[COMMON, RETURNS, GUARD_SCRIPT, STOP_SCRIPT], owner_arguments(host).into_iter().chain(more))
+    script_argv(STOP_SCRIPT, owner_arguments(host).into_iter().chain(more))
 }
 
 /// Returns the command that runs `quit` after a remaining member has confirmed that the node is empty.
@@ -119,24 +119,24 @@ pub(crate) fn quit_argv(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
     // finds this script among the running processes.
     let fixed = ["quit".to_owned(), String::new(), String::new()];
     let more = guard.arguments().into_iter().chain([quote::line(quit.argv())]);
-    script_argv(&[COMMON, GUARD_SCRIPT, QUIT_SCRIPT], fixed.into_iter().chain(more))
+    script_argv(QUIT_SCRIPT, fixed.into_iter().chain(more))
 }
 
 /// Returns the command that reports the process of an owner.
 pub(crate) fn inspect_argv(host: &KwbaseHost) -> Vec<String> {
     let more = ["look", "0"].map(str::to_owned);
-    script_argv(&[COMMON, START_SCRIPT], owner_arguments(host).into_iter().chain(more))
+    script_argv(START_SCRIPT, owner_arguments(host).into_iter().chain(more))
 }
 
 /// Returns the command that starts the unit or container, and then watches its process.
 pub(crate) fn start_argv(host: &KwbaseHost, watch_seconds: u64) -> Vec<String> {
     let more = ["start".to_owned(), watch_seconds.to_string()];
-    script_argv(&[COMMON, START_SCRIPT], owner_arguments(host).into_iter().chain(more))
+    script_argv(START_SCRIPT, owner_arguments(host).into_iter().chain(more))
 }
 
 /// Returns the command line that prints the last output of a unit or container (`log`), or enables a unit (`enable`).
 pub(crate) fn action_argv(host: &KwbaseHost, action: &str) -> Vec<String> {
-    script_argv(&[COMMON, START_SCRIPT], owner_arguments(host).into_iter().chain([action.to_owned()]))
+    script_argv(START_SCRIPT, owner_arguments(host).into_iter().chain([action.to_owned()]))
 }
 
 /// Splits a reply into the word and the text of each of our lines.
@@ -253,6 +253,7 @@ mod tests {
     use super::*;
     use crate::hosts::command::StoreSpec;
     use crate::hosts::probe::launch::Launch;
+    use crate::testing::shellcheck;
 
     fn host() -> HostName {
         HostName::new("n4")
@@ -397,6 +398,14 @@ mod tests {
         ] {
             let error = check(command).unwrap_err();
             assert!(error.to_string().contains(words), "{error}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs shellcheck"]
+    fn scripts_pass_shellcheck() {
+        for script in [QUIT_SCRIPT, STOP_SCRIPT, START_SCRIPT] {
+            shellcheck::lint_command(&script_argv(script, []));
         }
     }
 }

@@ -14,6 +14,7 @@ use super::read::{Report, RoundTrip, read};
 use super::*;
 use crate::fact::Fact;
 use crate::host_facts::*;
+use crate::testing::shellcheck;
 use crate::topology::StartMode;
 
 mod answers;
@@ -599,4 +600,10 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
         assert_eq!(unmounted(line, &store), "", "{line}");
     }
     assert_eq!(unmounted("proc /proc proc defaults", "/proc/store"), "");
+}
+
+#[test]
+#[ignore = "needs shellcheck"]
+fn scripts_pass_shellcheck() {
+    shellcheck::lint_command(&question().argv());
 }

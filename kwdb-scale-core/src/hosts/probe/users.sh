@@ -5,6 +5,7 @@
 # Prints the device and inode of a directory and of all its ancestors, in one line.
 ancestors() {
   set -- "$1/."
+  above=
   while [ $# -lt 24 ]; do
     eval "above=\${$#}"
     set -- "$@" "$above/.."
@@ -18,6 +19,7 @@ ancestors() {
 # above: for each non-empty directory, the output of `ancestors`.
 # files: the device and inode of every file below the directories, one per line. It fails after 20 s.
 places() {
+  wanted=
   eval "wanted=\${$#}"
   number=0 last=$#
   for dir do

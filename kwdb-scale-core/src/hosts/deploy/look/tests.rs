@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::hosts::command::Security;
+use crate::testing::shellcheck;
 use crate::topology::{Address, StartMode};
 
 const MODE: &str = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\n\
@@ -249,4 +250,11 @@ fn a_truncated_reply_is_rejected() {
     for text in ["", "S+\0D+\0", "noise"] {
         assert!(parse_installation(text.split_terminator('\0')).is_none());
     }
+}
+
+#[test]
+#[ignore = "needs shellcheck"]
+fn scripts_pass_shellcheck() {
+    let script = inspection_script(&DeployHost::new("n4", "/opt/k"), &kwbase(Security::Insecure));
+    shellcheck::lint_command(&script.alone());
 }
