@@ -86,7 +86,7 @@ pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &
         let refused =
             lab.with(&alias, &[&["check"], change].concat()).exit(3).says(&["refused [host-alias]"]);
         assert!(
-            !refused.stdout.contains("stop what") && !refused.stdout.contains("clear"),
+            !refused.stdout.contains("stop that program") && !refused.stdout.contains("clear"),
             "node 1 is a member"
         );
         refused.says(&words);
