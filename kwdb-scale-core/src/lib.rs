@@ -4,7 +4,10 @@
 //! indefinitely, report success after a failure, and destroy data if misread. This crate models the cluster, checks and plans a change, and
 //! executes the plan through [`ports`]. It performs no I/O itself and does not depend on an async runtime.
 //!
-//! **A service should use the crate `kwdb-scale`**, which adds configuration, history and tasks, and accepts ports of your own. To wire the
+//! **A service should use the crate `kwdb-scale`**, which adds configuration, history and tasks, and accepts ports of your own.
+//! The rules between operations are there too: who may start, what a repair displaces, and when an undo is refused.
+//!
+//! To wire the
 //! [`Ports`] yourself, follow the example `from_parts` in the repository:
 //!
 //! | crate | type | use in [`Ports`] |
@@ -22,8 +25,8 @@
 //! # Overview
 //!
 //! ```text
-//! observe ──► assess ──► plan ──► apply ──► verify
-//! (ports)     (pure)     (pure)   (ports)   (ports)
+//! observe ──► assess ──► plan ──► forecast ──► apply ──► verify
+//! (ports)     (pure)     (pure)   (pure)       (ports)   (ports)
 //! ```
 //!
 //! ```
