@@ -46,3 +46,18 @@ fn every_link_in_the_docs_has_a_target() {
     }
     assert!(seen > 20, "{seen}");
 }
+
+#[test]
+fn every_file_and_test_that_the_design_names_exists() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    let design = fs::read_to_string(docs.join("design.md")).unwrap();
+    assert!(!design.contains(".rs`"), "name a file with a link, so that it is checked");
+
+    let (_, rules) = design.split_once("| rule | enforced in | test |\n|---|---|---|\n").unwrap();
+    for rule in rules.lines().take_while(|line| line.starts_with('|')) {
+        let (_, link) = rule.trim_end_matches(") |").rsplit_once("[`").unwrap();
+        let (test, file) = link.split_once("`](").unwrap();
+        let source = fs::read_to_string(docs.join(file)).unwrap();
+        assert!(source.contains(&format!("fn {test}(")), "{file} has no test {test}");
+    }
+}

@@ -92,3 +92,16 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     let proof = other.start(plan).await.unwrap().wait().await.unwrap().to_string();
     assert!(proof.contains("warning: not balanced"), "{proof}");
 }
+
+#[tokio::test]
+async fn setting_that_someone_else_has_changed_is_not_restored() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |_| !operation.ledger().marked.is_empty()).await;
+
+    world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
+    operation.wait().await.unwrap();
+    assert_eq!(world.cluster().setting(RECOVERY_RATE), Some("32 MiB"));
+}
