@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kwdb_scale::sim::World;
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, ClusterSpec, Hook, HookNode, HookResult, Hooks, HostSpec, NodeId,
     Operation, Recommission, Secure, Warning, WarningKind, async_trait,
@@ -133,4 +134,18 @@ async fn unused_credentials_are_named() {
     let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
     let findings = cluster.status_of(&observation).await.findings;
     assert!(findings.iter().any(|finding| finding.check == "configuration"), "{findings:?}");
+}
+
+#[tokio::test]
+async fn scale_out_that_moves_nothing_is_a_warning() {
+    let disks = Config { store_capacity: 8 << 30, store_foreign: 0, ..Config::default() };
+    let world = World::started_with(disks, StartMode::MultiReplica, 3);
+    world.add_host(SimHost::numbered(4));
+    let table = TableSpec { bytes_per_range: 64 << 20, ..TableSpec::new("shop", "orders", 120) };
+    world.cluster().create_table(table).unwrap();
+    world.advance(Duration::from_secs(120));
+
+    let cluster = Cluster::simulated(&world);
+    let operation = cluster.start(cluster.plan(Change::add(["n4"])).await.unwrap()).await.unwrap();
+    assert_eq!(operation.wait().await.unwrap().warnings()[0].kind, WarningKind::NotBalanced);
 }

@@ -265,7 +265,11 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
 
         let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
         let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
-        return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}{leases}"));
+        let text = format!("{state} unchanged for {patience:#}: {figures}{leases}");
+        if !is_near {
+            ctx.warn_without_note(Warning::new(WarningKind::NotBalanced, &text));
+        }
+        return Verdict::Done(text);
     }
 
     if is_late {
