@@ -352,7 +352,9 @@ impl Operation {
             }
         };
 
-        if live.snapshot.end.is_none() {
+        // A task that was aborted has reported no end.
+        let has_task = self.0.shared.ended.has_changed().is_ok();
+        if live.snapshot.end.is_none() && has_task {
             live.listeners.push(sender);
         }
         Events { first: Some(Event::Snapshot(first)), rest }

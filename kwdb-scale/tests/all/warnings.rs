@@ -149,3 +149,14 @@ async fn scale_out_that_moves_nothing_is_a_warning() {
     let operation = cluster.start(cluster.plan(Change::add(["n4"])).await.unwrap()).await.unwrap();
     assert_eq!(operation.wait().await.unwrap().warnings()[0].kind, WarningKind::NotBalanced);
 }
+
+#[tokio::test(start_paused = true)]
+async fn events_of_a_crashed_operation_end() {
+    let cluster = Cluster::simulated(&World::started(4));
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    cluster.simulate_crash().await;
+
+    let mut events = operation.events();
+    let read_all = async { while events.next().await.is_some() {} };
+    assert!(tokio::time::timeout(Duration::from_secs(60), read_all).await.is_ok());
+}
