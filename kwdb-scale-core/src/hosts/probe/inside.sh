@@ -35,6 +35,7 @@ entries() (
 nearest() {
   near=$1
   while [ ! -e "$near" ]; do
+    case $near in */*) ;; *) near=.; break ;; esac
     near=${near%/*}
     [ -n "$near" ] || near=/
   done

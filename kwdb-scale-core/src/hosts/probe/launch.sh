@@ -31,7 +31,7 @@ drop_ins() {
 # Prints a file, or nothing if it does not exist. Fails if it cannot be read.
 environment_file() {
   # shellcheck disable=SC2016
-  script='[ ! -e "$1" ] || exec cat -- "$1"; d=$1; while d=${d%/*} && [ -n "$d" ] && [ ! -e "$d" ]; do :; done; [ -x "$d/" ]'
+  script='[ ! -e "$1" ] || exec cat -- "$1"; d=$1; while [ "$d" != "${d%/*}" ] && d=${d%/*} && [ -n "$d" ] && [ ! -e "$d" ]; do :; done; [ -x "$d/" ]'
   bound sh -c "$script" sh "$1" 2>/dev/null </dev/null ||
     { [ "$may_root" = yes ] && bound sudo -n sh -c "$script" sh "$1" 2>/dev/null </dev/null; }
 }

@@ -607,3 +607,10 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
 fn scripts_pass_shellcheck() {
     shellcheck::lint_command(&question().argv());
 }
+
+#[test]
+fn probe_ends_if_no_part_of_a_relative_path_exists() {
+    let question = Question { program: "~/kw/bin/kwbase".into(), ..question() };
+    let output = Command::new("timeout").arg("60").args(question.argv()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
