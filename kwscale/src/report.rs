@@ -89,7 +89,7 @@ impl Report<'_> {
         let mut names = Vec::new();
         let mut ids = Vec::new();
         for node in &self.0.nodes {
-            if node.class == NodeClass::Dead && node.live == Some(false) {
+            if node.class == NodeClass::Dead && node.live == Some(false) && !self.is_being_repaired(node.id) {
                 names.push(node_name(node));
                 ids.push(node.id.0.to_string());
             }
@@ -135,6 +135,14 @@ impl Report<'_> {
             .nodes
             .iter()
             .any(|node| node.class == NodeClass::Leaving && !self.0.removed_running.contains(&node.id))
+    }
+
+    /// Returns `true` if an unfinished repair removes `node`, and no other node has died since.
+    fn is_being_repaired(&self, node: NodeId) -> bool {
+        let Some(last) = self.0.last.as_ref().filter(|last| last.why().is_some()) else { return false };
+        let gone = last.ledger().plan.gone();
+        let mut dead = self.0.nodes.iter().filter(|node| node.class == NodeClass::Dead);
+        gone.contains(&node) && dead.all(|node| gone.contains(&node.id))
     }
 
     /// Returns `true` if resuming the unfinished operation stops `node`, after running its hooks.

@@ -20,8 +20,9 @@ use crate::details::Details;
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
+use crate::observation::gone::time_until_dead;
 use crate::observation::{Node, Observation};
-use crate::policy::SYNC_PERIOD;
+use crate::policy::{LOW_TIME_UNTIL_DEAD, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::rows::RangeRow;
 use crate::topology::{Address, HostName, NodeClass, NodeId, StoreId, format_node_ids};
 
@@ -275,6 +276,13 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
         |id| obs.nodes.get(id).is_none_or(|node| matches!(node.class, NodeClass::Removed | NodeClass::Dead));
     if nodes.iter().all(is_down) {
         return answer;
+    }
+
+    if time_until_dead(obs).known().is_some_and(|time| *time <= LOW_TIME_UNTIL_DEAD) {
+        answer.evidence.push(format!(
+            "{TIME_UNTIL_DEAD} is low, as during a repair: a restart delays that, and a node that is down for \
+             one to two minutes is rebuilt"
+        ));
     }
 
     match &details.streams {

@@ -29,8 +29,11 @@ impl Ledger {
         lines.extend(self.describe_leaving_hooks());
         for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
             let old = saved.old.as_deref().unwrap_or("no value");
-            let price =
-                if name == TIME_UNTIL_DEAD { ", so a member that is down that long is rebuilt" } else { "" };
+            let price = if name == TIME_UNTIL_DEAD {
+                ", so a member that is down for one to two minutes is rebuilt"
+            } else {
+                ""
+            };
             lines.push(format!("{name} was changed from {old} to {}{price}", saved.ours));
         }
         lines

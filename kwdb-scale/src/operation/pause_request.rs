@@ -44,7 +44,7 @@ fn must_be_no_repair(plan: &CorePlan) -> Result<(), Error> {
     if !plan.marks_dead_nodes() {
         return Ok(());
     }
-    Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish"))
+    Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish, or resume it"))
 }
 
 impl Plan {

@@ -338,6 +338,8 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
     let stopped = operation.stop().await.unwrap_err();
     assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
     assert!(is_reported().await);
+    let answer = cluster.ok_to_stop(kwdb_scale::StopRequest::new(["n2"])).await.unwrap();
+    assert!(answer.evidence.iter().any(|line| line.contains(TIME_UNTIL_DEAD)), "{answer}");
 
     operation.undo().await.unwrap();
     assert!(!is_reported().await);

@@ -631,11 +631,15 @@ fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), 
         if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
             ui.say("pausing now, because the terminal has closed before the time of --until");
         } else {
-            ui.say(
+            let unless = if operation.ledger().plan.marks_dead_nodes() {
+                ""
+            } else {
+                " unless you use the pause command"
+            };
+            ui.say(format_args!(
                 "stopping after the current action, and once no range is dropping replicas; nodes stay \
-                 marked, and data keeps moving unless you use the pause command (press Ctrl-C again to \
-                 exit at once)",
-            );
+                 marked, and data keeps moving{unless} (press Ctrl-C again to exit at once)",
+            ));
             tokio::spawn(async move { operation.stop().await });
         }
 

@@ -54,11 +54,12 @@ pub(super) fn warn_of_high_dead_time(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
 pub(super) fn describe_last_unaware_member(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     let known = |(node, until): (NodeId, Fact<Timestamp>)| until.known().map(|until| (*until, node));
     let (until, node) = unaware(ctx.obs, nodes).into_iter().filter_map(known).max()?;
+    let now = ctx.obs.server_time.known().unwrap_or(&ctx.at);
     Some(format!(
         "{} to count the stores of {} as dead, in at most {} min ({TIME_UNTIL_DEAD} after its start)",
         name(&ctx.state.ledger, node),
         names(&ctx.state.ledger, nodes),
-        until.duration_since(ctx.at).as_mins() + 1
+        until.duration_since(*now).as_mins() + 1
     ))
 }
 
