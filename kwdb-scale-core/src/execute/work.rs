@@ -245,6 +245,8 @@ pub(super) struct Guard {
     /// `None` before the first count.
     pub left: Option<Shrinking>,
     pub next_count: Option<Timestamp>,
+    /// The lowest count so far, and the time when it was first seen.
+    pub lowest: Option<(usize, Timestamp)>,
     /// Members that have not renewed their liveness record since the last range finished, each with the
     /// record's expiration at that time.
     pub unproven: Option<BTreeMap<NodeId, Timestamp>>,

@@ -112,7 +112,30 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -
     }
 
     let verdict = leave::decide_emptying(ctx, work, nodes);
-    if work.guard.is_over { verdict } else { hold_while_guarding(&work.guard, verdict) }
+    if work.guard.is_over {
+        return verdict;
+    }
+
+    // Until the nodes are empty, their replicas are the measure of progress.
+    let verdict = match verdict {
+        Verdict::Done(_) => stop_if_stalled(ctx, &work.guard).unwrap_or(verdict),
+        verdict => verdict,
+    };
+    hold_while_guarding(&work.guard, verdict)
+}
+
+/// Returns a stop if ranges have yet to drop replicas, and none has finished within the policy's stall time.
+fn stop_if_stalled(ctx: &Ctx<'_>, guard: &Guard) -> Option<Verdict> {
+    let first = guard.left.as_ref()?.ranges.first()?.range;
+    let (_, since) = guard.lowest?;
+    let limit = ctx.state.policy().stall_after;
+    if ctx.at.duration_since(since) < limit {
+        return None;
+    }
+
+    let message = format!("no range has dropped its surplus replicas for {limit:#}");
+    let next = format!("look for {first} in the log of its lease holder, then resume");
+    Some(Verdict::stop_with(StopReason::Stalled, message, Vec::new(), vec![next]))
 }
 
 /// Keeps the step from finishing before the guard has, and adds a warning to a stop that abandons ranges.
@@ -196,6 +219,9 @@ fn count_shrinking(ctx: &Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) {
     let marked: BTreeSet<NodeId> = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect();
     let members_before = ctx.obs.counted_members() + marked.len();
     let Fact::Known(found) = shrinking_from(ctx.obs, members_before) else { return };
+    if guard.lowest.is_none_or(|(lowest, _)| found.ranges.len() < lowest) {
+        guard.lowest = Some((found.ranges.len(), ctx.at));
+    }
     guard.left = Some(found);
 
     // At first, counting may take half of the time, because this phase is short.

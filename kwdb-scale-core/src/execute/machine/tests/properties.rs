@@ -137,6 +137,22 @@ fn guard_recommissions_without_a_record_and_a_lease() {
 }
 
 #[test]
+fn scale_in_stalls_whenever_the_allocator_stops() {
+    let mut stalls_with_an_empty_node = 0;
+    for moves in 0..12 {
+        let mut mishaps = after_the_mark(Mishap::Move(moves));
+        mishaps.push(Mishap::Freeze);
+
+        let (world, end, _) = shrinking_run().run(&mishaps);
+        if world.ranges.iter().any(|replicas| replicas.len() > 3) {
+            assert_eq!(stop_reason(&end), Some(StopReason::Stalled), "{end}");
+            stalls_with_an_empty_node += usize::from(!world.ranges.concat().contains(&5));
+        }
+    }
+    assert_ne!(stalls_with_an_empty_node, 0);
+}
+
+#[test]
 fn action_whose_record_has_failed_is_not_reported() {
     let (_, _, records) = replacement_run().run(&[]);
     let stop =
