@@ -71,6 +71,14 @@ image() {
   unshare --mount --pid --fork "$SELF" _image "$1"
 }
 
+# Copies the shared libraries of a program that a directory lacks.
+add_libraries() {
+  local library
+  for library in $(ldd "$1" | awk '$3 ~ /^\// { print $3 }'); do
+    [ -e "$2/${library##*/}" ] || cp "$library" "$2"
+  done
+}
+
 fill_image() {
   local host=$1 root=$STATE/hosts/$1/root unit
   [ $$ = 1 ] || die "internal command"
@@ -88,6 +96,7 @@ fill_image() {
     rm -f "$root"/usr/bin/{docker,docker-compose}
     for unit in docker.service docker.socket containerd.service; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
   fi
+  [ -z "${KWDB_SCALE_KWBASE:-}" ] || add_libraries "$KWDB_SCALE_KWBASE" "$root"/usr/lib/*-linux-gnu
   echo KillUserProcesses=yes >>"$root/etc/systemd/logind.conf"
   chroot "$root" useradd -m -s /bin/bash ops
   echo 'ops ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/ops"
