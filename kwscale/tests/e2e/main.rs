@@ -46,6 +46,7 @@ mod pause;
 mod postgres;
 mod printed;
 mod refuse;
+mod rows;
 mod rpc;
 mod ssh;
 // The sshd of the SSH crate's own tests.
@@ -88,6 +89,13 @@ const TWIN_GUIDE: &str = "the guide's lab is the twin's";
 const OWN_PROGRAM: &str = "its image holds the twin's program alone";
 const OF_THE_TWIN: &str = "it tests the twin itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
+
+/// Cases that need rows, which simulated nodes do not store.
+const REAL_ONLY: &[Entry] = &[Entry {
+    name: "scale_in_keeps_time_series_rows",
+    not_real: None,
+    run: rows::scale_in_keeps_time_series_rows,
+}];
 
 /// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no sshd.
 const QUICK: &[Entry] = &[
@@ -550,8 +558,9 @@ fn main() -> ExitCode {
     // Simulated nodes mostly sleep, so more cases can run at once. Several real labs overload two cores.
     arguments.test_threads.get_or_insert(if real.is_some() { 1 } else { 6 });
 
+    let real_only = if real.is_some() { REAL_ONLY } else { &[] };
     let mut trials = Vec::new();
-    for (entries, is_slow) in [(SLOW, true), (QUICK, false)] {
+    for (entries, is_slow) in [(real_only, true), (SLOW, true), (QUICK, false)] {
         for entry in entries {
             if let (Some(why), Some(_)) = (entry.not_real, &real) {
                 eprintln!("left out {}: {why}", entry.name);
