@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kwdb_scale_core::topology::{Address, HostName, StartMode};
+use kwdb_scale_core::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::netns::{CERTS, Hosts, LabNet, PROGRAM};
@@ -94,6 +95,9 @@ pub struct LabInfo {
     pub(super) stores_per_node: usize,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) flags: Vec<String>,
+    /// The release of a real kwbase.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) release: Option<Version>,
 }
 
 impl LabInfo {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::StartMode;
+use kwdb_scale_core::version::{Capabilities, Version};
 
 use super::hosts::{START, must_be_fit};
 use super::proc::{self, Output};
@@ -27,13 +28,14 @@ use crate::programs::{copy_program, write_program};
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Checks that `program` is a kwbase. With a program that succeeds and does nothing, the lab would wait until
-/// its deadline.
-fn must_be_kwbase(program: &Path) -> Result<(), LabError> {
+/// Returns the release of a kwbase, if its build tag names one.
+///
+/// Fails for any other program. With one that succeeds and does nothing, the lab would wait until its deadline.
+fn read_release(program: &Path) -> Result<Option<Version>, LabError> {
     let output = proc::run(Command::new(program).arg("version"), START);
     let said = output.map_err(io_error(format!("{} version", program.display())))?;
     match kwdb_scale_core::kwbase::output::version(&said.stdout) {
-        Ok(_) => Ok(()),
+        Ok(version) => Ok(Version::parse(&version.build).ok()),
         Err(_) => Err(LabError::Unfit {
             what: format!("{} is no kwbase: it does not tell its version", program.display()),
             cure: "name the kwbase program of an installation or a build",
@@ -52,9 +54,11 @@ impl Lab {
         if options.nodes < least {
             return Err(LabError::TooFewNodes(options.nodes));
         }
-        if let Some(program) = &options.kwbase {
-            must_be_kwbase(program)?;
-        }
+        let release = match &options.kwbase {
+            Some(program) => read_release(program)?,
+            None => None,
+        };
+
         let dir = &options.dir;
         let was_there = dir.exists();
         let making = io_error(format!("cannot make {}", dir.display()));
@@ -101,6 +105,7 @@ impl Lab {
                 block: block.first,
                 stores_per_node: options.stores_per_node,
                 flags,
+                release,
                 dir,
             },
         };
@@ -262,10 +267,12 @@ impl Lab {
         args.extend([
             listen_flag(host),
             format!("--http-addr={}", host.http_address),
-            format!("--brpc-addr={}", host.brpc_address),
             format!("--join={}", join.join(",")),
             "--background".to_owned(),
         ]);
+        if Capabilities::of(self.info.release).brpc_addr {
+            args.push(format!("--brpc-addr={}", host.brpc_address));
+        }
         args.extend(host.extra_flags.clone());
         args
     }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use kwdb_scale_core::version::Capabilities;
+
 use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 40;
@@ -26,9 +28,13 @@ pub(crate) fn writes_a_working_configuration(case: &Case) {
     // The generated file has the same host settings as the lab's own.
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
     let (own, found) = (read(&lab.cluster_file()), read(&file));
+    let mut keys = vec!["name", "listen_addr", "http_addr", "stores", "pid_file"];
+    if Capabilities::of(Some(case.release())).brpc_addr {
+        keys.push("brpc_addr");
+    }
     let hosts = own["host"].as_array().unwrap().iter().zip(found["host"].as_array().unwrap());
     for (own, found) in hosts {
-        for key in ["name", "listen_addr", "http_addr", "brpc_addr", "stores", "pid_file"] {
+        for &key in &keys {
             assert_eq!(own[key], found[key], "{key}");
         }
     }

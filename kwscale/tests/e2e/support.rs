@@ -10,8 +10,10 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kwdb_scale_core::kwbase::output;
 use kwdb_scale_core::ports::Gateway;
 use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::version::Version;
 use kwdb_scale_sim::lab::LabInfo;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -113,6 +115,13 @@ impl Case {
         show: bool,
     ) -> Self {
         Self { real, control, name, transcript: Mutex::default(), show, tries: AtomicBool::new(false) }
+    }
+
+    /// Returns the release of the real kwbase, or the one that the simulator follows.
+    pub(crate) fn release(&self) -> Version {
+        let Some(program) = &self.real else { return Version::NEWEST };
+        let printed = self.run(program, &["version"]).exit(0).stdout;
+        Version::parse(&output::version(&printed).unwrap().build).unwrap()
     }
 
     pub(crate) fn transcript(&self) -> String {
