@@ -47,7 +47,7 @@ if [ "$(sed -n 1p "$top/etc/kaiwudb/info/MODE" 2>/dev/null)" = container ]; then
     emit "G$running"
     if [ -n "$running" ]; then set -- exec kaiwudb-container
     else set -- run --rm -w /kaiwudb/bin "$(sed -n 3p "$top/etc/kaiwudb/info/MODE")"; fi
-    emit "R$(bound docker "$@" bash -c './kwbase version' 2>&1 </dev/null | head -c 4096 | tr -d '\000')"
+    emit "R$(bound_secs=20 && bound docker "$@" bash -c './kwbase version' 2>&1 </dev/null | head -c 4096 | tr -d '\000')"
   fi
 fi
 shown=$(bound systemctl show -p MainPID -p ExecStart kaiwudb 2>/dev/null)

@@ -43,7 +43,8 @@ version() {
       drop=$(stat -L -c 'setpriv --reuid=%u --regid=%g --clear-groups' -- "$path" 2>/dev/null)
       $drop test -e "$path" 2>/dev/null || drop=
     fi
-    said=$(bound $drop "$path" version 2>&1 </dev/null)
+    # The program is large, and loads slowly on a busy host.
+    said=$(bound_secs=20 && bound $drop "$path" version 2>&1 </dev/null)
     emit "Kversion-state $?"
     printf 'Kversion %.4096s\0' "$said"
   fi

@@ -339,6 +339,16 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_program_that_loads_slowly_has_a_known_build() {
+    let scratch = Scratch::new("slow-program");
+    let mut question = scratch.question(&["store"]);
+    question.program = scratch.file("kwbase", &format!("{VERSION}sleep 6\n"), 0o755);
+
+    assert_eq!(look(&["sh"], &question, &scratch.0).build, Fact::Known("V3.2.1".to_owned()));
+}
+
+#[test]
 fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let scratch = Scratch::new("managed");
     let question = scratch.question(&["store"]);
