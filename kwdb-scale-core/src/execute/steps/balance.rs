@@ -341,7 +341,7 @@ fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
     let mut list = Vec::new();
     for node in ctx.obs.of_class(NodeClass::Member) {
         if node.stores.is_empty() {
-            return Err(format!("{} has written no status yet", name(&ctx.state.ledger, node.id)));
+            return Err(format!("the status of {} is unknown", name(&ctx.state.ledger, node.id)));
         }
         for store in node.stores.values() {
             let mut label = name(&ctx.state.ledger, node.id);
