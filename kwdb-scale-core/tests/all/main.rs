@@ -26,6 +26,7 @@ mod plan;
 mod plan_check;
 #[path = "support/random.rs"]
 mod random;
+mod releases;
 mod safety;
 mod schema;
 mod send;

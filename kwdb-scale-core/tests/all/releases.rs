@@ -1,0 +1,63 @@
+//! Compares what we assume of older releases with their replies, where those differ from V3.2.1.
+//!
+//! `data/releases` has the output of `kwbase` on new clusters of four nodes. A file is named after its query.
+
+use std::fs;
+use std::path::Path;
+
+use kwdb_scale_core::kwbase::parse::node_status;
+use kwdb_scale_core::policy::{TS_DEAD_REBALANCE, is_default};
+use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::statement;
+use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::version::{Capabilities, Version};
+
+const RELEASES: [Version; 2] = [Version::new(2, 2, 2), Version::new(3, 1, 0)];
+
+fn read_recording(release: Version, name: &str) -> String {
+    let file = format!("tests/data/releases/{release}/{name}.csv");
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
+}
+
+fn recorded_rows(release: Version, query: &Query) -> Rows {
+    let text = read_recording(release, statement::name(query));
+    let mut reader = csv::Reader::from_reader(text.as_bytes());
+    let columns = Vec::from_iter(reader.headers().unwrap().iter().map(str::to_owned));
+    let rows: Vec<Vec<Option<String>>> = reader.deserialize().map(Result::unwrap).collect();
+
+    statement::parse(query, &Address::new("db1:26257"), &columns, &rows).unwrap().rows
+}
+
+#[test]
+fn settings_have_the_defaults_that_we_assume() {
+    for release in RELEASES {
+        let Rows::Settings(settings) = recorded_rows(release, &Query::Settings(Vec::new())) else { panic!() };
+        for setting in &settings {
+            assert!(is_default(&setting.name, &setting.value, Some(release)), "{release}: {setting:?}");
+        }
+
+        let has_setting = settings.iter().any(|setting| setting.name == TS_DEAD_REBALANCE);
+        assert_eq!(has_setting, Capabilities::of(Some(release)).ts_store_dead_rebalance, "{release}");
+    }
+}
+
+#[test]
+fn liveness_lasts_as_long_as_we_assume() {
+    for release in RELEASES {
+        let Rows::Liveness(rows) = recorded_rows(release, &Query::Liveness) else { panic!() };
+        let lasts = rows[0].expiration.unwrap().duration_since(rows[0].updated_at.unwrap());
+
+        let assumed = Capabilities::of(Some(release)).liveness_expiry_secs;
+        assert!((lasts.as_secs_f64() - f64::from(assumed)).abs() < 0.5, "{release}: {lasts}");
+    }
+}
+
+#[test]
+fn node_status_is_parsed_although_its_times_have_a_zone() {
+    for (release, started) in RELEASES.into_iter().zip(["17:49:00.197186", "17:50:26.424702"]) {
+        let nodes = node_status(&read_recording(release, "node-status")).unwrap();
+
+        assert_eq!(nodes[3].build, Some(release.to_string()));
+        assert_eq!(nodes[3].started_at, Some(format!("2026-12-29T{started}Z").parse().unwrap()));
+    }
+}
