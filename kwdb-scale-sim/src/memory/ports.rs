@@ -496,6 +496,7 @@ fn sql_error(world: &World, gateway: &Address, error: QueryError, limit: Duratio
         QueryError::NoSuchTable => {
             PortError::new(PortErrorKind::Unsupported, format!("{gateway}: {error} (42P01)"))
         }
+        QueryError::Syntax => PortError::new(PortErrorKind::Other, format!("{gateway}: {error} (42601)")),
         QueryError::Hang => {
             world.advance(limit);
             deadline(gateway)

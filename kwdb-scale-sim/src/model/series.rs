@@ -47,7 +47,7 @@ impl Cluster {
     /// Answers `SHOW DISTRIBUTION FROM DATABASE`, as if the nodes had just been vacuumed.
     pub(super) fn blocks_rows(&self, database: &str) -> Result<Vec<BlocksRow>, QueryError> {
         if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 1, 0)) {
-            return Err(QueryError::NoSuchTable);
+            return Err(QueryError::Syntax);
         }
 
         let running = self.members.iter().filter(|member| {

@@ -176,6 +176,8 @@ pub enum QueryError {
     NotAccepting,
     /// SQLSTATE 42P01: this release lacks the table.
     NoSuchTable,
+    /// SQLSTATE 42601: this release lacks the statement.
+    Syntax,
 }
 
 impl fmt::Display for QueryError {
@@ -185,6 +187,7 @@ impl fmt::Display for QueryError {
             Self::Hang => "no answer",
             Self::NotAccepting => "server is not accepting clients",
             Self::NoSuchTable => "relation does not exist",
+            Self::Syntax => "syntax error",
         })
     }
 }

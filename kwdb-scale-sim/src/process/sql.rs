@@ -311,6 +311,7 @@ fn variable(name: &str) -> Option<&'static str> {
 
 fn refused(error: QueryError) -> SqlError {
     match error {
+        QueryError::Syntax => SqlError::new("42601", error.to_string()),
         QueryError::NoSuchTable => SqlError::new("42P01", error.to_string()),
         QueryError::NotAccepting => SqlError::new("57P01", "server is not accepting clients"),
         _ => SqlError::new("57P01", "server is shutting down"),

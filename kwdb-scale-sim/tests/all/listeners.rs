@@ -22,8 +22,13 @@ struct Twin {
 
 /// Three nodes that have replicated their ranges.
 async fn three_nodes(security: Security, pace: Pace, certs: Option<&std::path::Path>) -> Twin {
+    three_nodes_with(Config { security, ..Config::default() }, pace, certs).await
+}
+
+async fn three_nodes_with(config: Config, pace: Pace, certs: Option<&std::path::Path>) -> Twin {
+    let security = config.security.clone();
     let addresses = free_addresses(3).unwrap();
-    let mut cluster = Cluster::new(Config { security: security.clone(), ..Config::default() });
+    let mut cluster = Cluster::new(config);
     for address in &addresses {
         let start =
             NodeStart { security: security.clone(), ..NodeStart::new(address.clone(), addresses.clone()) };
@@ -127,6 +132,20 @@ async fn answers_simple_statements_and_rejects_unsupported_ones() {
         db_error(&error),
         ("XXUUU".into(), "password authentication failed for user nosuchuser".into())
     );
+}
+
+#[tokio::test]
+async fn old_release_rejects_newer_queries_as_recorded() {
+    let twin = three_nodes_with(Config::release("V2.2.2"), Pace::Manual, None).await;
+    let client = connect(&twin.addresses[0]).await.unwrap();
+    let recordings = concat!(env!("CARGO_MANIFEST_DIR"), "/../kwdb-scale-core/tests/data/releases/V2.2.2");
+
+    for (query, file) in [(Query::Streams, "streams"), (Query::Blocks("plant".into()), "time-series-blocks")]
+    {
+        let recorded = std::fs::read_to_string(format!("{recordings}/{file}.err")).unwrap();
+        let (code, _) = db_error(&client.simple_query(&statement::sql(&query)).await.unwrap_err());
+        assert!(recorded.contains(&format!("SQLSTATE: {code}")), "{file}: {code}");
+    }
 }
 
 #[tokio::test]
