@@ -252,6 +252,24 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
 }
 
 #[tokio::test]
+async fn no_time_is_estimated_from_the_copies_before_the_mark() {
+    let world = lose_n3(settled(4));
+    let cluster = Yielding::cluster(&world).await;
+    let operation = start(&cluster, replace_n3()).await;
+
+    let mut estimates = Vec::new();
+    let mut events = operation.events();
+    while let Some(event) = events.next().await
+        && operation.ledger().marked.is_empty()
+    {
+        if let Event::Progress { progress: Progress::Replicas { eta, .. }, .. } = event {
+            estimates.push(eta);
+        }
+    }
+    assert!(estimates.len() > 1 && estimates.iter().all(Option::is_none), "{estimates:?}");
+}
+
+#[tokio::test]
 async fn tables_are_repaired_while_the_mark_waits() {
     let world = settled(4);
     let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 200) };

@@ -17,7 +17,7 @@ use crate::execute::state::{State, scan_pause};
 use crate::execute::work::Removal;
 use crate::journal::StopReason;
 use crate::observation::volume::{Logical, mixed_speed};
-use crate::plan::Plan;
+use crate::plan::{Plan, Step};
 use crate::policy::RECOVERY_RATE;
 use crate::rows::Query;
 use crate::topology::{NodeId, StoreId};
@@ -196,11 +196,15 @@ fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left
     let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
     let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
 
+    // Most ranges may be waiting for the mark, so the rate so far does not predict the end.
+    let awaits_mark = matches!(ctx.state.current_step(), Some(Step::MarkGone { .. }));
+
     let drain = &mut work.moves.watch;
     let has_changed = drain.left() != left;
     drain.record_count(ctx.at, left);
     if has_changed {
         let (per_minute, eta) = drain.rate_and_eta();
+        let eta = eta.filter(|_| !awaits_mark);
         ctx.notify.push(Progress::Replicas { left, of: drain.highest_count().max(held), per_minute, eta });
     }
 }
