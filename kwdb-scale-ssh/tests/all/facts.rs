@@ -2,7 +2,7 @@
 
 use crate::sshd;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use jiff::SignedDuration;
@@ -14,13 +14,13 @@ use kwdb_scale_core::topology::Address;
 use sshd::{Sshd, installed, n1, until, user};
 
 /// A clock for the operator that runs behind the system clock by the given duration.
-#[derive(Debug)]
-struct Behind(SignedDuration);
+#[derive(Debug, Default)]
+struct Behind(Mutex<SignedDuration>);
 
 #[async_trait]
 impl Clock for Behind {
     fn now(&self) -> jiff::Timestamp {
-        jiff::Timestamp::now() - self.0
+        jiff::Timestamp::now() - *self.0.lock().unwrap()
     }
 
     async fn sleep_until(&self, _: jiff::Timestamp) {}
@@ -43,9 +43,8 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     host.program = kwbase.to_str().unwrap().into();
     host.listen_addr = Some(Address::new(format!("127.0.0.1:{}", sshd.port)));
     host.stores = vec![StoreSpec::new(sshd.path("it's a $(store)").to_str().unwrap())];
-    let hosts = Kwbase::new(Arc::new(sshd.transport()), [host])
-        .unwrap()
-        .with_clock(Arc::new(Behind(SignedDuration::ZERO)));
+    let hosts =
+        Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(Arc::new(Behind::default()));
 
     let facts = hosts.inspect(&n1()).await.unwrap();
     let sessions = || sshd.log().matches("Starting session: ").count();
@@ -88,8 +87,7 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let sshd = Sshd::start(&program, "");
     let host = KwbaseHost::new(n1(), Security::Insecure);
     let ssh = sshd::transport(sshd.host().connect_timeout(Duration::from_secs(2)));
-    let hosts =
-        Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(Behind(SignedDuration::ZERO)));
+    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(Behind::default()));
     sshd.hang(true);
     let to = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
     let begun = Instant::now();
@@ -107,27 +105,30 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     assert_eq!(ways, [Fact::Known(PortState::Open)]);
 }
 
-/// The time to connect must not count towards the uncertainty of the clock offset. A busy machine may still
-/// be slow, so one precise measurement out of several is enough, each on a new connection.
+/// The operator's clock advances by a day while the server does not answer, so the result does not depend on
+/// the speed of the machine.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_clock_that_is_off_by_50_ms_is_noticed() {
+async fn the_time_to_connect_does_not_blur_the_clock_offset() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
-    for ahead in [50, -50].map(SignedDuration::from_millis) {
-        let mut told = Vec::new();
-        for _ in 0..8 {
-            let host = KwbaseHost::new(n1(), Security::Insecure);
-            let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap();
-            let hosts = hosts.with_clock(Arc::new(Behind(ahead)));
-            let clock = *hosts.inspect(&n1()).await.unwrap().machine.unwrap().clock.known().unwrap();
-            assert!((clock.offset - ahead).abs() <= clock.uncertainty, "{clock:?} for {ahead:?}");
-            told.push(clock);
-            if clock.surely_from(ClockOffset::OPERATOR) > SignedDuration::ZERO {
-                break;
-            }
-        }
-        let noticed = told.last().unwrap().surely_from(ClockOffset::OPERATOR) > SignedDuration::ZERO;
-        assert!(noticed, "{told:?} for {ahead:?}");
+
+    for offset in [1, -1].map(SignedDuration::from_hours) {
+        let clock = Arc::new(Behind(Mutex::new(offset + SignedDuration::from_hours(24))));
+        let host = KwbaseHost::new(n1(), Security::Insecure);
+        let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(clock.clone());
+
+        sshd.hang(true);
+        let answer_a_day_later = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            *clock.0.lock().unwrap() = offset;
+            sshd.hang(false);
+        };
+        let name = n1();
+        let (facts, ()) = tokio::join!(hosts.inspect(&name), answer_a_day_later);
+
+        let measured = *facts.unwrap().machine.unwrap().clock.known().unwrap();
+        assert!((measured.offset - offset).abs() <= measured.uncertainty, "{measured:?} for {offset:?}");
+        assert!(measured.surely_from(ClockOffset::OPERATOR).is_positive(), "{measured:?} for {offset:?}");
     }
 }
