@@ -64,7 +64,7 @@ pub struct Status {
     pub last: Option<Past>,
     /// The operations that have not ended, newest first.
     pub unfinished: Vec<Past>,
-    /// Nodes that are being decommissioned, but by no operation in these journals.
+    /// Nodes that are being decommissioned, but by no operation in these journals. Empty if the journals cannot be listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leaving_without_record: Vec<NodeId>,
     /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there is no such operation. Alert if it
@@ -198,7 +198,10 @@ impl Cluster {
             note_error(error);
         }
         let running = self.progress().await.map_err(&mut note_error).ok().flatten();
-        let mut history = self.recent_history().await.map_err(note_error).unwrap_or_default();
+        let history = self.recent_history().await.map_err(note_error);
+
+        let is_history_known = history.is_ok();
+        let mut history = history.unwrap_or_default();
         if let Some(cluster) = observation.cluster_id.known() {
             history = history.only(cluster);
         }
@@ -216,8 +219,11 @@ impl Cluster {
         let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
         status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
 
+        if is_history_known {
+            status.leaving_without_record = nodes_leaving_without_record(&history, observation);
+        }
+
         status.unfinished = unfinished.into_iter().cloned().collect();
-        status.leaving_without_record = nodes_leaving_without_record(&history, observation);
         status.last = elsewhere.or(history.last()).cloned();
         status.last_progress = match &running {
             Some(running) => running.last_progress,

@@ -6,8 +6,10 @@ use kwdb_scale::core::execute::Act;
 use kwdb_scale::core::ports::{DecommissionControl as _, Gateway};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{
-    Change, Cluster, Cure, Error, Event, NodeClass, NodeId, Operation, Options, Pace, Progress, StopReason,
+    Change, Cluster, ClusterBuilder, Cure, Error, Event, NodeClass, NodeId, Operation, Options, Pace,
+    Progress, StopReason,
 };
+use kwdb_scale_sim::memory::MemStore;
 
 use crate::large::{PATIENCE, until};
 use crate::suspend::newest;
@@ -144,4 +146,18 @@ async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
             "{refusal}"
         );
     }
+}
+
+#[tokio::test]
+async fn status_calls_no_decommission_unrecorded_while_the_store_is_down() {
+    let (world, _) = marked().await;
+    let store = MemStore::new(&world);
+    let cluster = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();
+    assert_eq!(cluster.status().await.unwrap().leaving_without_record, [NodeId(5)]);
+
+    store.fail_during(world.now()..world.now() + Duration::from_secs(3600));
+    let status = cluster.status().await.unwrap();
+    assert!(status.nodes.iter().any(|node| node.class == NodeClass::Leaving));
+    assert!(status.leaving_without_record.is_empty());
+    assert!(!status.unknown.is_empty());
 }
