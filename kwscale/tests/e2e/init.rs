@@ -108,7 +108,13 @@ pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
 
     lab.rewrite(|text| text + "extra_flags = [\"--buffer-pool-size 4096\"]\n");
     lab.kwscale(&["check", "scale-out", "n4"]).exit(3).says(&["[host-extra-flags]", "--name=value"]);
-    lab.rewrite(|text| text.replace("-size 4096", "-size=4096") + "env = { A = \"100\" }\n");
+    lab.rewrite(|text| text.replace("-size 4096", "-size=4096"));
+
+    // The hosts of real nodes have variables already.
+    lab.rewrite(|text| match case.real {
+        Some(_) => text.replace("env = {", "env = { A = \"100\","),
+        None => text + "env = { A = \"100\" }\n",
+    });
     lab.plan(&["scale-out", "n4"]);
 
     lab.rewrite(|text| text.replace("kwscale-journal", "~/j"));

@@ -82,9 +82,9 @@ pub(crate) fn removed_node_returns(case: &Case) {
 pub(crate) fn unit_with_defaults(case: &Case) {
     let Some(fleet) = with_own_unit(case) else { return };
     fleet.edit_db4("s/--store=[^ ]*//; s|--certs-dir=|&../../../..|");
-    // Without this flag, a simulated node listens only on loopback.
+    // Without this flag, a simulated node listens only on loopback. A real one then needs a host for brpc.
     if case.real.is_some() {
-        fleet.edit_db4("s/--listen-addr=[^ ]*//");
+        fleet.edit_db4("s/--listen-addr=[^ ]*//; s/brpc-addr=0.0.0.0/brpc-addr=10.77.5.14/");
     }
     start_as_db(&fleet);
 
