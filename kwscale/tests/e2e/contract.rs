@@ -14,7 +14,7 @@ use kwdb_scale_rpc::{
 };
 use kwdb_scale_sim::certs;
 use kwdb_scale_sim::contract::{self, ControlFixture, FactsFixture, LifecycleFixture};
-use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo, LabOptions, ScopedLab};
+use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo, LabOptions, NO_REPORTS, ScopedLab};
 use kwdb_scale_sim::process::free_addresses;
 use kwdb_scale_sql::SqlSource;
 
@@ -101,6 +101,7 @@ fn described(info: &LabInfo, host: &LabHost) -> KwbaseHost {
         brpc_addr: Some(host.brpc_address.clone()),
         cache: Some("1GiB".to_owned()),
         max_sql_memory: Some("256MiB".to_owned()),
+        env: [(NO_REPORTS.0.to_owned(), NO_REPORTS.1.to_owned())].into(),
         pid_file: Some(host.pid_file.to_str().unwrap().to_owned()),
         ..KwbaseHost::new(
             host.name.clone(),

@@ -110,7 +110,8 @@ pub(crate) fn node_started_by_rc_local(case: &Case) {
     fleet.root(
         "db4",
         "cd /etc; unit=systemd/system/kaiwudb.service; \
-         { echo '#!/bin/sh'; sed -n '/^ExecStart=/{N; s/^ExecStart=//; s/.\\n//; s/$/ --cache=1GiB \\&/p}' $unit; } >rc.local; \
+         { echo '#!/bin/sh'; echo 'set -a; . /etc/kaiwudb/script/kaiwudb_env'; \
+         sed -n '/^ExecStart=/{N; s/^ExecStart=//; s/.\\n//; s/$/ --cache=1GiB \\&/p}' $unit; } >rc.local; \
          chmod +x rc.local; rm $unit",
     );
     fleet.reboot("db4");
