@@ -126,6 +126,24 @@ fn passes_brpc_addr_only_since_v3() {
 }
 
 #[test]
+fn listen_addr_has_a_host_whenever_brpc_needs_it() {
+    for (listen, brpc, expected) in [
+        (None, None, Some("0.0.0.0:26257")),
+        (Some(":26300"), Some("0.0.0.0:27257"), Some("0.0.0.0:26300")),
+        (Some("10.0.0.4"), None, Some("10.0.0.4")),
+        (None, Some("10.0.0.4:27257"), None),
+    ] {
+        let mut host = insecure();
+        host.advertise_addr = Some("kw4".into());
+        host.listen_addr = listen.map(Address::from);
+        host.brpc_addr = brpc.map(Address::from);
+
+        let line = host.start(&StartMode::MultiReplica, &seeds(), None).unwrap();
+        assert_eq!(line.argv().iter().find_map(|word| word.strip_prefix("--listen-addr=")), expected);
+    }
+}
+
+#[test]
 fn rejects_commands_with_missing_or_malformed_arguments() {
     let host = insecure();
     let gateway = Address::new("10.0.0.1:26257");

@@ -44,6 +44,12 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
             return failed(command);
         }
     };
+
+    // A real node panics with this text, but only after it has got its id.
+    if StartArgs::lacks_brpc_host(args) {
+        return fail_boxed(command, "failed create tsEngine, err: open TSEngineImpl Error!");
+    }
+
     if start.background && env::var_os(READY).is_none() {
         return match background(args) {
             Ok(code) => code,
@@ -267,9 +273,7 @@ async fn bind(flag: &str, address: &str) -> Result<TcpListener, String> {
     })
 }
 
-/// Returns the address to bind for `--brpc-addr`, if given. Without a host, the real kwbase binds every
-/// interface. The simulator binds only the node's listen host, so that a loopback lab is not exposed to other
-/// machines.
+/// Returns the address to bind for `--brpc-addr`, if given. Without a host, it has the node's listen host.
 fn brpc_address(args: &[String], host: &str) -> Option<String> {
     let at = args.iter().rposition(|a| a == "--brpc-addr" || a.starts_with("--brpc-addr="))?;
     let value = match args.get(at)?.split_once('=') {

@@ -193,6 +193,7 @@ const SLOW: &[Entry] = &[
     both("systemd_removed_node_returns", fleet::units::removed_node_returns),
     both("systemd_node_started_by_rc_local", fleet::units::node_started_by_rc_local),
     both("systemd_unit_with_defaults", fleet::units::unit_with_defaults),
+    both("systemd_listen_address_without_a_host", fleet::network::listen_address_without_a_host),
     both("systemd_name_unknown_to_members", fleet::network::name_unknown_to_members),
     both("systemd_name_is_loopback", fleet::network::name_is_loopback),
     both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),

@@ -9,10 +9,10 @@ use std::fmt;
 use std::time::Duration;
 
 use super::host::{KwbaseHost, Security};
-use super::quote;
 use super::validate::check_address;
+use super::{PORT, quote};
 use crate::ports::Command;
-use crate::topology::{Address, HostName, NodeId, StartMode};
+use crate::topology::{Address, HostName, NodeId, StartMode, explicit_host, join_address};
 use crate::version::{Capabilities, Version};
 
 /// Defines the shell function `run_kwbase`.
@@ -286,11 +286,16 @@ impl KwbaseHost {
     /// Returns the flags of `start` for the addresses on which the node listens, and those that it advertises.
     fn address_flags(&self, version: Option<Version>) -> Vec<String> {
         let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc_addr_or_default());
+        let listen = match self.rpc_address() {
+            Some(_) => listen_address_for_brpc(self.listen_addr.clone(), brpc.as_ref()),
+            // The node would advertise a wildcard.
+            None => self.listen_addr.clone(),
+        };
 
         let mut args = Vec::new();
         for (flag, address) in [
             ("brpc-addr", brpc.as_ref()),
-            ("listen-addr", self.listen_addr.as_ref()),
+            ("listen-addr", listen.as_ref()),
             ("advertise-addr", self.advertise_addr.as_ref()),
             ("sql-addr", self.sql_addr.as_ref()),
             ("advertise-sql-addr", self.advertise_sql_addr.as_ref()),
@@ -424,6 +429,22 @@ impl KwbaseHost {
 /// Zero would mean "without limit" to kwbase.
 fn drain_wait_flag(wait: Duration) -> String {
     format!("--drain-wait={}ms", wait.as_millis().max(1))
+}
+
+/// Returns the value of `--listen-addr`, with an explicit wildcard if brpc needs one.
+///
+/// KWDB replaces a missing host or `0.0.0.0` in `--brpc-addr` with the host of `--listen-addr`. If that is missing
+/// too, the node joins and then panics, because its time-series engine cannot parse the address.
+pub(crate) fn listen_address_for_brpc(listen: Option<Address>, brpc: Option<&Address>) -> Option<Address> {
+    const WILDCARD: &str = "0.0.0.0";
+
+    let needs_host = brpc.is_some_and(|brpc| explicit_host(brpc).is_none_or(|host| host == WILDCARD));
+    if !needs_host || listen.as_ref().and_then(explicit_host).is_some() {
+        return listen;
+    }
+
+    let port = listen.as_ref().and_then(Address::port).unwrap_or(PORT);
+    Some(join_address(WILDCARD, port))
 }
 
 #[cfg(test)]

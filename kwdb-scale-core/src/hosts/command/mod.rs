@@ -13,8 +13,8 @@ pub mod quote {
 }
 
 pub use host::{HostError, KwbaseHost, Security, StoreSpec};
-pub(crate) use line::IMAGE;
 pub use line::{CommandError, CommandLine, StatusOptions, Wait};
+pub(crate) use line::{IMAGE, listen_address_for_brpc};
 
 pub use crate::host_facts::PROGRAM;
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::flags::Flags;
-use crate::hosts::command::{KwbaseHost, PORT, Security};
+use crate::hosts::command::{KwbaseHost, PORT, Security, listen_address_for_brpc};
 use crate::start_command::Arguments;
 use crate::topology::{Address, is_wildcard_host, join_address, with_port};
 
@@ -82,6 +82,9 @@ fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Res
     if listen.is_none() && port != PORT {
         listen = Some(join_address("", port));
     }
+
+    let brpc = host.brpc_addr.clone().or_else(|| like_model("brpc-addr", None));
+    let listen = listen_address_for_brpc(listen, brpc.as_ref());
     let locality = host.locality.as_ref().map(ToString::to_string).filter(|locality| !locality.is_empty());
 
     let one = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
@@ -91,7 +94,7 @@ fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Res
         ("sql-addr", one(host.sql_addr.clone())),
         ("advertise-sql-addr", one(host.advertise_sql_addr.clone())),
         ("http-addr", one(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
-        ("brpc-addr", one(host.brpc_addr.clone().or_else(|| like_model("brpc-addr", None)))),
+        ("brpc-addr", one(brpc)),
         ("store", host.stores.iter().map(|store| store.value()).collect()),
         ("ts-store", host.ts_store.clone()),
         ("locality", Vec::from_iter(locality)),

@@ -143,6 +143,13 @@ fn an_unsupported_unit_is_refused_with_its_line_number() {
 }
 
 #[test]
+fn copied_unit_gives_brpc_a_host_to_listen_on() {
+    let host = KwbaseHost { listen_addr: Some(":26257".into()), brpc_addr: Some(":27257".into()), ..host() };
+    let recipe = copy(&[INSTALLERS], "", &files(), &host).unwrap();
+    assert!(file(&recipe, UNIT).contains("--listen-addr=0.0.0.0:26257"));
+}
+
+#[test]
 fn helper_scripts_and_the_installers_records_name_the_new_host() {
     let mut host = host();
     host.advertise_addr = Some("10.0.0.4:26300".into());

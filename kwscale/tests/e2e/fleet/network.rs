@@ -1,4 +1,6 @@
-//! New nodes that can connect to the members, while the members cannot connect to them.
+//! New nodes whose names or addresses can keep the members from connecting to them.
+
+use kwdb_scale_sim::lab::NO_REPORTS;
 
 use super::{Fleet, Layout};
 use crate::support::Case;
@@ -70,4 +72,20 @@ pub(crate) fn joined_but_unreachable(case: &Case) {
     fleet.root("db4", &format!("iptables -D {RULE}"));
     applying.end(case).exit(0);
     fleet.ops("test -e joined").exit(0);
+}
+
+pub(crate) fn listen_address_without_a_host(case: &Case) {
+    let Some(fleet) = with_spare_db4(case) else { return };
+    fleet.root("db4", "rm /etc/systemd/system/kaiwudb.service; systemctl daemon-reload");
+    fleet.root("db4", "loginctl enable-linger kaiwudb");
+
+    let (name, value) = NO_REPORTS;
+    fleet.configure(4);
+    fleet.append_configuration("owner = \"quit\"\nsudo = \"kaiwudb\"");
+    fleet.append_configuration("listen_addr = \":26257\"\ncache = \"1GiB\"");
+    fleet.append_configuration(&format!("env = {{ {name} = \"{value}\" }}"));
+
+    fleet.plan(ADD);
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+    fleet.has_members(&[1, 2, 3, 4]);
 }
