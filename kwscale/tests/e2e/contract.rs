@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security, StoreSpec};
@@ -110,6 +112,17 @@ fn described(info: &LabInfo, host: &LabHost) -> KwbaseHost {
                 Some(dir) => Security::Certs { certs_dir: dir.to_str().unwrap().to_owned() },
             },
         )
+    }
+}
+
+impl Drop for Bench {
+    /// Prints the end of the new node's logs if the case fails.
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let store = &self.fresh.stores[0];
+            let logs = [store.with_extension("start.log"), store.join("logs/kwbase.log")];
+            let _ = Command::new("tail").arg("-n50").args(logs).status();
+        }
     }
 }
 
