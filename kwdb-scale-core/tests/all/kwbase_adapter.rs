@@ -503,7 +503,7 @@ fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
             let tail = ["sh", "kwbase", "", "", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"];
             host.as_str() == "n4"
                 && argv[..2] == ["sh", "-c"]
-                && argv[3..8] == ["sh", "docker podman", "kaiwudb-container", "kaiwudb.service", ""]
+                && argv[3..8] == ["sh", "docker podman", "kaiwudb-container", "kaiwudb.service", "/var/lib"]
                 && argv[8..11] == ["places /var/lib/kaiwudb", "sh", "-c"]
                 && argv[12..] == tail
         })

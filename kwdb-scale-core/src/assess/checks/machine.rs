@@ -209,7 +209,7 @@ pub(super) fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
     for new in joining_machines(cx) {
         if let Some(fault) = &new.machine.output_fault {
             let message = format!("the output of the start on host {} cannot be written: {fault}", new.host);
-            let cure = "create the directory for the login, or give the host another output_file";
+            let cure = "set output_file for the host to a file that its user can create, outside the stores";
             found.push(
                 Problem::new(message).cure(cure).retry(new.retry_when_changed("directory of output_file")),
             );

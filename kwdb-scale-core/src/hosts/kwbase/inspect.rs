@@ -42,6 +42,7 @@ pub(super) fn question(
         described: host.owner.is_service().then(|| owner::expected_start_values(host)),
         binds: host.bound_ip_addresses(),
         output_dir: output_dir(host),
+        creates_output_dir: host.output_file.is_none(),
         certs_dir: match &host.security {
             Security::Insecure => None,
             Security::Certs { certs_dir } => Some(certs_dir.clone()),
@@ -52,14 +53,13 @@ pub(super) fn question(
     }
 }
 
-/// Returns the directory that must exist for a configured `output_file`. The start creates that of the
-/// default file.
+/// Returns the directory of the file for a start's output. A service has no such file.
 fn output_dir(host: &KwbaseHost) -> Option<String> {
-    if !host.owner.is_quit() {
+    if host.owner.is_service() {
         return None;
     }
 
-    let file = host.output_file.as_ref()?;
+    let file = host.start_output();
     let (dir, _) = file.rsplit_once('/')?;
     Some(if dir.is_empty() { "/" } else { dir }.to_owned())
 }

@@ -151,8 +151,10 @@ pub(crate) struct Question {
     pub(crate) described: Option<Described>,
     /// The IP addresses on which the node will listen, without host names and wildcards.
     pub(crate) binds: Vec<Address>,
-    /// The directory for a start's output, unless the start creates it.
+    /// The directory for a start's output.
     pub(crate) output_dir: Option<String>,
+    /// `true` if the start creates that directory when it is missing.
+    pub(crate) creates_output_dir: bool,
     /// The certificate directory of a secure host.
     pub(crate) certs_dir: Option<String>,
     /// The file of the CA's private key, if it is on this host.

@@ -215,7 +215,7 @@ fn deploy_scripts(facts: &Facts<'_>, silent: &str) -> Fact<Vec<String>> {
 fn output_fault(question: &Question, facts: &Facts<'_>) -> Option<String> {
     let dir = question.output_dir.as_ref()?;
     match facts.one("output")? {
-        "absent" => Some(format!("the directory {dir} is not there")),
+        "absent" if !question.creates_output_dir => Some(format!("the directory {dir} is not there")),
         "denied" => Some(format!("cannot create a file in {dir}")),
         _ => None,
     }

@@ -550,6 +550,11 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
             assert_eq!(fault, words.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
         }
     }
+
+    question.creates_output_dir = true;
+    let told = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
+    assert_eq!(read(&question, &told, "", None).machine.output_fault, None);
+
     // Root can write everywhere, so this case uses a prepared reply.
     let told = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
     let output = Question { output_dir: Some("/var/log".into()), ..question };

@@ -85,6 +85,10 @@ pub(crate) fn listen_address_without_a_host(case: &Case) {
     fleet.append_configuration("listen_addr = \":26257\"\ncache = \"1GiB\"");
     fleet.append_configuration(&format!("env = {{ {name} = \"{value}\" }}"));
 
+    // The default file is beside the store, where only root can write.
+    fleet.ops(&format!("kwscale check {ADD}")).exit(3).says(&["[host-writable]", "set output_file"]);
+    fleet.append_configuration("output_file = \"/home/kaiwudb/start.log\"");
+
     fleet.plan(ADD);
     fleet.ops("kwscale apply plan.json --yes").exit(0);
     fleet.has_members(&[1, 2, 3, 4]);

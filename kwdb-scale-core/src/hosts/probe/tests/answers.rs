@@ -50,6 +50,7 @@ pub(super) fn question() -> Question {
         described: None,
         binds: Vec::new(),
         output_dir: None,
+        creates_output_dir: false,
         certs_dir: None,
         authority_key: None,
         directories: vec![("/data".into(), DirectoryUse::Store)],
