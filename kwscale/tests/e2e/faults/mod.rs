@@ -55,9 +55,13 @@ impl From<kwdb_scale::Error> for Failure {
 }
 
 pub(crate) fn lose_no_row_and_leave_nothing_behind(case: &Case) {
-    let seeds = env::var("KWDB_SCALE_FAULT_SEEDS").unwrap_or_else(|_| "1".to_owned());
-    for seed in seeds.split(',') {
-        run_seed(case, seed.trim().parse().expect("KWDB_SCALE_FAULT_SEEDS is a list such as 1,2,3"));
+    let list = env::var("KWDB_SCALE_FAULT_SEEDS").unwrap_or_else(|_| "1".to_owned());
+    let Ok(seeds) = list.split(',').map(|seed| seed.trim().parse()).collect::<Result<Vec<u64>, _>>() else {
+        panic!("KWDB_SCALE_FAULT_SEEDS is {list:?}; write a list of numbers, such as 1,2,3");
+    };
+
+    for seed in seeds {
+        run_seed(case, seed);
     }
 }
 
