@@ -26,8 +26,8 @@ pub use machine::{
     Space, System, UNIT, Unit, Writable,
 };
 pub use network::{LocalNetwork, PortState};
-pub use process::{DEFAULT_STORE, OtherService, Surroundings};
 #[doc(hidden)]
+pub use process::{DEFAULT_STORE, OtherService, Surroundings};
 pub(crate) use process::{RC_LOCAL_CURE, is_rc_local};
 pub(crate) use setup::Setup;
 pub use start::{Described, Owner, Placement, StartLine};
