@@ -176,7 +176,7 @@ fn await_visible_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
 
 fn has_acted_recently(ctx: &Ctx<'_>) -> bool {
     let limit = ctx.state.policy().act_deadline;
-    ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < limit)
+    ctx.has_acted_within(limit)
 }
 
 /// Counts the ranges that are dropping replicas, and recommissions the leaving nodes if a remaining member is

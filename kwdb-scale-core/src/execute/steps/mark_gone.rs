@@ -103,15 +103,13 @@ fn confirm_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
             Some(Verdict::Wait(format!("{needed} members to see the mark of {list}")))
         }
         // The server can return an error after it has set the mark.
-        Some((Act::MarkGone { .. }, ActResult::Failed { .. })) if has_just_acted(ctx) => Some(Verdict::Wait(
-            format!("the mark of {list} to appear, in case the failed command has set it"),
-        )),
+        Some((Act::MarkGone { .. }, ActResult::Failed { .. })) if ctx.has_acted_within(ACT_SHOWS_WITHIN) => {
+            Some(Verdict::Wait(format!(
+                "the mark of {list} to appear, in case the failed command has set it"
+            )))
+        }
         _ => None,
     }
-}
-
-fn has_just_acted(ctx: &Ctx<'_>) -> bool {
-    ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < ACT_SHOWS_WITHIN)
 }
 
 /// Returns a verdict if a supposedly dead node is running, or is no longer the node that the plan means.
@@ -199,7 +197,7 @@ fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> O
     let was_set = matches!(ctx.state.ledger.last, Some((Act::SetSetting { .. }, ActResult::Done(_))));
     let failure = match setting::ensure_set(ctx, TIME_UNTIL_DEAD, LOW_TIME_UNTIL_DEAD_TEXT) {
         Verdict::Stop(stopped) => stopped.message,
-        Verdict::Wait(_) if was_set && !has_just_acted(ctx) => {
+        Verdict::Wait(_) if was_set && !ctx.has_acted_within(ACT_SHOWS_WITHIN) => {
             format!("someone else has raised {TIME_UNTIL_DEAD}")
         }
         verdict => return setting::unless_done(verdict),

@@ -236,7 +236,9 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
         {
             Verdict::Wait(format!("{name} to stop: the connection was lost after the command was sent"))
         }
-        Some((Act::Confirm { .. }, ActResult::Counted(counted))) if confirmation_is_recent(ctx) => {
+        Some((Act::Confirm { .. }, ActResult::Counted(counted)))
+            if ctx.has_acted_within(CONFIRMATION_LASTS) =>
+        {
             match counted.get(&node) {
                 Some(0) => stop_node_if_safe(ctx, gate, node),
                 Some(left) => Verdict::stop(
@@ -311,11 +313,7 @@ fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
 
 fn stop_is_recent(ctx: &Ctx<'_>) -> bool {
     let limit = ctx.state.policy().removed_deadline;
-    ctx.state.pacing.acted_at.is_some_and(|t| ctx.at.duration_since(t) < limit)
-}
-
-fn confirmation_is_recent(ctx: &Ctx<'_>) -> bool {
-    ctx.state.pacing.acted_at.is_some_and(|t| ctx.at.duration_since(t) < CONFIRMATION_LASTS)
+    ctx.has_acted_within(limit)
 }
 
 /// Checks the preconditions again, on facts newer than the final replica count, and then stops the node.

@@ -104,6 +104,11 @@ impl Ctx<'_> {
         self.state.pacing.entered.unwrap_or(self.at)
     }
 
+    /// Returns `true` if the last action of this step began less than `limit` ago.
+    pub(super) fn has_acted_within(&self, limit: SignedDuration) -> bool {
+        self.state.pacing.acted_at.is_some_and(|acted| self.at.duration_since(acted) < limit)
+    }
+
     /// Sends a note to the caller, unless this step has already sent the same text.
     pub(in crate::execute) fn note(&mut self, text: impl Into<String>) {
         let text = text.into();
