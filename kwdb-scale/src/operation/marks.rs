@@ -78,15 +78,15 @@ impl Cluster {
 
         loop {
             let observation = self.observe().await?;
-            let marked = nodes.iter().filter(|id| may_be_marked(&observation, **id));
-            let left: Vec<String> = marked.map(|id| id.0.to_string()).collect();
+            let marked = nodes.iter().filter(|id| is_marked(&observation, id) != Some(false));
+            let left: Vec<NodeId> = marked.copied().collect();
 
             let now = clock.now();
             if left.is_empty() {
                 return Ok(observation);
             }
             if now >= until {
-                let why = format!("still marked after recommission: {}", left.join(", "));
+                let why = format!("still marked after recommission: {}", list_ids(left.iter()));
                 return Err(Error::port("recommission", PortError::new(PortErrorKind::Deadline, why)));
             }
             clock.sleep_until(now.checked_add(policy.poll).unwrap_or(until).min(until)).await;
@@ -161,8 +161,13 @@ fn choose_gateway(observation: &Observation, inventory: &Inventory, excluded: &[
         .min_by_key(|gateway| (gateway.host.is_none(), gateway.node))
 }
 
-fn may_be_marked(observation: &Observation, id: NodeId) -> bool {
-    observation.nodes.get(&id).is_none_or(|node| node.decommissioning != Fact::Known(false))
+/// Returns whether a node is marked as decommissioning, if that is known.
+pub(super) fn is_marked(observation: &Observation, id: &NodeId) -> Option<bool> {
+    observation.nodes.get(id)?.decommissioning.known().copied()
+}
+
+pub(super) fn list_ids<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
+    ids.map(|id| id.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Runs the hook if it matches the node's state. Fails if the hook does, or if that state is unknown.

@@ -12,7 +12,7 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::Serialize;
 
 use super::handle::Operation;
-use super::marks::check_recommission;
+use super::marks::{check_recommission, is_marked, list_ids};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past};
@@ -217,11 +217,6 @@ fn find_operation<'a>(history: &'a History, nodes: &BTreeSet<NodeId>) -> Result<
     Ok(undoable.or(newest))
 }
 
-/// Returns whether a node is marked as decommissioning, if that is known.
-fn is_marked(observation: &Observation, id: &NodeId) -> Option<bool> {
-    observation.nodes.get(id)?.decommissioning.known().copied()
-}
-
 /// Returns the nodes that an operation marked or, if it has only changed settings so far, those it planned
 /// to remove. Removed nodes are left out, because the user need not name them.
 fn nodes_of_operation(ledger: &Ledger, observation: &Observation) -> BTreeSet<NodeId> {
@@ -258,8 +253,4 @@ fn node_on(observation: &Observation, inventory: &Inventory, host: &HostName) ->
         }
         _ => Err(format!("several nodes advertise the address of host {host}; give the node id")),
     }
-}
-
-fn list_ids<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
-    ids.map(|id| id.0.to_string()).collect::<Vec<_>>().join(", ")
 }
