@@ -153,13 +153,10 @@ impl StartArgs {
         })
     }
 
-    /// Returns `true` if neither `--brpc-addr` nor `--listen-addr` gives brpc a host.
-    pub(crate) fn lacks_brpc_host(words: &[String]) -> bool {
-        let Ok(args) = Args::parse(words.get(1..).unwrap_or_default(), &[FLAGS]) else { return false };
-        let Some(brpc) = args.get("brpc-addr") else { return false };
-
-        let takes_listen_host = brpc.starts_with(':') || brpc.starts_with("0.0.0.0:");
-        takes_listen_host && args.get("listen-addr").is_none_or(|listen| listen.starts_with(':'))
+    /// Returns the value of a flag as the command line has it, without defaults.
+    pub(crate) fn given(words: &[String], flag: &str) -> Option<String> {
+        let args = Args::parse(words.get(1..)?, &[FLAGS]).ok()?;
+        args.get(flag).map(str::to_owned)
     }
 
     /// Returns the HTTP address that other nodes see. A wildcard host is replaced with the advertised host.

@@ -46,7 +46,7 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     };
 
     // A real node panics with this text, but only after it has got its id.
-    if StartArgs::lacks_brpc_host(args) {
+    if lacks_brpc_host(args) {
         return fail_boxed(command, "failed create tsEngine, err: open TSEngineImpl Error!");
     }
 
@@ -275,13 +275,22 @@ async fn bind(flag: &str, address: &str) -> Result<TcpListener, String> {
 
 /// Returns the address to bind for `--brpc-addr`, if given. Without a host, it has the node's listen host.
 fn brpc_address(args: &[String], host: &str) -> Option<String> {
-    let at = args.iter().rposition(|a| a == "--brpc-addr" || a.starts_with("--brpc-addr="))?;
-    let value = match args.get(at)?.split_once('=') {
-        Some((_, value)) => value,
-        None => args.get(at + 1)?,
-    };
-    let port = value.strip_prefix(':').or_else(|| value.strip_prefix("0.0.0.0:"));
-    Some(port.map_or_else(|| value.to_owned(), |port| format!("{host}:{port}")))
+    let address = StartArgs::given(args, "brpc-addr")?;
+    match port_without_host(&address) {
+        Some(port) => Some(format!("{host}:{port}")),
+        None => Some(address),
+    }
+}
+
+/// Returns `true` if neither `--brpc-addr` nor `--listen-addr` gives brpc a host.
+fn lacks_brpc_host(args: &[String]) -> bool {
+    let Some(brpc) = StartArgs::given(args, "brpc-addr") else { return false };
+    let listen = StartArgs::given(args, "listen-addr");
+    port_without_host(&brpc).is_some() && listen.is_none_or(|listen| listen.starts_with(':'))
+}
+
+fn port_without_host(brpc: &str) -> Option<&str> {
+    brpc.strip_prefix(':').or_else(|| brpc.strip_prefix("0.0.0.0:"))
 }
 
 fn read_certs(dir: &str) -> Result<NodeCerts, String> {
