@@ -13,7 +13,7 @@ use crate::topology::NodeId;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Warning {
-    /// What has happened.
+    /// The kind of problem.
     pub kind: WarningKind,
     /// The node that it concerns, if that is one node.
     pub node: Option<NodeId>,

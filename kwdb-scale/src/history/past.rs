@@ -220,7 +220,11 @@ impl Past {
 
     /// Returns the time since which its suspension keeps balancing off, if it still does.
     pub fn balancing_off_since(&self) -> Option<Timestamp> {
-        self.ledger.suspended.filter(|_| self.why().is_some() && !self.ledger.restorable().is_empty())
+        let has_ended = self.why().is_none();
+        if has_ended || self.ledger.restorable().is_empty() {
+            return None;
+        }
+        self.ledger.suspended
     }
 
     /// Returns `true` if a pause, a stop or an undo was recorded after `earlier` was read.

@@ -13,7 +13,10 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let is_removal = !cx.leaving.is_empty();
     let arriving = |member| {
-        let share = inflow.onto(&member).filter(|_| is_removal)?;
+        if !is_removal {
+            return None;
+        }
+        let share = inflow.onto(&member)?;
         Some(share.expected.unwrap_or(share.forced))
     };
 

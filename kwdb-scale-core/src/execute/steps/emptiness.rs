@@ -204,7 +204,7 @@ fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left
     drain.record_count(ctx.at, left);
     if has_changed {
         let (per_minute, eta) = drain.rate_and_eta();
-        let eta = eta.filter(|_| !awaits_mark);
+        let eta = if awaits_mark { None } else { eta };
         ctx.notify.push(Progress::Replicas { left, of: drain.highest_count().max(held), per_minute, eta });
     }
 }

@@ -39,7 +39,7 @@ pub(super) struct Round {
     kind: Kind,
     leaving: String,
     new: String,
-    /// What the operator does, and at which percentage of the steps.
+    /// A pause or an undo, and the percentage of the steps at which it comes.
     interruption: Option<(Interruption, usize)>,
     fault: Fault,
     /// The percentage of the steps at which the fault comes.
