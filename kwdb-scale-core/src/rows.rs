@@ -85,7 +85,7 @@ pub enum Query {
     /// `system.rangelog`.
     Abandoned,
     /// For each node that runs a statement or did not answer, a summary of `kwdb_internal.cluster_queries`. The gateway calls every node,
-    /// so this is asked only while [`Jobs`](Self::Jobs) lists an export.
+    /// so this is asked only while [`Jobs`](Self::Jobs) lists an export, and to answer whether nodes may be stopped.
     Statements,
     /// The rows of `system.settings` with these names. A setting has a row only if it was set and not reset. The values are exact, and in
     /// KWDB's internal form.
@@ -489,12 +489,15 @@ pub struct StatementsRow {
     pub node_id: NodeId,
     /// `true` if it runs an `EXPORT`. `None` if it did not answer.
     pub runs_export: Option<bool>,
+    /// `true` if it is the gateway of a `VACUUM TS DATABASES`. `None` if it did not answer, or the source does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs_vacuum: Option<bool>,
 }
 
 impl StatementsRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, runs_export: Option<bool>) -> Self {
-        Self { node_id, runs_export }
+        Self { node_id, runs_export, runs_vacuum: None }
     }
 }
 

@@ -188,7 +188,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         ],
         Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
         Query::Moves { .. } => MOVE_COLUMNS,
-        Query::Statements => &["server_time", "present", "node_id", "runs_export"],
+        Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
@@ -319,7 +319,8 @@ const SELECT_ABANDONED: &str = "\
 /// A node that does not answer has one row, without a query id (`populateQueriesTable`, sql/kwdb_internal.go).
 const SELECT_STATEMENTS: &str = "\
     SELECT true AS present, node_id, \
-    bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export \
+    bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export, \
+    bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'VACUUM TS %' END) AS runs_vacuum \
     FROM kwdb_internal.cluster_queries GROUP BY node_id";
 
 const SELECT_SIZES: &str = "\

@@ -91,8 +91,6 @@ pub struct Capabilities {
     /// Time-series ranges move reliably (from V3.2.0). Earlier targets may keep the rows of an interrupted copy, and
     /// the ranges of a dropped database may get no new replica.
     pub(crate) reliable_series_moves: bool,
-    /// `VACUUM TS DATABASES` exists (from V3.1.0).
-    pub(crate) series_vacuum: bool,
     /// `deploy.sh join` accepts `--tls` (from V2.1.0). `join` and `decommission` themselves exist in every
     /// tag from V2.0.4.
     pub deploy_join_tls: bool,
@@ -118,7 +116,6 @@ impl Capabilities {
             sync_period_secs: if v >= Version::new(3, 2, 0) { 0 } else { 10 },
             async_consensus: v >= Version::new(3, 2, 0),
             reliable_series_moves: v >= Version::new(3, 2, 0),
-            series_vacuum: v >= Version::new(3, 1, 0),
             deploy_join_tls: v >= Version::new(2, 1, 0),
             deploy_join_waits: v >= Version::new(3, 1, 0),
             kw_status: v >= Version::new(3, 1, 0),

@@ -289,11 +289,16 @@ pub(super) fn job_cells(row: &JobRow) -> Vec<Option<String>> {
 }
 
 pub(super) fn parse_statements(cells: &Cells<'_>) -> Result<StatementsRow, StatementError> {
-    Ok(StatementsRow::new(NodeId(cells.required_number("node_id")?), cells.bool("runs_export")?))
+    let row = StatementsRow::new(NodeId(cells.required_number("node_id")?), cells.bool("runs_export")?);
+    Ok(StatementsRow { runs_vacuum: cells.bool("runs_vacuum")?, ..row })
 }
 
 pub(super) fn statements_cells(row: &StatementsRow) -> Vec<Option<String>> {
-    vec![Some(row.node_id.0.to_string()), row.runs_export.map(|runs| runs.to_string())]
+    vec![
+        Some(row.node_id.0.to_string()),
+        row.runs_export.map(|runs| runs.to_string()),
+        row.runs_vacuum.map(|runs| runs.to_string()),
+    ]
 }
 
 pub(super) fn parse_setting(cells: &Cells<'_>) -> Result<SettingRow, StatementError> {

@@ -81,6 +81,8 @@ pub struct Cluster {
     pub(crate) streams: BTreeMap<String, StreamRow>,
     /// The declared size of time-series rows divided by the size of their blocks.
     pub(crate) series_compression: u64,
+    /// The time until which `VACUUM TS DATABASES` runs.
+    pub(crate) vacuum_until: Nanos,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Attributes of all stores of the node at each RPC address.
@@ -123,6 +125,7 @@ impl Cluster {
             interrupted_exports: Vec::new(),
             streams: BTreeMap::new(),
             series_compression: 1,
+            vacuum_until: 0,
             start_flags: BTreeMap::new(),
             attributes: BTreeMap::new(),
             counted_nodes: 0,

@@ -92,19 +92,7 @@ impl Cluster {
                 let open = self.jobs.iter().filter(|j| !over.contains(&j.status.as_str()));
                 Rows::Jobs(open.cloned().collect())
             }
-            Query::Statements => {
-                let runs_export = self.jobs.iter().any(|job| {
-                    job.job_type == "EXPORT"
-                        && job.status == "running"
-                        && !self.interrupted_exports.contains(&job.job_id)
-                });
-                // Exports run on the gateway. Other nodes run no statement, and have a row only if they do not answer.
-                let row = |m: &Member| match self.processes.get(m.process as usize)?.is_running() {
-                    true => (m.id == own).then(|| StatementsRow::new(own, Some(runs_export))),
-                    false => Some(StatementsRow::new(m.id, None)),
-                };
-                Rows::Statements(self.members.iter().filter_map(row).collect())
-            }
+            Query::Statements => Rows::Statements(self.statement_rows(own)),
             Query::StoredSettings(names) => {
                 let stored = self.stored_settings.iter().filter(|(name, _)| names.contains(name));
                 Rows::Settings(
@@ -182,6 +170,25 @@ impl Cluster {
         first(listed, limit, |range| {
             (range.learners.is_empty(), self.dropped_after(range).is_some(), !is_named(range))
         })
+    }
+
+    /// Exports and vacuums run on the gateway. Other nodes run no statement, and have a row only if they do not answer.
+    fn statement_rows(&self, gateway: NodeId) -> Vec<StatementsRow> {
+        let runs_export = self.jobs.iter().any(|job| {
+            job.job_type == "EXPORT" && job.status == "running" && !self.interrupted_exports.contains(&job.job_id)
+        });
+
+        let mut rows = Vec::new();
+        for member in &self.members {
+            if member.id == gateway {
+                let mut row = StatementsRow::new(gateway, Some(runs_export));
+                row.runs_vacuum = Some(self.now < self.vacuum_until);
+                rows.push(row);
+            } else if !self.processes.get(member.process as usize).is_some_and(Process::is_running) {
+                rows.push(StatementsRow::new(member.id, None));
+            }
+        }
+        rows
     }
 
     fn liveness_rows(&self, gateway: NodeId) -> Vec<LivenessRow> {

@@ -11,6 +11,11 @@ use super::state::{Member, Range};
 use super::types::QueryError;
 
 impl Cluster {
+    /// Lists a `VACUUM TS DATABASES` among the running statements for this long. It changes no data.
+    pub fn run_vacuum(&mut self, length: std::time::Duration) {
+        self.vacuum_until = self.now + super::time::nanos(length);
+    }
+
     /// Sets how many times smaller time-series blocks are than the size that their ranges report. The default is 1.
     /// Real sensor rows with a `VARCHAR` have about 30.
     pub fn set_series_compression(&mut self, ratio: NonZeroU64) {

@@ -9,8 +9,8 @@ use kwdb_scale_core::assess::{Finding, Retry};
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::FactSource;
 use kwdb_scale_core::request::NodeRef;
-use kwdb_scale_core::rows::Query;
-use kwdb_scale_core::safety::{Question, ok_to_stop, ok_to_stop_with};
+use kwdb_scale_core::rows::{Query, RangeKind, Rows};
+use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, ok_to_stop, ok_to_stop_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::{Answer, Untested, objection};
@@ -81,7 +81,8 @@ impl fmt::Debug for StopRequest<'_> {
 }
 
 impl Cluster {
-    /// Answers yes if every range can still commit writes when the nodes stop now, and no stream is enabled.
+    /// Answers yes if every range can still commit writes when the nodes stop now, no stream is enabled, and no
+    /// `VACUUM TS DATABASES` is known to run.
     /// Changes nothing and takes no lock, so act on a yes at once, and from one place only.
     /// If idle ranges have lost their leader, this wakes them and waits 10 s for their elections.
     ///
@@ -149,6 +150,9 @@ impl Cluster {
             answer.objections = self.object_to_silent_members(&observation, &nodes).await;
         }
         if answer.is_yes() {
+            self.object_to_vacuum(&mut answer, &observation).await;
+        }
+        if answer.is_yes() {
             untested.extend(self.prove_caught_up(&mut answer, &observation).await);
         }
         if requires_proof && untested.contains(&Untested::CatchingUp) {
@@ -164,6 +168,33 @@ impl Cluster {
         let others = observation.of_class(NodeClass::Member).filter(|node| !stopping.contains(&node.id));
         let objections = join_all(others.map(|node| object_if_silent(&*facts, node))).await;
         objections.into_iter().flatten().collect()
+    }
+
+    /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's descriptor,
+    /// so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go, ts_vgroup.cpp).
+    async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) {
+        let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
+        let has_series = observation.ranges.known().into_iter().flatten().any(|range| range.kind == RangeKind::TimeSeries);
+        if !has_series || !answer.nodes.iter().any(may_run) {
+            return;
+        }
+
+        let rows = match self.ports().facts.fetch(&observation.gateway, &Query::Statements).await {
+            Ok(statements) => statements.rows,
+            Err(error) => {
+                answer.evidence.push(format!("whether a vacuum runs is unknown: {}", error.chain()));
+                return;
+            }
+        };
+        let Rows::Statements(rows) = rows else { return };
+
+        if let Some(row) = rows.iter().find(|row| row.runs_vacuum == Some(true)) {
+            let message = format!(
+                "VACUUM TS DATABASES is running through {}, and a node that stops during it can erase live rows",
+                row.node_id
+            );
+            answer.objections.push(objection(message).cure("wait until that statement has returned"));
+        }
     }
 }
 

@@ -169,3 +169,16 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
     assert_eq!(json.get("yes"), Some(&false.into()));
     assert_eq!(json.get("untested"), Some(&["catching_up"].into()));
 }
+
+#[tokio::test]
+async fn answer_is_no_until_a_vacuum_has_ended() {
+    let world = world(1, 3, RangeKind::TimeSeries, 5, 1);
+    let cluster = Cluster::simulated(&world);
+    world.cluster().run_vacuum(Duration::from_secs(100));
+
+    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+    assert!(!answer.is_yes() && answer.to_string().contains("VACUUM TS DATABASES is running"), "{answer}");
+
+    let patiently = StopRequest::new(["n2"]).patience(Duration::from_secs(120));
+    assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
+}

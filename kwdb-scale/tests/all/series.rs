@@ -41,18 +41,13 @@ async fn plan_warns_if_moves_would_double_rows() {
 
 #[tokio::test]
 async fn plan_of_a_scale_out_says_how_disk_space_returns() {
-    for (release, tables, names_vacuum) in
-        [("V3.1.0", 1, Some(true)), ("V3.0.0", 1, Some(false)), ("V3.2.1", 0, None)]
-    {
+    for (release, tables) in [("V3.1.0", 1), ("V3.0.0", 1), ("V3.2.1", 0)] {
         let cluster = Cluster::simulated(&with_tables(release, 3, tables));
         let plan = cluster.plan(Change::add(["n4"])).await.unwrap();
 
-        let warning = plan.findings.iter().find(|finding| finding.check == "ts-space");
-        assert_eq!(
-            warning.map(|warning| format!("{warning:?}").contains("VACUUM TS DATABASES")),
-            names_vacuum,
-            "{release}"
-        );
+        let findings = format!("{:?}", plan.findings);
+        assert_eq!(findings.contains("KWDB frees that space by itself"), tables > 0, "{release}");
+        assert!(!findings.contains("VACUUM"), "{findings}");
     }
 }
 

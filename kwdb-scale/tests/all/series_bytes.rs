@@ -195,7 +195,8 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     let held = ranges_on_n4(&world, RangeKind::TimeSeries);
     let led = held.iter().filter(|row| row.lease_store == Some(store_of_n4(&world))).count();
     assert!(ending.contains(&format!("n4 {} % / {} %", held.len() * 5, led * 5)), "{ending}");
-    assert!(ending.contains("send clients to n4") && ending.contains("VACUUM TS DATABASES"), "{ending}");
+    assert!(ending.contains("send clients to n4") && ending.contains("up to 11 days"), "{ending}");
+    assert!(!ending.contains("VACUUM"), "{ending}");
 }
 
 #[tokio::test]
@@ -215,12 +216,12 @@ async fn shares_are_weighed_by_bytes_and_a_large_one_gets_the_recipe() {
 }
 
 #[tokio::test]
-async fn ending_advises_no_vacuum_if_no_time_series_range_has_moved() {
+async fn ending_does_not_speak_of_space_if_no_time_series_range_has_moved() {
     let world = sensors(3, 20);
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
 
-    assert!(ending.contains("n4 0 % / 0 %") && !ending.contains("VACUUM"), "{ending}");
+    assert!(ending.contains("n4 0 % / 0 %") && !ending.contains("space"), "{ending}");
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ fn assert_all_rows(case: &Case, lab: &TestLab<'_>, gateway: &str) {
     for table in 0..TABLES {
         let mut rows = None;
         case.until("the table can be read", 60, || {
-            rows = count(case, lab, gateway, &format!("SELECT count(*) FROM plant.t{table}"));
+            rows = count(case, lab, gateway, &format!("SELECT count(*) FROM plant.t{table} WHERE rpm >= 0"));
             rows.is_some()
         });
         assert_eq!(rows, Some(ROWS), "t{table} through {gateway}");

@@ -1403,7 +1403,7 @@ static CATALOGUE: &[Check] = &[
     Check {
         name: "ts-space",
         what: "the [disk space](time-series.md#disk-space) of time-series ranges that move to a new node \
-               returns only with a vacuum",
+               returns only after days",
         source: "observed on V3.2.1",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         inputs: &[Cluster],

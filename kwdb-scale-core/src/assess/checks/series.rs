@@ -5,6 +5,7 @@ use crate::assess::Context;
 use crate::fact::Fact;
 use crate::policy::DEDUP_RULE;
 use crate::version::Capabilities;
+use crate::words::SERIES_SPACE_RETURNS;
 
 /// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
 /// snapshot, and from the log (replica_raftstorage.go).
@@ -50,20 +51,14 @@ pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure)]
 }
 
-/// Warns that a scale-out frees no space by itself. The hourly vacuum skips the newest partition, and those that
-/// changed in the last 24 hours (ts_version.cpp, ts_vgroup.cpp).
+/// Warns that a scale-out frees no space at first.
 pub(super) fn warn_scale_out_frees_no_space(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
     if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {
         return Vec::new();
     }
 
-    let cure = if Capabilities::of(cx.obs.version().known().copied()).series_vacuum {
-        "to free that space, run `VACUUM TS DATABASES` afterwards; it needs room, and delays copies"
-    } else {
-        "upgrade to V3.1.0 or newer, which can free that space on request"
-    };
     let message = "the members keep the files of time-series ranges that leave them, so their disks stay \
                    full at first";
-    vec![Problem::new(message).cure(cure)]
+    vec![Problem::new(message).cure(format!("keep enough room until then: {SERIES_SPACE_RETURNS}"))]
 }

@@ -8,7 +8,7 @@ use crate::execute::moves::nudge::listed_moves;
 use crate::observation::volume::sample_query;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::NodeClass;
-use crate::version::Capabilities;
+use crate::words::SERIES_SPACE_RETURNS;
 
 /// The factor by which a node must exceed an even share before it is worth moving ranges by hand.
 const FAR_ABOVE_EVEN: f64 = 1.2;
@@ -36,13 +36,8 @@ pub(super) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
     ));
 
     if has_moved_series(ctx) {
-        let cure = if Capabilities::of(ctx.obs.version().known().copied()).series_vacuum {
-            "`VACUUM TS DATABASES` frees that space; it needs room, and delays copies"
-        } else {
-            "from V3.1.0, KWDB can free that space on request"
-        };
         lines.push(format!(
-            "the other nodes keep the files of time-series ranges that have left them: {cure}"
+            "the other nodes keep the files of time-series ranges that have left them; {SERIES_SPACE_RETURNS}"
         ));
     }
     lines

@@ -107,8 +107,8 @@ impl Sensors {
         )
     }
 
-    /// Proves that all replicas of each range have the same number of rows, and that those add up to the rows that
-    /// were loaded and the `written` ones of the client. Returns their total.
+    /// Proves that all replicas of each range have the same number of rows, that those add up to the rows that
+    /// were loaded and the `written` ones of the client, and that all of them can be read. Returns their total.
     ///
     /// Retries, because a follower may lag, and a replica may move while it is counted.
     pub(super) async fn prove(
@@ -120,13 +120,27 @@ impl Sensors {
         let expected = self.tables * self.rows + written;
         let begun = Instant::now();
         loop {
-            let proof =
-                count_replicas(session, cluster).await.and_then(|counts| check_counts(&counts, expected));
+            let proof = self.prove_once(session, cluster, expected).await;
             if proof.is_ok() || begun.elapsed() > PATIENCE {
                 return proof.map(|()| expected);
             }
             sleep(POLL).await;
         }
+    }
+
+    async fn prove_once(self, session: &Session, cluster: &Cluster, expected: u64) -> Result<(), Failure> {
+        check_counts(&count_replicas(session, cluster).await?, expected)?;
+
+        // The counts of replicas and a plain `count(*)` come from statistics, which can outlast lost rows. The
+        // condition makes the lease holders read the rows.
+        let mut read = 0;
+        for table in 0..self.tables {
+            read += session.number(&format!("SELECT count(*) FROM plant.t{table} WHERE rpm >= 0")).await?;
+        }
+        if read != expected {
+            return Err(Failure::other(format!("{read} rows can be read, but {expected} were written")));
+        }
+        Ok(())
     }
 }
 
