@@ -29,6 +29,7 @@ mod certificates;
 mod fault;
 mod ports;
 mod record;
+mod silence;
 mod store;
 mod transport;
 mod world;

@@ -1,6 +1,7 @@
 //! In-memory ports for facts, settings, decommissioning, node lifecycle and time.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode};
 use kwdb_scale_rpc::EnqueueError;
 
 use super::World;
+use super::silence::give_way;
 use crate::model::{Enqueue, EnqueueRun, Phase, QueryError, RpcError};
 
 /// Virtual time that a query takes.
@@ -28,6 +30,11 @@ const CALL: Duration = Duration::from_millis(20);
 
 /// Step by which time advances while requests to replicate queues are pending.
 const STEP: Duration = Duration::from_millis(50);
+
+/// Virtual time after which a statement fails that gets no answer.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Virtual time after which a drain or a stop fails that cannot reach its node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A call to a caller's own port that takes this much real time has missed its deadline, however far away that is.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
@@ -46,7 +53,6 @@ pub struct SimClock(World);
 pub struct SimFacts {
     world: World,
     seeds: Vec<Address>,
-    deadline: Duration,
 }
 
 /// A `SettingsControl` over the model's cluster settings.
@@ -69,6 +75,26 @@ impl SimClock {
     pub(crate) fn new(world: &World) -> Self {
         Self(world.clone())
     }
+
+    fn has_silent_calls(&self) -> bool {
+        self.0.silent_calls().load(Ordering::Relaxed) > 0
+    }
+
+    /// Gives a call to a caller's own port real time, up to `deadline`.
+    async fn wait_in_real_time(&self, deadline: Timestamp) {
+        if tokio::runtime::Handle::try_current().is_err() {
+            return;
+        }
+
+        let mut left = Duration::try_from(deadline.duration_since(self.now())).unwrap_or_default();
+        // Measure real time too: it differs from tokio's while tokio's time is paused.
+        let began = std::time::Instant::now();
+        while !left.is_zero() && began.elapsed() < HANGS_AFTER {
+            let step = left.min(Duration::from_secs(1));
+            tokio::time::sleep(step).await;
+            left -= step;
+        }
+    }
 }
 
 #[async_trait]
@@ -78,6 +104,10 @@ impl Clock for SimClock {
     }
 
     async fn sleep_until(&self, until: Timestamp) {
+        while self.has_silent_calls() && self.0.now() < until {
+            self.0.let_time_pass(STEP).await;
+        }
+
         // Advance in small steps, since a pending request may finish and wake the caller.
         while self.0.requests().load(Ordering::Relaxed) > 0 && self.0.now() + STEP < until {
             self.0.advance(STEP);
@@ -87,16 +117,16 @@ impl Clock for SimClock {
     }
 
     async fn await_deadline(&self, deadline: Timestamp) {
-        if tokio::runtime::Handle::try_current().is_ok() {
-            let mut left = Duration::try_from(deadline.duration_since(self.now())).unwrap_or_default();
-            // Measure real time too: it differs from tokio's while tokio's time is paused.
-            let began = std::time::Instant::now();
-            while !left.is_zero() && began.elapsed() < HANGS_AFTER {
-                let step = left.min(Duration::from_secs(1));
-                tokio::time::sleep(step).await;
-                left -= step;
+        // A silent call advances the virtual time itself, and wakes its task at each step.
+        let mut waiting = pin!(self.wait_in_real_time(deadline));
+        poll_fn(|cx| {
+            if self.has_silent_calls() && self.now() >= deadline {
+                return Poll::Ready(());
             }
-        }
+            waiting.as_mut().poll(cx)
+        })
+        .await;
+
         self.sleep_until(deadline).await;
     }
 }
@@ -104,7 +134,7 @@ impl Clock for SimClock {
 impl SimFacts {
     /// Creates a source with the given seed addresses.
     pub fn new(world: &World, seeds: Vec<Address>) -> Self {
-        Self { world: world.clone(), seeds, deadline: Duration::from_secs(10) }
+        Self { world: world.clone(), seeds }
     }
 }
 
@@ -115,10 +145,12 @@ impl FactSource for SimFacts {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        self.world.connect_to_node(gateway, STATEMENT_TIMEOUT).await?;
         self.world.advance(QUERY);
         self.world.cluster().touch_for(query);
+
         let answer = self.world.cluster().rows(gateway, query);
-        answer.map_err(|e| sql_error(&self.world, gateway, e, self.deadline))
+        finish_statement(&self.world, gateway, answer).await
     }
 }
 
@@ -127,28 +159,30 @@ impl SimSettings {
         Self(world.clone())
     }
 
-    fn connect(&self, gateway: &Address) -> Result<(), PortError> {
+    async fn connect(&self, gateway: &Address) -> Result<(), PortError> {
+        self.0.connect_to_node(gateway, STATEMENT_TIMEOUT).await?;
         self.0.advance(QUERY);
+
         let answer = self.0.cluster().gateway(gateway);
-        answer.map(drop).map_err(|e| sql_error(&self.0, gateway, e, Duration::from_secs(10)))
+        finish_statement(&self.0, gateway, answer).await.map(drop)
     }
 }
 
 #[async_trait]
 impl SettingsControl for SimSettings {
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
-        self.connect(gateway)?;
+        self.connect(gateway).await?;
         Ok(self.0.cluster().setting(name).map(str::to_owned))
     }
 
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
-        self.connect(gateway)?;
+        self.connect(gateway).await?;
         let done = self.0.cluster().set_setting(name, value);
         done.map_err(|e| PortError::new(PortErrorKind::CommandFailed, e.to_string()))
     }
 
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
-        self.connect(gateway)?;
+        self.connect(gateway).await?;
         let done = self.0.cluster().reset_setting(name);
         done.map_err(|e| PortError::new(PortErrorKind::CommandFailed, e.to_string()))
     }
@@ -163,6 +197,23 @@ impl SimControl {
     #[must_use]
     pub fn without_status(self) -> Self {
         Self { has_status: false, ..self }
+    }
+
+    async fn set_mark(
+        &self,
+        via: &Address,
+        nodes: &[NodeId],
+        mark: bool,
+        deadline: Duration,
+    ) -> Result<Vec<DecommissionStatus>, PortError> {
+        Self::refuse_empty(nodes)?;
+        self.world.advance(CALL);
+        if self.world.cluster().hold_call(via, nodes, mark) {
+            return Err(self.world.time_out(via, deadline).await);
+        }
+
+        let done = self.world.cluster().set_bit(via, nodes, mark);
+        finish_call(&self.world, via, done, deadline).await
     }
 
     fn refuse_empty(nodes: &[NodeId]) -> Result<(), PortError> {
@@ -182,10 +233,7 @@ impl DecommissionControl for SimControl {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        Self::refuse_empty(nodes)?;
-        self.world.advance(CALL);
-        let done = self.world.cluster().decommission(&via.address, nodes);
-        done.map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))
+        self.set_mark(&via.address, nodes, true, deadline).await
     }
 
     async fn recommission(
@@ -194,10 +242,7 @@ impl DecommissionControl for SimControl {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        Self::refuse_empty(nodes)?;
-        self.world.advance(CALL);
-        let done = self.world.cluster().recommission(&via.address, nodes);
-        done.map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))
+        self.set_mark(&via.address, nodes, false, deadline).await
     }
 
     async fn status(
@@ -210,9 +255,11 @@ impl DecommissionControl for SimControl {
             return Ok(None);
         }
         Self::refuse_empty(nodes)?;
+        self.world.connect_to_node(&via.address, deadline).await?;
         self.world.advance(CALL);
+
         let done = self.world.cluster().decommission_status(&via.address, nodes);
-        done.map(Some).map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))
+        finish_call(&self.world, &via.address, done, deadline).await.map(Some)
     }
 
     async fn raft_progress(
@@ -224,13 +271,15 @@ impl DecommissionControl for SimControl {
         if !self.has_status {
             return Ok(None);
         }
+        self.world.connect_to_node(node, deadline).await?;
         self.world.advance(CALL);
+
         let replicas = self.world.cluster().raft_status(node, ranges);
-        let replicas = replicas.map_err(|e| rpc_error(&self.world, node, &e, deadline))?;
+        let replicas = finish_call(&self.world, node, replicas, deadline).await?;
         Ok(Some(replicas.into_iter().filter_map(|(_, progress)| progress).collect()))
     }
 
-    /// Returns `None`: a simulated call never outlives its caller.
+    /// Returns `None`. As with the admin RPC, a call that a cut link holds up leaves no trace.
     async fn mark_under_way(&self, _begun: &BegunMark) -> Result<Option<String>, PortError> {
         self.world.advance(CALL);
         Ok(None)
@@ -253,21 +302,14 @@ impl ReplicateQueue for SimControl {
             skip_should_queue: true,
         };
         let until = self.world.now() + deadline;
+        self.world.connect_to_node(&via.address, deadline).await?;
         let begun = self.world.cluster().enqueue_range(&via.address, &job);
-        let runs = begun.map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))?;
+        let runs = finish_call(&self.world, &via.address, begun, deadline).await?;
+
         self.world.requests().fetch_add(1, Ordering::Relaxed);
         let mut request = Request { world: &self.world, runs };
         loop {
-            // Other futures normally advance the time as they sleep or query. If none does, advance it here.
-            let before = self.world.now();
-            for _ in 0..3 {
-                if self.world.now() == before {
-                    give_way().await;
-                }
-            }
-            if self.world.now() == before {
-                self.world.advance(STEP);
-            }
+            self.world.let_time_pass(STEP).await;
             request.runs.iter_mut().for_each(|run| self.world.cluster().enqueue_goes_on(run));
             if request.runs.iter().all(|run| run.ended.is_some()) {
                 break;
@@ -294,19 +336,6 @@ impl Drop for Request<'_> {
     }
 }
 
-/// Lets the other futures of the task run.
-async fn give_way() {
-    let mut has_yielded = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
 impl SimLifecycle {
     pub(crate) fn new(world: &World) -> Self {
         Self(world.clone())
@@ -316,7 +345,7 @@ impl SimLifecycle {
 #[async_trait]
 impl NodeLifecycle for SimLifecycle {
     async fn inspect(&self, name: &HostName) -> Result<HostFacts, PortError> {
-        let host = self.0.host(name)?;
+        let host = self.0.connect_to_host(name).await?;
         self.0.advance(CALL);
         let cluster = self.0.cluster();
         let stores = host.stores.iter().map(|path| {
@@ -350,15 +379,15 @@ impl NodeLifecycle for SimLifecycle {
         to: &[Address],
         _deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        self.0.host(name)?;
+        let host = self.0.connect_to_host(name).await?;
         self.0.advance(CALL);
+
         let cluster = self.0.cluster();
-        let state = |open: bool| if open { PortState::Open } else { PortState::Closed };
-        Ok(to.iter().map(|a| Fact::Known(state(cluster.listening(a)))).collect())
+        Ok(to.iter().map(|address| Fact::Known(cluster.port_state(&host.address, address))).collect())
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        let host = self.0.host(&node.host)?;
+        let host = self.0.connect_to_host(&node.host).await?;
         if node.join.is_empty() {
             let text = "a start without --join would initialise a second cluster";
             return Err(PortError::new(PortErrorKind::Config, text));
@@ -388,7 +417,7 @@ impl NodeLifecycle for SimLifecycle {
     }
 
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
-        let host = self.0.host(host)?;
+        let host = self.0.connect_to_host(host).await?;
         Ok(match self.0.cluster().process(&host.address).map(|view| view.phase) {
             Some(Phase::Exited { message, .. }) => message.lines().map(str::to_owned).collect(),
             Some(Phase::Waiting) => vec![
@@ -399,7 +428,7 @@ impl NodeLifecycle for SimLifecycle {
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
-        let host = self.0.host(&job.host)?;
+        let host = self.0.connect_to_host(&job.host).await?;
         self.0.advance(CALL);
         for directory in &job.directories {
             if !self.0.cluster().wipe_store(&host.store_key(&directory.path)) {
@@ -416,7 +445,7 @@ impl NodeLifecycle for SimLifecycle {
         mode: &StartMode,
         _: Duration,
     ) -> Result<(), PortError> {
-        let host = self.0.host(host)?;
+        let host = self.0.connect_to_host(host).await?;
         self.0.advance(CALL);
         let first = host.stores.first().map(|path| host.store_key(path)).unwrap_or_default();
         self.0.cluster().write_start_mode(&first, mode);
@@ -424,16 +453,20 @@ impl NodeLifecycle for SimLifecycle {
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        drain(&self.0, node)
+        self.0.connect_to_node(&node.address, node.deadline.min(CONNECT_TIMEOUT)).await?;
+        drain(&self.0, node).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.0.connect_to_node(&node.address, node.deadline.min(CONNECT_TIMEOUT)).await?;
         if !self.0.cluster().listening(&node.address) {
             return Ok(());
         }
-        drain(&self.0, node)?;
+
+        drain(&self.0, node).await?;
         let done = self.0.cluster().shutdown(&node.address);
-        done.map_err(|e| rpc_error(&self.0, &node.address, &e, node.deadline))?;
+        finish_call(&self.0, &node.address, done, node.deadline).await?;
+
         let until = self.0.now() + Duration::from_secs(10);
         while self.0.cluster().listening(&node.address) && self.0.now() < until {
             self.0.advance(Duration::from_millis(20));
@@ -442,6 +475,12 @@ impl NodeLifecycle for SimLifecycle {
     }
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        if let Some(host) = &node.host
+            && self.0.connect_to_host(host).await.is_err_and(|error| error.kind().is_transient())
+        {
+            return Ok(ProcessState::Unknown);
+        }
+
         self.0.advance(Duration::from_millis(2));
         let running = self.0.cluster().listening(&node.address);
         Ok(if running { ProcessState::Running } else { ProcessState::Stopped })
@@ -451,7 +490,7 @@ impl NodeLifecycle for SimLifecycle {
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         self.0.advance(CALL);
         let BegunWork::Start(name) = begun else { return Ok(None) };
-        let host = self.0.host(name)?;
+        let host = self.0.connect_to_host(name).await?;
         let runs = match self.0.cluster().process(&host.address) {
             Some(view) => !matches!(view.phase, Phase::Exited { .. }),
             None => false,
@@ -460,64 +499,69 @@ impl NodeLifecycle for SimLifecycle {
     }
 }
 
-fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
+async fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
     let until = world.now() + node.deadline;
-    let fail = |e: RpcError| rpc_error(world, &node.address, &e, node.deadline);
     loop {
         let begun = world.cluster().refuse_clients(&node.address);
-        begun.map_err(fail)?;
+        finish_call(world, &node.address, begun, node.deadline).await?;
+
         let clients = world.cluster().drain_waits_until(&node.address);
         let done = clients.unwrap_or_else(|| world.now()) + Duration::from_secs(1);
         world.advance_to(done.min(until));
         if world.now() >= until {
-            return Err(deadline(&node.address));
+            return Err(world.time_out(&node.address, Duration::ZERO).await);
         }
+
         let left = world.cluster().drain(&node.address);
-        if left.map_err(fail)? == 0 {
+        if finish_call(world, &node.address, left, node.deadline).await? == 0 {
             return Ok(());
         }
     }
 }
 
-fn deadline(address: &Address) -> PortError {
-    PortError::new(PortErrorKind::Deadline, format!("{address} did not answer in time"))
-}
+/// Converts the model's result of a statement. If the statement hangs, this waits for its timeout.
+async fn finish_statement<T>(
+    world: &World,
+    gateway: &Address,
+    result: Result<T, QueryError>,
+) -> Result<T, PortError> {
+    let error = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
+    };
 
-fn sql_error(world: &World, gateway: &Address, error: QueryError, limit: Duration) -> PortError {
-    match error {
-        QueryError::Unreachable => {
-            let text = format!("{gateway}: connection refused");
-            PortError::new(PortErrorKind::Unreachable, text)
-        }
+    let (kind, text) = match error {
+        QueryError::Hang => return Err(world.time_out(gateway, STATEMENT_TIMEOUT).await),
+        QueryError::Unreachable => (PortErrorKind::Unreachable, "connection refused".to_owned()),
         QueryError::NotAccepting => {
-            let text = format!("{gateway}: server is not accepting clients (57P01)");
-            PortError::new(PortErrorKind::ShuttingDown, text)
+            (PortErrorKind::ShuttingDown, "server is not accepting clients (57P01)".to_owned())
         }
-        QueryError::NoSuchTable => {
-            PortError::new(PortErrorKind::Unsupported, format!("{gateway}: {error} (42P01)"))
-        }
-        QueryError::Syntax => PortError::new(PortErrorKind::Other, format!("{gateway}: {error} (42601)")),
-        QueryError::Hang => {
-            world.advance(limit);
-            deadline(gateway)
-        }
-    }
+        QueryError::NoSuchTable => (PortErrorKind::Unsupported, format!("{error} (42P01)")),
+        QueryError::Syntax => (PortErrorKind::Other, format!("{error} (42601)")),
+    };
+    Err(PortError::new(kind, format!("{gateway}: {text}")))
 }
 
-fn rpc_error(world: &World, address: &Address, error: &RpcError, limit: Duration) -> PortError {
+/// Converts the model's result of a call of the admin service. If the call hangs, this waits for `deadline`.
+async fn finish_call<T>(
+    world: &World,
+    address: &Address,
+    result: Result<T, RpcError>,
+    deadline: Duration,
+) -> Result<T, PortError> {
+    let error = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
+    };
+
     let kind = match error {
-        RpcError::Unreachable => PortErrorKind::Unreachable,
-        RpcError::Hang => {
-            world.advance(limit);
-            return deadline(address);
-        }
+        RpcError::Hang => return Err(world.time_out(address, deadline).await),
+        RpcError::Unreachable | RpcError::CannotDial(_) => PortErrorKind::Unreachable,
         RpcError::WaitingForInit => PortErrorKind::NotInitialised,
-        RpcError::UnknownNode { .. } => PortErrorKind::UnknownNode,
+        RpcError::UnknownNode { .. } | RpcError::NoDescriptor(_) => PortErrorKind::UnknownNode,
         RpcError::SingleReplica => PortErrorKind::SingleReplica,
         RpcError::Upgrading => PortErrorKind::Upgrading,
-        RpcError::NoDescriptor(_) => PortErrorKind::UnknownNode,
-        RpcError::CannotDial(_) => PortErrorKind::Unreachable,
         RpcError::AlreadyInitialised => PortErrorKind::Other,
     };
-    PortError::new(kind, format!("{address}: {error}"))
+    Err(PortError::new(kind, format!("{address}: {error}")))
 }

@@ -173,7 +173,7 @@ fn program(argv: &[String]) -> Result<Program<'_>, PortError> {
 #[async_trait]
 impl HostTransport for SimTransport {
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
-        let host = self.0.host(host)?;
+        let host = self.0.connect_to_host(host).await?;
         let until = self.0.now() + command.deadline;
         let (stdout, stderr, end) = match program(&command.argv)? {
             Program::Look(words) => {
@@ -194,7 +194,7 @@ impl HostTransport for SimTransport {
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        let known = self.0.host(host)?;
+        let known = self.0.connect_to_host(host).await?;
         let Program::Kwbase(argv) = program(&detached.command.argv)? else {
             return Err(PortError::new(PortErrorKind::Unsupported, "only kwbase can be spawned here"));
         };
@@ -216,13 +216,13 @@ impl HostTransport for SimTransport {
     }
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], _mode: u32) -> Result<(), PortError> {
-        self.0.host(host)?;
+        self.0.connect_to_host(host).await?;
         self.0.files().insert((host.clone(), path.to_owned()), content.to_vec());
         Ok(())
     }
 
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError> {
-        self.0.host(host)?;
+        self.0.connect_to_host(host).await?;
         let files = self.0.files();
         let Some(content) = files.get(&(host.clone(), path.to_owned())) else {
             return Err(PortError::new(PortErrorKind::NotFound, format!("{host}: no file {path}")));
@@ -240,9 +240,8 @@ impl HostTransport for SimTransport {
         address: &Address,
         _deadline: Duration,
     ) -> Result<PortState, PortError> {
-        self.0.host(host)?;
+        let host = self.0.connect_to_host(host).await?;
         self.0.advance(Duration::from_millis(1));
-        let open = self.0.cluster().listening(address);
-        Ok(if open { PortState::Open } else { PortState::Closed })
+        Ok(self.0.cluster().port_state(&host.address, address))
     }
 }

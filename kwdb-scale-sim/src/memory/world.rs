@@ -18,7 +18,7 @@ use super::ports::{SimClock, SimControl, SimFacts, SimLifecycle, SimSettings};
 use super::record::{MemJournal, MemJournals, MemLock};
 use super::transport::SimTransport;
 use crate::cli::{Certs, ClientEnv};
-use crate::model::{Cluster, Config, NodeStart, Phase, Security, Shared};
+use crate::model::{Cluster, Config, Link, NodeStart, Phase, Security, Shared};
 
 type Act = Box<dyn FnOnce(&mut Cluster) + Send>;
 type Condition = Box<dyn Fn(&Cluster) -> bool + Send>;
@@ -155,6 +155,8 @@ struct Inner {
     lock: MemLock,
     /// The number of unanswered requests to replicate queues.
     requests: AtomicUsize,
+    /// The number of calls that wait for an answer which never comes.
+    silent_calls: AtomicUsize,
 }
 
 impl fmt::Debug for World {
@@ -185,6 +187,7 @@ impl World {
                 journals: MemJournals::default(),
                 lock: MemLock::default(),
                 requests: AtomicUsize::new(0),
+                silent_calls: AtomicUsize::new(0),
             }),
         }
     }
@@ -264,6 +267,10 @@ impl World {
         &self.inner.requests
     }
 
+    pub(super) fn silent_calls(&self) -> &AtomicUsize {
+        &self.inner.silent_calls
+    }
+
     /// Returns the current virtual time.
     pub fn now(&self) -> Timestamp {
         self.cluster().now()
@@ -327,6 +334,39 @@ impl World {
         let mode = self.node_on(host).and_then(|_| self.cluster().start_mode().cloned());
         let start = self.host(&host.into()).ok().zip(mode).map(|(host, mode)| host.node_start(mode, join));
         start.is_some_and(|start| self.cluster().start_node(start).is_ok())
+    }
+
+    /// Cuts the node of a host off from the other nodes. Returns `false` if the host is unknown.
+    ///
+    /// The members count the node as down within 15 s of virtual time. It still answers you from its old gossip, and
+    /// hangs on whatever needs a range. [`Cluster::cut`] also cuts single directions, and your own links to nodes and hosts.
+    ///
+    /// ```
+    /// use kwdb_scale_sim::{memory::World, model::Link};
+    /// use std::time::Duration;
+    ///
+    /// let world = World::started(5);
+    /// world.cut_off("n1");
+    /// world.advance(Duration::from_secs(60));
+    /// world.heal();
+    ///
+    /// // In ten seconds, perhaps during an operation, the host n2 stops answering you.
+    /// let link = Link::Host(world.host(&"n2".into())?.address);
+    /// world.at(world.now() + Duration::from_secs(10), |cluster| cluster.cut(link));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn cut_off(&self, host: &str) -> bool {
+        let Ok(host) = self.host(&host.into()) else { return false };
+        self.cluster().cut(Link::Peers(host.address));
+        true
+    }
+
+    /// Heals every link that is cut.
+    pub fn heal(&self) {
+        let mut cluster = self.cluster();
+        for link in cluster.cut_links() {
+            cluster.heal(&link);
+        }
     }
 
     /// Schedules `act` to run at `time`.

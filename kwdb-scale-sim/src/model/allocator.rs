@@ -96,7 +96,7 @@ impl Cluster {
 
     /// Runs a store's replicate queue in order of priority, until it is empty or has started a copy.
     pub(crate) fn work(&mut self, process: usize, store: StoreId) {
-        if !self.works(process) || self.is_mpp() {
+        if !self.works(process) || !self.store_up(store) || self.is_mpp() {
             return;
         }
         loop {

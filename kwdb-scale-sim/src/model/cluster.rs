@@ -9,6 +9,7 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, StoreId};
 
 use super::config::Config;
+use super::links::Network;
 use super::settings::ReadSettings;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};
 use super::time::{self, Nanos, Queue, Rng, nanos};
@@ -46,6 +47,8 @@ pub(crate) enum Event {
     SystemSplit,
     /// A graceful stop makes progress.
     Stopping { process: usize },
+    /// The calls that a cut link has held up arrive.
+    Retransmit,
     /// A process exits.
     Exit { process: usize, code: i32 },
 }
@@ -62,6 +65,7 @@ pub struct Cluster {
     pub(crate) mode: Option<StartMode>,
     pub(crate) disks: BTreeMap<String, Disk>,
     pub(crate) processes: Vec<Process>,
+    pub(crate) network: Network,
     pub(crate) members: Vec<Member>,
     pub(crate) stores: Vec<Store>,
     pub(crate) ranges: Vec<Range>,
@@ -109,6 +113,7 @@ impl Cluster {
             mode: None,
             disks: BTreeMap::new(),
             processes: Vec::new(),
+            network: Network::default(),
             members: Vec::new(),
             stores: Vec::new(),
             ranges: Vec::new(),
@@ -204,13 +209,13 @@ impl Cluster {
         self.store(store).map(|s| s.node)
     }
 
-    /// The running process of a node.
+    /// The process of a node, if the other nodes can reach it.
     pub(crate) fn process_of(&self, node: NodeId) -> Option<&Process> {
         let process = self.processes.get(self.member(node)?.process as usize)?;
-        (process.is_node() && !process.frozen).then_some(process)
+        (process.is_node() && !process.frozen && process.stale_gossip.is_none()).then_some(process)
     }
 
-    /// Returns `true` if the store's process is running and not frozen. Raft depends on this, not on
+    /// Returns `true` if the store's process is running, and neither frozen nor cut off. Raft depends on this, not on
     /// liveness.
     pub(crate) fn store_up(&self, store: StoreId) -> bool {
         self.node_of(store).is_some_and(|n| self.process_of(n).is_some())
@@ -263,6 +268,7 @@ impl Cluster {
             Event::Elected { range } => self.finish_election(range),
             Event::SystemSplit => self.system_split(),
             Event::Stopping { process } => self.stopping(process),
+            Event::Retransmit => self.retransmit(),
             Event::Exit { process, code } => self.exit(process, code, String::new()),
         }
     }
@@ -277,7 +283,7 @@ impl Cluster {
         let Some(node) = p.node else { return };
         let first = !p.has_beaten;
         let expiry = nanos(self.config.timings.liveness_expiry);
-        if !self.system_available() {
+        if !self.system_available() || self.is_cut_off(node) {
             // The heartbeat needs a quorum. Retry in a second.
             self.events.push(self.now + nanos(Duration::from_secs(1)), Event::Heartbeat { process });
             return;
@@ -342,10 +348,10 @@ impl Cluster {
             return;
         }
         self.events.push(self.now + nanos(self.config.timings.status), Event::Status { process });
-        if !self.system_available() {
+        let Some(node) = self.processes.get(process).and_then(|p| p.node) else { return };
+        if !self.system_available() || self.is_cut_off(node) {
             return;
         }
-        let Some(node) = self.processes.get(process).and_then(|p| p.node) else { return };
         let Some(member) = self.member(node) else { return };
         // The first row is written before the gauges are first computed.
         let age = self.now.saturating_sub(member.started_at);
@@ -389,6 +395,9 @@ impl Cluster {
         if periodic {
             let at = now + nanos(self.config.timings.store_gossip);
             self.events.push(at, Event::GossipStore { process, store, periodic });
+        }
+        if !self.store_up(store) {
+            return;
         }
         let Some(s) = self.store_mut(store) else { return };
         let fresh = s.gossiped.is_none();

@@ -71,6 +71,7 @@ impl Cluster {
             silent_since: None,
             status: "",
             frozen: false,
+            stale_gossip: None,
             foreign: false,
             transaction_until: 0,
             start,
@@ -271,6 +272,9 @@ impl Cluster {
         if !matches!(p.phase, Phase::Booting | Phase::Waiting) {
             return;
         }
+        if self.is_isolated(&p.start.address) {
+            return self.wait_to_join(process);
+        }
         let identity = p.start.stores.iter().find_map(|s| self.disks.get(s).and_then(|d| d.identity));
         let trusted = p.start.security.is_trusted_by(&self.config.security);
         if trusted && !self.greet(process) {
@@ -289,6 +293,7 @@ impl Cluster {
         let contact = self.processes.iter().find(|q| {
             q.is_node()
                 && !q.frozen
+                && q.stale_gossip.is_none()
                 && p.start.security.is_trusted_by(&q.start.security)
                 && (p.start.join.contains(&q.start.address) || q.start.join.contains(&p.start.address))
         });
@@ -468,7 +473,7 @@ impl Cluster {
         self.orphan_idle_ranges(&stores);
     }
 
-    fn abandon_queues(&mut self, stores: &[StoreId]) {
+    pub(crate) fn abandon_queues(&mut self, stores: &[StoreId]) {
         for store in stores {
             if let Some(s) = self.store_mut(*store) {
                 s.queue = Default::default();

@@ -157,13 +157,14 @@ impl Cluster {
         if !self.works(process) {
             return Err(RpcError::WaitingForInit);
         }
-        if !self.system_available() {
+        let is_cut_off = self.processes.get(process).is_some_and(|p| p.stale_gossip.is_some());
+        if is_cut_off || !self.system_available() {
             return Err(RpcError::Hang);
         }
         Ok(process)
     }
 
-    fn set_bit(
+    pub(crate) fn set_bit(
         &mut self,
         via: &Address,
         nodes: &[NodeId],

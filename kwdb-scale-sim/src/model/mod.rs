@@ -27,6 +27,7 @@
 //! |---|---|
 //! | time | [`now`](Cluster::now), [`advance_to`](Cluster::advance_to), [`advance`](Cluster::advance) |
 //! | processes | [`start_node`](Cluster::start_node), [`process`](Cluster::process), [`kill_node`](Cluster::kill_node), [`stop_node`](Cluster::stop_node) (SIGTERM), [`freeze_node`](Cluster::freeze_node), [`wipe_store`](Cluster::wipe_store) |
+//! | network | [`cut`](Cluster::cut), [`heal`](Cluster::heal) |
 //! | admin service | [`init`](Cluster::init), [`decommission`](Cluster::decommission), [`recommission`](Cluster::recommission), [`decommission_status`](Cluster::decommission_status), [`drain`](Cluster::drain), [`shutdown`](Cluster::shutdown), [`enqueue_range`](Cluster::enqueue_range) |
 //! | SQL | [`rows`](Cluster::rows), [`create_table`](Cluster::create_table), [`split`](Cluster::split), [`configure_zone`](Cluster::configure_zone), [`set_setting`](Cluster::set_setting), [`add_job`](Cluster::add_job) |
 //! | HTTP | [`health`](Cluster::health) |
@@ -44,6 +45,7 @@ mod enqueue;
 mod flags;
 mod idle;
 mod lifecycle;
+mod links;
 mod membership;
 mod pool;
 mod raft;
@@ -66,6 +68,7 @@ pub use cluster::Cluster;
 pub(crate) use cluster::uuid;
 pub use config::{Config, Security, Timings};
 pub use enqueue::{Enqueue, EnqueueRun};
+pub use links::Link;
 pub use membership::MembershipStatus;
 pub(crate) use settings::parse_duration;
 pub use types::{

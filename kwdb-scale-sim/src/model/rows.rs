@@ -18,6 +18,10 @@ impl Cluster {
     /// # Errors
     /// See [`QueryError`].
     pub fn rows(&self, gateway: &Address, query: &Query) -> Result<Answer, QueryError> {
+        if let Some(rows) = self.stale_rows(gateway, query) {
+            return Ok(Answer { gateway: gateway.clone(), server_time: self.now(), rows: rows? });
+        }
+
         let own = self.gateway(gateway)?;
         let contacted = self.contacted_ranges(query);
         if !matches!(query, Query::Touch { .. }) && contacted.iter().any(|range| range.is_leaderless()) {
@@ -25,12 +29,7 @@ impl Cluster {
         }
 
         let rows = match query {
-            Query::Cluster => Rows::Cluster(ClusterRow {
-                cluster_id: self.cluster_id.clone(),
-                gateway_node: own,
-                build: self.member(own).map(|m| m.build.clone()),
-                is_admin: Some(true),
-            }),
+            Query::Cluster => self.cluster_row(own),
             Query::Liveness => Rows::Liveness(self.liveness_rows(own)),
             Query::Nodes => Rows::Nodes(self.members.iter().filter_map(|m| self.node_row(own, m)).collect()),
             Query::Stores => Rows::Stores(self.store_rows()),
@@ -101,15 +100,7 @@ impl Cluster {
                         .collect(),
                 )
             }
-            Query::Settings(names) => Rows::Settings(
-                names
-                    .iter()
-                    .filter_map(|n| {
-                        let value = self.setting(n)?.to_owned();
-                        Some(SettingRow { name: n.clone(), value })
-                    })
-                    .collect(),
-            ),
+            Query::Settings(names) => self.setting_rows(names),
             Query::StartFlags => {
                 let row = |m: &Member| {
                     let flags = self.processes.get(m.process as usize)?.flags.clone();
@@ -137,7 +128,7 @@ impl Cluster {
         match (&p.phase, p.node) {
             _ if p.frozen => Err(QueryError::Hang),
             (Phase::Draining, _) => Err(QueryError::NotAccepting),
-            (Phase::Serving, Some(node)) if self.system_available() => Ok(node),
+            (Phase::Serving, Some(node)) if self.system_available() && p.stale_gossip.is_none() => Ok(node),
             _ => Err(QueryError::Hang),
         }
     }
@@ -172,10 +163,27 @@ impl Cluster {
         })
     }
 
+    pub(crate) fn cluster_row(&self, gateway: NodeId) -> Rows {
+        Rows::Cluster(ClusterRow {
+            cluster_id: self.cluster_id.clone(),
+            gateway_node: gateway,
+            build: self.member(gateway).map(|m| m.build.clone()),
+            is_admin: Some(true),
+        })
+    }
+
+    pub(crate) fn setting_rows(&self, names: &[String]) -> Rows {
+        let row =
+            |name: &String| Some(SettingRow { name: name.clone(), value: self.setting(name)?.to_owned() });
+        Rows::Settings(names.iter().filter_map(row).collect())
+    }
+
     /// Exports and vacuums run on the gateway. Other nodes run no statement, and have a row only if they do not answer.
     fn statement_rows(&self, gateway: NodeId) -> Vec<StatementsRow> {
         let runs_export = self.jobs.iter().any(|job| {
-            job.job_type == "EXPORT" && job.status == "running" && !self.interrupted_exports.contains(&job.job_id)
+            job.job_type == "EXPORT"
+                && job.status == "running"
+                && !self.interrupted_exports.contains(&job.job_id)
         });
 
         let mut rows = Vec::new();
@@ -191,7 +199,7 @@ impl Cluster {
         rows
     }
 
-    fn liveness_rows(&self, gateway: NodeId) -> Vec<LivenessRow> {
+    pub(crate) fn liveness_rows(&self, gateway: NodeId) -> Vec<LivenessRow> {
         let t = &self.config.timings;
         let row = |m: &Member| {
             let lag = hash(self.config.seed, u64::from(gateway.0), u64::from(m.id.0) | 1 << 40);

@@ -43,7 +43,9 @@ impl Cluster {
         if let Some(s) = self.store_mut(store) {
             s.scan = scan;
         }
-        if let Some(range) = next {
+        if let Some(range) = next
+            && self.store_up(store)
+        {
             self.visit(range, store);
         }
     }

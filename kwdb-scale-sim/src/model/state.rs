@@ -7,6 +7,7 @@ use kwdb_scale_core::rows::{RangeKind, StoreRow};
 use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
 
+use super::links::StaleGossip;
 use super::time::Nanos;
 use super::types::{NodeStart, Phase};
 
@@ -34,10 +35,12 @@ pub(crate) struct Process {
     pub(crate) has_beaten: bool,
     /// Time at which a drain began and it started refusing new clients.
     pub(crate) refuses_since: Option<Nanos>,
-    /// Time at which it stopped gossiping, because it froze or exited.
+    /// Time at which it stopped gossiping, because it froze, exited or was cut off.
     pub(crate) silent_since: Option<Nanos>,
     pub(crate) status: &'static str,
     pub(crate) frozen: bool,
+    /// Set while it is cut off from the other nodes.
+    pub(crate) stale_gossip: Option<StaleGossip>,
     /// True if `init` was run on it instead of joining, which made it a separate cluster.
     pub(crate) foreign: bool,
     /// Time until which a client keeps a transaction open.

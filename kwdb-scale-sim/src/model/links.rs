@@ -1,0 +1,252 @@
+//! Links that drop packets.
+//!
+//! This models what a client can observe of a real node (`tests/data/cut-off`), not Raft. A node that is cut off
+//! sends no heartbeats, and its replicas count for no quorum. It answers from the gossip that it had, and hangs on
+//! whatever needs a range.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kwdb_scale_core::ports::PortState;
+use kwdb_scale_core::rows::{LivenessRow, NodeRow, Query, Rows};
+use kwdb_scale_core::topology::{Address, NodeId};
+
+use super::cluster::{Cluster, Event};
+use super::time::{Nanos, nanos};
+use super::types::{Phase, QueryError};
+
+/// The index of the range that holds the liveness records.
+const LIVENESS_RANGE: usize = 1;
+/// The time from a heal until a call that was held up arrives.
+const RETRANSMISSION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// The time after which a call that was held up is lost for good.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(300);
+
+/// A connection that can drop packets. Nodes and hosts are named by the node's RPC address.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Link {
+    /// Between a node and all other nodes, in both directions. The node is cut off, and still answers the operator.
+    Peers(Address),
+    /// From one node to another. If either of them holds the lease of the liveness range when the link is cut, the
+    /// other one is cut off. Otherwise nothing changes. Cut two links for both directions.
+    OneWay {
+        /// The node whose packets are lost.
+        from: Address,
+        /// The node that does not receive them.
+        to: Address,
+    },
+    /// Between the operator and the ports of a node. Commands on its host still work.
+    Node(Address),
+    /// Between the operator and a whole host, including the ports of its node.
+    Host(Address),
+}
+
+/// The links that are cut, and the calls that they hold up.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Network {
+    /// Each link has the address of the node that it cuts off, if there is one.
+    cut: BTreeMap<Link, Option<Address>>,
+    held_calls: Vec<HeldCall>,
+}
+
+/// A decommission or a recommission that has not arrived.
+#[derive(Clone, Debug)]
+struct HeldCall {
+    via: Address,
+    process: usize,
+    nodes: Vec<NodeId>,
+    mark: bool,
+    sent: Nanos,
+}
+
+/// The gossip of a node at the moment when it was cut off.
+#[derive(Clone, Debug)]
+pub(crate) struct StaleGossip {
+    since: Nanos,
+    liveness: Vec<LivenessRow>,
+    nodes: Vec<NodeRow>,
+}
+
+impl Cluster {
+    /// Makes a link drop packets until it is [healed](Self::heal).
+    ///
+    /// In a [`World`](crate::memory::World), a call into that link takes its whole deadline. A decommission or a
+    /// recommission then still arrives if the link heals within five minutes.
+    pub fn cut(&mut self, link: Link) {
+        if self.network.cut.contains_key(&link) {
+            return;
+        }
+
+        let victim = self.node_cut_off_by(&link);
+        if let Some(process) = victim.as_ref().and_then(|address| self.running(address)) {
+            self.cut_off(process);
+        }
+        self.network.cut.insert(link, victim);
+    }
+
+    /// Lets a link carry packets again.
+    pub fn heal(&mut self, link: &Link) {
+        let Some(victim) = self.network.cut.remove(link) else { return };
+
+        if let Some(address) = victim
+            && !self.is_isolated(&address)
+            && let Some(process) = self.running(&address)
+        {
+            self.reconnect(process);
+        }
+        if !self.network.held_calls.is_empty() {
+            self.after(RETRANSMISSION, Event::Retransmit);
+        }
+    }
+
+    /// Returns the links that drop packets.
+    pub fn cut_links(&self) -> Vec<Link> {
+        self.network.cut.keys().cloned().collect()
+    }
+
+    /// Returns `true` if the node runs, but is cut off from the other nodes.
+    pub fn is_cut_off(&self, node: NodeId) -> bool {
+        let process = self.member(node).and_then(|member| self.processes.get(member.process as usize));
+        process.is_some_and(|process| process.is_running() && process.stale_gossip.is_some())
+    }
+
+    /// Returns `true` if a node at this RPC address cannot reach the cluster.
+    pub(crate) fn is_isolated(&self, address: &Address) -> bool {
+        self.network.cut.values().any(|victim| victim.as_ref() == Some(address))
+    }
+
+    /// Returns `true` if the operator's packets to this RPC or SQL address are dropped.
+    pub(crate) fn is_node_hidden(&self, address: &Address) -> bool {
+        self.network.cut.keys().any(|link| match link {
+            Link::Node(node) | Link::Host(node) => {
+                node == address || self.process(node).is_some_and(|process| process.sql_address == *address)
+            }
+            Link::Peers(_) | Link::OneWay { .. } => false,
+        })
+    }
+
+    /// Returns `true` if the operator's packets to the host with this RPC address are dropped.
+    pub(crate) fn is_host_hidden(&self, address: &Address) -> bool {
+        self.network.cut.contains_key(&Link::Host(address.clone()))
+    }
+
+    /// Returns what the host with the RPC address `from` finds when it connects to `to`.
+    pub(crate) fn port_state(&self, from: &Address, to: &Address) -> PortState {
+        let is_cut = |address: &Address| self.network.cut.contains_key(&Link::Peers(address.clone()));
+        if from != to && (is_cut(from) || is_cut(to)) {
+            PortState::NoAnswer
+        } else if self.listening(to) {
+            PortState::Open
+        } else {
+            PortState::Closed
+        }
+    }
+
+    /// Holds up a decommission or a recommission, if a cut link is in its way. Returns `true` in that case.
+    pub(crate) fn hold_call(&mut self, via: &Address, nodes: &[NodeId], mark: bool) -> bool {
+        if !self.is_in_the_way(via) {
+            return false;
+        }
+
+        if let Some(process) = self.running(via) {
+            let call = HeldCall { via: via.clone(), process, nodes: nodes.to_vec(), mark, sent: self.now };
+            self.network.held_calls.push(call);
+        }
+        true
+    }
+
+    /// Delivers the calls whose way is free again. Their callers have given up, so the results are lost.
+    pub(crate) fn retransmit(&mut self) {
+        for call in std::mem::take(&mut self.network.held_calls) {
+            let is_lost =
+                self.now > call.sent + nanos(GIVEN_UP_AFTER) || self.running(&call.via) != Some(call.process);
+            if is_lost {
+                continue;
+            }
+
+            if self.is_in_the_way(&call.via) {
+                self.network.held_calls.push(call);
+            } else {
+                let _ = self.set_bit(&call.via, &call.nodes, call.mark);
+            }
+        }
+    }
+
+    /// Answers a query at the SQL address of a node that is cut off. Returns `None` for any other node.
+    pub(crate) fn stale_rows(&self, gateway: &Address, query: &Query) -> Option<Result<Rows, QueryError>> {
+        let process = self.processes.get(self.running(gateway)?)?;
+        let gossip = process.stale_gossip.as_ref()?;
+        let own = process.node?;
+        if process.frozen || process.phase != Phase::Serving {
+            return None;
+        }
+
+        Some(match query {
+            Query::Cluster => Ok(self.cluster_row(own)),
+            Query::Settings(names) => Ok(self.setting_rows(names)),
+            Query::Liveness => Ok(Rows::Liveness(gossip.liveness.clone())),
+            Query::Nodes => {
+                let mut nodes = gossip.nodes.clone();
+                if self.now >= gossip.since + nanos(self.config.timings.client_gossip_ttl) {
+                    for node in &mut nodes {
+                        node.is_live = Some(node.node_id == own);
+                    }
+                }
+                Ok(Rows::Nodes(nodes))
+            }
+            _ => Err(QueryError::Hang),
+        })
+    }
+
+    fn is_in_the_way(&self, via: &Address) -> bool {
+        let process = self.running(via).and_then(|process| self.processes.get(process));
+        self.is_node_hidden(via) || process.is_some_and(|process| process.stale_gossip.is_some())
+    }
+
+    fn node_cut_off_by(&self, link: &Link) -> Option<Address> {
+        match link {
+            Link::Peers(address) => Some(address.clone()),
+            Link::Node(_) | Link::Host(_) => None,
+            // A heartbeat needs both directions, because its answer has to return.
+            Link::OneWay { from, to } => {
+                let store = self.ranges.get(LIVENESS_RANGE)?.leaseholder?;
+                let holder = &self.member(self.node_of(store)?)?.address;
+                if holder == from { Some(to.clone()) } else { (holder == to).then(|| from.clone()) }
+            }
+        }
+    }
+
+    fn cut_off(&mut self, process: usize) {
+        let Some(node) = self.processes.get(process).and_then(|process| process.node) else { return };
+        let gossip = StaleGossip {
+            since: self.now,
+            liveness: self.liveness_rows(node),
+            nodes: self.members.iter().filter_map(|member| self.node_row(node, member)).collect(),
+        };
+
+        if let Some(process) = self.processes.get_mut(process) {
+            process.silent_since.get_or_insert(gossip.since);
+            process.stale_gossip.get_or_insert(gossip);
+        }
+
+        let stores = self.stores_of(process);
+        self.abandon_queues(&stores);
+        self.orphan_idle_ranges(&stores);
+    }
+
+    fn reconnect(&mut self, process: usize) {
+        let Some(node) = self.processes.get(process).and_then(|process| process.node) else { return };
+        self.fall_behind(node);
+
+        if let Some(process) = self.processes.get_mut(process) {
+            process.stale_gossip = None;
+            if !process.frozen {
+                process.silent_since = None;
+            }
+        }
+        for store in self.stores_of(process) {
+            self.store_changed(store);
+        }
+    }
+}
