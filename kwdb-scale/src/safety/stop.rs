@@ -174,7 +174,8 @@ impl Cluster {
     /// so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go, ts_vgroup.cpp).
     async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
-        let has_series = observation.ranges.known().into_iter().flatten().any(|range| range.kind == RangeKind::TimeSeries);
+        let has_series =
+            observation.ranges.known().into_iter().flatten().any(|range| range.kind == RangeKind::TimeSeries);
         if !has_series || !answer.nodes.iter().any(may_run) {
             return;
         }
