@@ -1,6 +1,6 @@
 //! Links that drop packets.
 //!
-//! This models what a client can observe of a real node (`tests/data/cut-off`), not Raft. A node that is cut off
+//! This models what a client can observe of a real node (`tests/data/cut-off.csv`), not Raft. A node that is cut off
 //! sends no heartbeats, and its replicas count for no quorum. It answers from the gossip that it had, and hangs on
 //! whatever needs a range.
 

@@ -18,6 +18,7 @@ mod memory_kwbase;
 mod memory_operations;
 mod memory_pace;
 mod model_cli;
+mod model_links;
 mod model_pace;
 mod model_properties;
 mod model_quorum;
