@@ -409,3 +409,16 @@ async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
     let requested = abandoned.iter().filter(|range| requests.so_far().contains(range)).count();
     assert!(requested > 5, "{requested} of {abandoned:?}");
 }
+
+#[tokio::test]
+async fn node_that_dies_while_ranges_grow_can_be_removed() {
+    let world = settled(6);
+    let default_zone = kwdb_scale_sim::model::ZoneTarget::Range("default".to_owned());
+    world.cluster().configure_zone(default_zone, Some(5), None).unwrap();
+    world.kill("n6");
+    world.advance(Duration::from_secs(20));
+
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(Change::remove(["n6"]).gone()).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}

@@ -521,16 +521,10 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
         let live = holders.len();
         let voters = range.replicas.len();
 
-        // Removing dead nodes repairs the replicas that were on them, so these do not count as missing.
-        let on_dead = if case.is_repair() {
-            range.replicas.iter().filter(|store| is_leaving_store(case, store)).count()
-        } else {
-            0
-        };
-
+        // Removing dead nodes is what gives ranges their replicas back, so it needs only a live majority.
         if live * 2 <= voters {
             report.in_plan(format!("{} has {live} live replicas of {voters}: unavailable", range.range_id));
-        } else if live + on_dead < least {
+        } else if live < least && !case.is_repair() {
             report.in_plan(format!("{} has {live} live replicas where {least} are wanted", range.range_id));
         }
     }
