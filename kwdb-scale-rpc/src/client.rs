@@ -272,20 +272,19 @@ impl AdminRpc {
         }
     }
 
-    /// Sets or clears the decommissioning flag of all `nodes` in one call. Verifies the ids first, because on
-    /// an unknown id the server would leave the preceding nodes marked.
-    async fn verify_and_set_flag(
+    /// Marks all `nodes` in one call. Verifies the ids first, because on an unknown id the server would leave the
+    /// preceding nodes marked.
+    async fn verify_and_mark(
         &self,
         via: &Address,
         nodes: &[NodeId],
-        decommissioning: bool,
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let node_ids = self.wire_node_ids(via, nodes)?;
         let end = Instant::now() + deadline.min(MAX_DEADLINE);
         self.fetch_statuses(via, &node_ids, deadline).await?;
         let left = end.saturating_duration_since(Instant::now());
-        self.set_decommissioning_flag(via, node_ids, decommissioning, left).await
+        self.set_decommissioning_flag(via, node_ids, true, left).await
     }
 
     /// Sets or clears the decommissioning flag, and checks that the answer shows the new value.
@@ -449,7 +448,7 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.verify_and_set_flag(&via.address, nodes, true, deadline).await
+        self.verify_and_mark(&via.address, nodes, deadline).await
     }
 
     /// Skips the status request that verifies the ids. `DecommissionStatus` fails for a dead node that is
@@ -471,7 +470,11 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.verify_and_set_flag(&via.address, nodes, false, deadline).await
+        // Verifying the ids would scan all ranges, and the guard must not wait for that. Ids are given out in order,
+        // so with the highest first, an unknown one fails the call before it has changed anything.
+        let mut ids = self.wire_node_ids(&via.address, nodes)?;
+        ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
+        self.set_decommissioning_flag(&via.address, ids, false, deadline).await
     }
 
     async fn status(
