@@ -21,6 +21,7 @@ mod owed;
 mod perform;
 mod reach;
 mod recorder;
+mod roll_call;
 mod roster;
 mod state;
 mod steps;

@@ -38,7 +38,7 @@ const CERTIFICATES_DEADLINE: SignedDuration = SignedDuration::from_mins(3);
 /// delay the poll by the much longer deadline for scans.
 const QUICK_QUERY_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 
-fn scans_ranges(query: &Query) -> bool {
+pub(super) fn scans_ranges(query: &Query) -> bool {
     matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
 }
 
@@ -63,13 +63,14 @@ fn is_quick(query: &Query) -> bool {
 }
 
 /// Runs one query. A quick query or a lease lookup times out early if `others_answered` is set, which means that
-/// another member has answered all its queries.
+/// another member has answered all its queries. The gateway's own `round_trip` extends the timeout.
 async fn fetch(
     ports: &Ports,
     gateway: &Address,
     query: &Query,
     others_answered: &AtomicBool,
     longest_scan: SignedDuration,
+    round_trip: SignedDuration,
 ) -> Result<Answer, PortError> {
     let mut fetch = ports.facts.fetch(gateway, query);
     let timeout = match query {
@@ -81,13 +82,15 @@ async fn fetch(
         _ if is_quick(query) => QUICK_QUERY_TIMEOUT,
         _ => return fetch.await,
     };
+    let timeout = timeout.saturating_add(round_trip.saturating_mul(2));
 
     loop {
         let pause = ports.clock.await_deadline(later(ports.clock.now(), timeout));
         match select(fetch, pause).await {
             Either::Left((result, _)) => return result,
             Either::Right(_) if others_answered.load(Ordering::Relaxed) => {
-                let text = format!("{gateway} has not answered within {timeout:#}, while others answer");
+                let text =
+                    format!("{gateway} has not answered within {} s, while others answer", timeout.as_secs());
                 return Err(PortError::new(PortErrorKind::Deadline, text));
             }
             Either::Right(((), rest)) => fetch = rest,
@@ -192,7 +195,8 @@ async fn query_gateway(
     for (_, query) in look.asks.iter().filter(|(asked, _)| asked == gateway) {
         let longest_scan = look.longest_scan.max(poll.scan_took);
         let began = ports.clock.now();
-        let result = fetch(ports, gateway, query, any_answered, longest_scan).await;
+        let round_trip = poll.liveness_took.unwrap_or_default();
+        let result = fetch(ports, gateway, query, any_answered, longest_scan, round_trip).await;
         let took = ports.clock.now().duration_since(began);
 
         if scans_ranges(query) {
@@ -277,7 +281,9 @@ async fn probe_readiness(ports: &Ports, look: &Look) -> BTreeMap<Address, Fact<O
 async fn inspect_certificates(ports: &Ports, look: &Look) -> BTreeMap<HostName, Fact<CertificateFacts>> {
     let inspections = look.certificates.iter().map(|job| async move {
         let facts = match &ports.certificates {
-            Some(port) => within_certificates_deadline(&*ports.clock, port.look(job)).await,
+            Some(port) => {
+                within(&*ports.clock, CERTIFICATES_DEADLINE, "the certificate check", port.look(job)).await
+            }
             None => Err(no_issuer_error()),
         };
         (job.host.clone(), fact_from(facts))
@@ -302,17 +308,17 @@ pub(super) fn fact_from<T>(result: Result<T, PortError>) -> Fact<T> {
     result.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known)
 }
 
-/// Awaits an inspection of certificates for at most `CERTIFICATES_DEADLINE`.
-async fn within_certificates_deadline<T>(
+/// Awaits a call to a port for at most `deadline`.
+async fn within<T>(
     clock: &dyn Clock,
-    looking: impl Future<Output = Result<T, PortError>>,
+    deadline: SignedDuration,
+    what: &str,
+    call: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
-    let limit = later(clock.now(), CERTIFICATES_DEADLINE);
-    match select(pin!(looking), clock.await_deadline(limit)).await {
-        Either::Left((found, _)) => found,
+    match select(pin!(call), clock.await_deadline(later(clock.now(), deadline))).await {
+        Either::Left((result, _)) => result,
         Either::Right(_) => {
-            let text = format!("the certificate check did not finish within {CERTIFICATES_DEADLINE:#}");
-            Err(PortError::new(PortErrorKind::Deadline, text))
+            Err(PortError::new(PortErrorKind::Deadline, format!("{what} did not finish within {deadline:#}")))
         }
     }
 }
@@ -331,7 +337,7 @@ pub(super) async fn inspect_authority(
 ) -> Option<Fact<AuthorityFacts>> {
     let reading = port.filter(|port| port.issues())?.authority(members);
     let facts = match clock {
-        Some(clock) => within_certificates_deadline(clock, reading).await,
+        Some(clock) => within(clock, CERTIFICATES_DEADLINE, "the certificate check", reading).await,
         None => reading.await,
     };
     Some(fact_from(facts))

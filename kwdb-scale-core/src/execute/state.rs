@@ -8,6 +8,7 @@ use super::ending::Ending;
 use super::event::{Effect, WaitReason};
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
+use super::roll_call::RollCall;
 use super::roster::Roster;
 use super::work::{Undoing, Work};
 use crate::assess::Assessment;
@@ -89,7 +90,12 @@ pub(super) struct Run {
     /// The host of a stopped node that the next poll inspects. See `steps::boot`.
     pub inspects_after_stop: Option<HostName>,
     pub resting: BTreeMap<Address, Backoff>,
-    /// Start of the period in which too few members have answered.
+    pub roll_call: RollCall,
+    /// The members that the witnesses have last seen down.
+    pub down_members: BTreeSet<NodeId>,
+    /// The witnesses of the last poll were too few or disagreed, so the next one asks every member.
+    pub asks_everyone: bool,
+    /// Start of the period in which there have been too few witnesses.
     pub blind_since: Option<Timestamp>,
     /// Start of the period in which the cluster has been too unhealthy for the first action.
     pub unfit_since: Option<Timestamp>,
@@ -202,10 +208,19 @@ impl State {
         self.roster.gateways(&self.ledger)
     }
 
-    /// Returns up to two gateways, preferring those that have not failed recently.
-    pub(super) fn gateways(&self, at: Timestamp) -> Vec<&Gateway> {
+    /// Returns all members that can serve as gateways, the most reliable first.
+    pub(super) fn ranked_members(&self, at: Timestamp) -> Vec<&Gateway> {
         let mut list = self.members();
-        list.sort_by_key(|gateway| !self.is_rested(gateway, at));
+        list.sort_by_key(|member| {
+            let is_down = self.run.down_members.contains(&member.node);
+            (is_down, !self.is_rested(member, at), !self.run.roll_call.is_witness(member.node))
+        });
+        list
+    }
+
+    /// Returns the two most reliable gateways, or as many as there are.
+    pub(super) fn gateways(&self, at: Timestamp) -> Vec<&Gateway> {
+        let mut list = self.ranked_members(at);
         list.truncate(2);
         list
     }
@@ -231,6 +246,10 @@ impl State {
     /// Returns the number of members that must agree: two, or one if only one remains.
     pub(super) fn views_needed(&self) -> usize {
         self.ledger.gateways.len().min(2)
+    }
+
+    pub(super) fn has_enough_witnesses(&self) -> bool {
+        self.run.roll_call.count_witnesses() >= self.views_needed()
     }
 
     /// Returns `true` while the operation can still be refused, because it has changed nothing.
@@ -273,7 +292,7 @@ impl State {
     }
 }
 
-/// Returns the pause after a scan of the meta ranges, so that scans take a tenth of the time. It has a limit: one scan that hung must
+/// Returns the pause after a scan of the meta ranges, so that scans take a tenth of the time. It has a limit: one slow scan must
 /// not put the operation to sleep for hours.
 pub(super) fn scan_pause(state: &State) -> SignedDuration {
     let nine_times = state.pacing.scan_took.checked_mul(9).unwrap_or(SignedDuration::MAX);

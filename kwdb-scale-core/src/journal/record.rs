@@ -124,6 +124,11 @@ impl Act {
     pub(crate) fn marks(&self) -> bool {
         matches!(self, Self::Mark { .. } | Self::MarkGone { .. } | Self::Confirm { .. })
     }
+
+    /// Returns `true` if the action may rest only on fresh answers of enough witnesses.
+    pub(crate) fn needs_witnesses(&self) -> bool {
+        self.marks() || matches!(self, Self::Drain { .. } | Self::Stop { .. } | Self::ClearData { .. })
+    }
 }
 
 /// The parameters of a certificate installation on one host.

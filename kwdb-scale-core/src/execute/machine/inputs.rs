@@ -66,7 +66,7 @@ impl Machine {
         {
             self.give_up_on_store(format!("{change}, so the operation no longer waits for the store"));
         } else if self.do_effects_await_store() {
-            sight::update_backoffs(&mut self.state, at, &looked);
+            sight::take_roll_call(&mut self.state, at, &looked);
         } else {
             self.answer = Some(Event::Looked(looked));
         }

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 
 use super::fence::Failure;
 use crate::execute::event::Look;
+use crate::execute::roll_call;
 use crate::execute::state::State;
 use crate::execute::steps::names::name;
 use crate::fact::Fact;
@@ -15,7 +16,6 @@ use crate::journal::{End, StopReason};
 use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation};
 use crate::plan::Step;
-use crate::rows::Query;
 use crate::topology::{NodeClass, NodeId};
 use crate::util::time::later;
 
@@ -40,8 +40,8 @@ pub(super) fn may_wait(state: &State, failure: &Failure) -> bool {
 
 /// Adds the queries that [`find_death_or_foreign_mark`] needs to a poll.
 pub(super) fn add_liveness_queries(state: &State, at: Timestamp, look: &mut Look) {
-    for gateway in state.gateways(at) {
-        look.add(&gateway.sql_address, Query::Liveness);
+    for (gateway, query) in roll_call::asks(state.gateways(at)) {
+        look.add(&gateway, query);
     }
 }
 

@@ -1,38 +1,105 @@
-//! Evaluates which members have answered a poll.
+//! Decides whom a poll asks, and whether it has heard enough witnesses.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use crate::execute::event::Looked;
+use crate::execute::event::{Look, Looked};
+use crate::execute::perform::scans_ranges;
+use crate::execute::roll_call::{self, Role, RollCall};
 use crate::execute::state::{Stage, State};
+use crate::execute::steps::names::{name, names, verb};
 use crate::journal::{StopReason, Stopped};
-use crate::observation::Observation;
+use crate::observation::{Observation, Reply};
 use crate::plan::Step;
-use crate::topology::Address;
+use crate::rows::Query;
+use crate::topology::{Address, NodeId};
 
 pub(super) enum Sight {
-    /// Enough members answered, or it is too early to give up.
+    /// There are enough witnesses, or it is too early to give up.
     Enough,
-    /// Too few members answered, but others can be asked at once.
+    /// The witnesses are too few or disagree, and the other members can be asked at once.
     AskOthers,
-    /// Too few members have answered for the policy's stall time.
+    /// There have been too few witnesses for the policy's stall time.
     Blind(Stopped),
 }
 
-pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
-    let asked = asked_gateways(looked);
-    let mut members = state.members();
-    members.retain(|member| asked.contains(&member.sql_address));
+/// Adds a roll call to a poll that reads the cluster. It covers every member that the poll asks anything.
+pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
+    if look.asks.is_empty() {
+        return;
+    }
 
-    let needed = state.views_needed().min(members.len());
-    let answered = members.iter().filter(|member| has_answered(looked, &member.sql_address)).count();
-    if answered >= needed {
+    let mut members = state.gateways(at);
+    for member in state.members() {
+        let is_asked = look.asks.iter().any(|(gateway, _)| *gateway == member.sql_address);
+        if is_asked || state.run.asks_everyone {
+            members.push(member);
+        }
+    }
+
+    for (gateway, query) in roll_call::asks(members) {
+        look.add(&gateway, query);
+    }
+}
+
+/// Takes the roll call of a poll, and updates the choice of gateways. Returns the members that are live again.
+pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) -> BTreeSet<NodeId> {
+    let call = RollCall::new(&state.members(), &looked.replies);
+    update_backoffs(state, at, &call, looked);
+
+    let mut returned = BTreeSet::new();
+    if call.count_witnesses() > 0 {
+        let down = call.down_members();
+        let is_live =
+            |node: &NodeId| call.sightings().any(|(id, seen)| id == *node && seen.is_live == Some(true));
+        returned = state.run.down_members.difference(&down).copied().filter(is_live).collect();
+        state.run.down_members = down;
+    }
+
+    let rested = state.members().into_iter().filter(|member| returned.contains(&member.node));
+    for address in Vec::from_iter(rested.map(|member| member.sql_address.clone())) {
+        state.run.resting.remove(&address);
+    }
+
+    state.run.roll_call = call;
+    returned
+}
+
+/// Avoids each member for a while that is no witness, or cannot read the ranges. Clears the backoff of the others.
+fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &Looked) {
+    let asked = state.members().into_iter().filter(|member| call.role(member.node).is_some());
+    let asked = BTreeSet::from_iter(asked.map(|member| member.sql_address.clone()));
+
+    for gateway in asked {
+        let has_failed = |reply: &Reply| {
+            let needs_ranges = scans_ranges(&reply.query) || reply.query == Query::Stores;
+            reply.gateway == gateway && needs_ranges && reply.result.is_err()
+        };
+        if is_doubted(state, call, &gateway) || looked.replies.iter().any(has_failed) {
+            state.back_off(gateway, at);
+        } else {
+            state.run.resting.remove(&gateway);
+        }
+    }
+}
+
+/// Judges the last roll call.
+pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
+    let call = &state.run.roll_call;
+    let has_enough = looked.replies.is_empty() || state.has_enough_witnesses();
+    let is_in_doubt = !has_enough || call.do_witnesses_disagree();
+    let has_asked_everyone =
+        state.run.asks_everyone || state.members().iter().all(|member| call.role(member.node).is_some());
+
+    state.run.asks_everyone = is_in_doubt;
+    if is_in_doubt && !has_asked_everyone {
+        return Sight::AskOthers;
+    }
+    if has_enough {
         state.run.blind_since = None;
         return Sight::Enough;
-    }
-    if state.rested_gateways(at).count() >= needed {
-        return Sight::AskOthers;
     }
 
     let since = *state.run.blind_since.get_or_insert(at);
@@ -41,29 +108,28 @@ pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight
         return Sight::Enough;
     }
 
+    let needed = state.views_needed();
+    let missing = describe_missing_members(state);
     Sight::Blind(Stopped {
         reason: StopReason::GateClosed,
-        message: format!("fewer than {needed} remaining members have answered for {limit:#}"),
+        message: format!(
+            "fewer than {needed} remaining members have answered reliably for {limit:#}: {missing}"
+        ),
         evidence: looked.replies.iter().filter_map(|reply| reply.result.as_ref().err().cloned()).collect(),
-        next: Vec::new(),
+        next: vec!["restore those members or the network to them, then resume the operation".to_owned()],
     })
 }
 
-/// Avoids each gateway for a while if all its queries failed, and clears the backoff of the others.
-pub(super) fn update_backoffs(state: &mut State, at: Timestamp, looked: &Looked) {
-    for gateway in asked_gateways(looked) {
-        let is_member = state.members().iter().any(|member| member.sql_address == *gateway);
-        if is_member && !has_answered(looked, gateway) {
-            state.back_off(gateway.clone(), at);
-        } else {
-            state.run.resting.remove(gateway);
-        }
-    }
-}
-
-/// Describes the wait if no member answers. The step's own reason would hide that.
+/// Describes the wait if there are too few witnesses. The step's own reason would hide that.
 pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String> {
     let since = state.run.blind_since?;
+    if looked.replies.iter().any(|reply| reply.result.is_ok()) {
+        let needed = state.views_needed();
+        return Some(format!(
+            "{needed} members that see each other live: {}",
+            describe_missing_members(state)
+        ));
+    }
 
     let mut first_errors = BTreeMap::new();
     for reply in &looked.replies {
@@ -73,26 +139,66 @@ pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String>
 
     let suspect = match state.current_step() {
         Some(Step::Join { host, .. }) if state.ledger.started.contains(host) => {
-            format!("; a node was just started on host {host}, so stop that node first")
+            format!("; if they are down, stop the node that was just started on host {host} first")
         }
         _ => String::new(),
     };
     Some(format!(
-        "a member to answer: none has since {}, so clients are probably affected ({}){suspect}",
+        "a member to answer: none has since {}, so this machine may be cut off from them, or else clients are \
+         affected too ({}){suspect}",
         since.strftime("%H:%M:%S UTC"),
         Vec::from_iter(first_errors.into_values()).join("; ")
     ))
 }
 
-/// Builds the observation of a poll, through the first gateway that answered.
-pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
-    let first_answer = looked.replies.iter().find(|reply| reply.result.is_ok());
-    let primary = match first_answer.or(looked.replies.first()) {
-        Some(reply) => reply.gateway.clone(),
-        None => Address::new("(no gateway)"),
-    };
+fn describe_missing_members(state: &State) -> String {
+    let mut parts = Vec::new();
+    for (role, one, many) in [
+        (Role::CutOff, "answers, but is not live for the others", "answer, but are not live for each other"),
+        (Role::Silent, "does not answer", "do not answer"),
+    ] {
+        let members = state.run.roll_call.with_role(role);
+        if !members.is_empty() {
+            parts.push(format!("{} {}", names(&state.ledger, &members), verb(&members, one, many)));
+        }
+    }
+    parts.join("; ")
+}
 
-    let mut obs = Observation::build(&primary, &looked.replies, looked.hosts.clone());
+/// Returns a poll as the steps see it: each answer of a member that is no witness has become an error.
+pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -> Cow<'a, Looked> {
+    let mut believed = Cow::Borrowed(looked);
+    for member in state.members() {
+        let gateway = &member.sql_address;
+        if !call.has_answered(member.node) || !is_doubted(state, call, gateway) {
+            continue;
+        }
+
+        let why =
+            format!("{} answers, but is not live for the other members", name(&state.ledger, member.node));
+        for reply in believed.to_mut().replies.iter_mut().filter(|reply| reply.gateway == *gateway) {
+            reply.result = Err(why.clone());
+        }
+    }
+    believed
+}
+
+/// Builds the observation of a poll, through the first witness.
+///
+/// Its other views include those of members that are no witnesses, because any of them may see a gone node live.
+pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
+    let call = RollCall::new(&state.members(), &looked.replies);
+    let is_believed =
+        |reply: &&Reply| reply.query == Query::Liveness && !is_doubted(state, &call, &reply.gateway);
+
+    let mut obs = if let Some(witness) = looked.replies.iter().find(is_believed) {
+        Observation::build(&witness.gateway, &looked.replies, looked.hosts.clone())
+    } else {
+        let replies = &believed(state, &call, looked).replies;
+        let first =
+            replies.first().map_or_else(|| Address::new("(no gateway)"), |reply| reply.gateway.clone());
+        Observation::build(&first, replies, looked.hosts.clone())
+    };
     obs.authority.clone_from(&looked.authority);
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);
@@ -105,12 +211,9 @@ pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     obs
 }
 
-fn asked_gateways(looked: &Looked) -> BTreeSet<&Address> {
-    looked.replies.iter().map(|reply| &reply.gateway).collect()
-}
-
-fn has_answered(looked: &Looked, gateway: &Address) -> bool {
-    looked.replies.iter().any(|reply| reply.gateway == *gateway && reply.result.is_ok())
+/// Returns `true` if no witness has this address. A new node may share it with a dead one.
+fn is_doubted(state: &State, call: &RollCall, gateway: &Address) -> bool {
+    !state.members().iter().any(|member| member.sql_address == *gateway && call.is_witness(member.node))
 }
 
 fn with_address(error: &str, gateway: &Address) -> String {

@@ -151,6 +151,7 @@ impl Transition<'_> {
         let mut look = steps::build_poll(state, self.at);
         look.begun.extend(steps::interrupted::checks_to_poll(state, self.at));
         look.longest_scan = state.run.longest_scan;
+        sight::add_roll_call(state, self.at, &mut look);
 
         let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
         state.run.requests.add_to(&mut look, self.at, via.as_ref());
@@ -160,31 +161,33 @@ impl Transition<'_> {
             state.run.sleepers.add_to(&mut look, self.at, via);
         }
 
-        // A failed query skips the later queries to its gateway. So the optional ones come last, and a touch
-        // comes before the lists that it helps.
+        // A failed query skips the later queries to its gateway. So the roll call comes first, the optional
+        // queries come last, and a touch comes before the lists that it helps.
         look.asks.sort_by_key(|(_, query)| match query {
-            Query::StoredSettings(_) => 1,
-            Query::Touch { .. } => 2,
-            Query::LeasesOf(_) => 3,
-            Query::Abandoned | Query::Moves { .. } | Query::Blocks(_) => 4,
-            _ => 0,
+            Query::Cluster | Query::Liveness | Query::Nodes => 0,
+            Query::StoredSettings(_) => 2,
+            Query::Touch { .. } => 3,
+            Query::LeasesOf(_) => 4,
+            Query::Abandoned | Query::Moves { .. } | Query::Blocks(_) => 5,
+            _ => 1,
         });
         self.effects.push_back(Effect::Look(look));
     }
 
     fn evaluate_poll(&mut self, looked: &Looked) {
-        sight::update_backoffs(self.state, self.at, looked);
-        self.state.pacing.scan_took = looked.scan_took;
-        self.state.pacing.wake = None;
-        self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
+        self.take_roll_call(looked);
         if let Some(text) = self.state.run.requests.record_answers(self.at, looked) {
             self.note(text);
         }
 
+        self.state.pacing.scan_took = looked.scan_took;
+        self.state.pacing.wake = None;
+        self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
+
         match sight::assess(self.state, self.at, looked) {
-            Sight::Enough => {}
             Sight::AskOthers => return self.poll(),
             Sight::Blind(stopped) => return self.stop(stopped),
+            Sight::Enough => {}
         }
 
         let (obs, assessment) = match self.state.run.checked.take() {
@@ -196,7 +199,8 @@ impl Transition<'_> {
         self.state.run.sleepers.record_answers(self.at, looked);
         self.state.run.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
 
-        let verdict = self.ask_step(looked, &obs, assessment);
+        let believed = sight::believed(self.state, &self.state.run.roll_call, looked);
+        let verdict = self.ask_step(&believed, &obs, assessment);
         if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
             self.state.run.requests.withdraw();
         }
@@ -219,6 +223,14 @@ impl Transition<'_> {
             self.explain_late_pause(&verdict);
         }
         self.follow_verdict(verdict, looked, &obs);
+    }
+
+    fn take_roll_call(&mut self, looked: &Looked) {
+        for member in sight::take_roll_call(self.state, self.at, looked) {
+            // Another outage deserves another warning.
+            self.state.pacing.said.clear();
+            self.note(format!("{} was down, and is live again", name(&self.state.ledger, member)));
+        }
     }
 
     /// Returns the decision of the current step, and queues its events and records.
@@ -281,6 +293,9 @@ impl Transition<'_> {
             Verdict::Wait(waiting_for) => {
                 self.state.pacing.reason = None;
                 self.wait(sight::describe_silence(self.state, looked).unwrap_or(waiting_for));
+            }
+            Verdict::Act(act) if act.needs_witnesses() && !self.state.has_enough_witnesses() => {
+                self.follow_verdict(Verdict::Wait("the members to answer".to_owned()), looked, obs);
             }
             Verdict::Moving(reason) => self.wait_for_moves(reason),
             Verdict::Unfit(problems) => self.return_to_preflight(problems),

@@ -17,6 +17,7 @@ use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, first_names};
 use crate::journal::{Act, StopReason};
+use crate::observation::gone::seen_alive;
 use crate::plan::OldDirectory;
 use crate::ports::StoreContent;
 use crate::rows::Query;
@@ -153,10 +154,8 @@ fn block_unless_removed(
     let needed = ctx.state.views_needed();
     let views = gateway_views(ctx.looked);
     for node in nodes {
-        let up = views
-            .iter()
-            .filter_map(|v| v.liveness_of(*node))
-            .any(|(row, now)| row.expiration.is_none_or(|e| e > now));
+        let mut rows = views.iter().filter_map(|v| v.liveness_of(*node));
+        let up = rows.any(|(row, _)| row.expiration.is_none()) || !seen_alive(ctx.obs, &[*node]).is_empty();
         match mark_state(ctx.looked, *node, needed) {
             MarkState::Set if !up => {}
             MarkState::Unclear => {

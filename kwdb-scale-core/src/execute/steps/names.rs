@@ -29,11 +29,11 @@ pub(super) fn short_name(ledger: &Ledger, node: NodeId) -> String {
 }
 
 /// Returns a list such as `n5 (node 5), n6 (node 6)`.
-pub(super) fn names<'a>(ledger: &Ledger, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+pub(in crate::execute) fn names<'a>(ledger: &Ledger, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().map(|node| name(ledger, *node)).collect::<Vec<_>>().join(", ")
 }
 
 /// Chooses the singular or the plural of a verb by the number of nodes.
-pub(super) fn verb<'a>(nodes: &[NodeId], one: &'a str, many: &'a str) -> &'a str {
+pub(in crate::execute) fn verb<'a>(nodes: &[NodeId], one: &'a str, many: &'a str) -> &'a str {
     if nodes.len() == 1 { one } else { many }
 }

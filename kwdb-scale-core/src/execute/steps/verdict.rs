@@ -70,8 +70,9 @@ impl Verdict {
 pub(in crate::execute) struct Ctx<'a> {
     pub at: Timestamp,
     pub state: &'a mut State,
+    /// The poll, without the answers of members that are no witnesses.
     pub looked: &'a Looked,
-    /// Facts from the first gateway that answered. The second one's are in `other_views`.
+    /// Facts from the first witness. Its `other_views` have every other answer, which may only forbid an action.
     pub obs: &'a Observation,
     /// The findings of this poll's checks, if the driver has run them.
     pub assessment: Option<Assessment>,

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::names::{name, names, verb};
 use super::verdict::Ctx;
 use crate::execute::event::{Look, Looked};
+use crate::execute::roll_call::Role;
 use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::health::{RangeHealth, UnderReplicated, range_health};
@@ -183,6 +184,9 @@ pub(super) fn member_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<
             NodeClass::Leaving if node.is_drained() => {}
             NodeClass::Leaving => why.push(format!("{name} is being decommissioned by someone else")),
             NodeClass::Unknown => why.push(format!("the state of {name} is unknown")),
+            NodeClass::Member if ctx.state.run.roll_call.role(node.id) == Some(Role::CutOff) => {
+                why.push(format!("{name} answers, but is not live for the other members"));
+            }
             NodeClass::Member => match node.is_healthy() {
                 Fact::Known(true) if node.draining == Fact::Known(true) => {
                     why.push(format!("{name} is draining"));

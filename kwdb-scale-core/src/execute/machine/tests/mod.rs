@@ -239,9 +239,9 @@ fn an_outage_is_reported_at_once_with_each_error() {
     let waiting_for = run_with_step(world, plan, |world| world.silent.extend(1..=4)).1.remove(0);
     for words in [
         "none has since",
-        "clients are probably affected",
+        "this machine may be cut off",
         address(&host(1)).as_str(),
-        "host h7, so stop that node first",
+        "stop the node that was just started on host h7 first",
     ] {
         assert!(waiting_for.contains(words), "{words}: {waiting_for}");
     }

@@ -1,0 +1,215 @@
+//! Decides which members a poll believes.
+//!
+//! A member that is cut off from its peers still answers us, from gossip that no longer changes. So a member is a
+//! *witness* only if all of this holds:
+//!
+//! 1. It is live in its own answer.
+//! 2. It and another such member see each other live, unless there is no other.
+//! 3. It sees every member live that meets the first two conditions.
+//!
+//! Only witnesses confirm anything. Any other answer can still forbid an action.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+
+use crate::observation::Reply;
+use crate::rows::{LivenessRow, NodeRow, Query, Rows};
+use crate::topology::{Address, Gateway, NodeId};
+
+/// The queries that a member must answer to be a witness. It answers both from its gossip, without any range.
+pub(super) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
+
+/// What a member that was asked has turned out to be.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Role {
+    Witness,
+    /// It answers, but is not live, or has not heard from members that are.
+    CutOff,
+    Silent,
+}
+
+/// The state of a node, as one member sees it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Seen {
+    epoch: Option<i64>,
+    /// Its liveness is unexpired, and gossip has not missed it. Gossip is quicker: it takes 4 s.
+    pub is_live: Option<bool>,
+    pub is_marked: Option<bool>,
+    /// It is draining or being upgraded.
+    pub is_draining: bool,
+}
+
+type View = BTreeMap<NodeId, Seen>;
+
+/// The members that a poll has asked, and what they have said about all nodes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct RollCall {
+    roles: BTreeMap<NodeId, Role>,
+    views: BTreeMap<NodeId, View>,
+}
+
+impl RollCall {
+    pub(super) fn new(members: &[&Gateway], replies: &[Reply]) -> Self {
+        let mut call = Self::default();
+        for member in members {
+            let own = Vec::from_iter(replies.iter().filter(|reply| reply.gateway == member.sql_address));
+            if own.is_empty() {
+                continue;
+            }
+
+            if let Some(view) = read_view(member.node, &own) {
+                call.views.insert(member.node, view);
+                call.roles.insert(member.node, Role::CutOff);
+            } else {
+                call.roles.insert(member.node, Role::Silent);
+            }
+        }
+
+        for witness in find_witnesses(&call.views) {
+            call.roles.insert(witness, Role::Witness);
+        }
+        call
+    }
+
+    /// Returns the role of a member, or `None` if it was not asked.
+    pub(super) fn role(&self, member: NodeId) -> Option<Role> {
+        self.roles.get(&member).copied()
+    }
+
+    pub(super) fn is_witness(&self, member: NodeId) -> bool {
+        self.role(member) == Some(Role::Witness)
+    }
+
+    pub(super) fn with_role(&self, role: Role) -> Vec<NodeId> {
+        self.roles.keys().copied().filter(|member| self.role(*member) == Some(role)).collect()
+    }
+
+    pub(super) fn count_witnesses(&self) -> usize {
+        self.with_role(Role::Witness).len()
+    }
+
+    pub(super) fn has_answered(&self, member: NodeId) -> bool {
+        self.views.contains_key(&member)
+    }
+
+    /// Returns what the witnesses say about each node. Without a witness, returns what any member says.
+    pub(super) fn sightings(&self) -> impl Iterator<Item = (NodeId, &Seen)> {
+        let has_witness = self.count_witnesses() > 0;
+        let believed = self.views.iter().filter(move |(member, _)| !has_witness || self.is_witness(**member));
+        believed.flat_map(|(_, view)| view).map(|(node, seen)| (*node, seen))
+    }
+
+    /// Returns the unmarked nodes that any of the [`sightings`](Self::sightings) shows as not live.
+    pub(super) fn down_members(&self) -> BTreeSet<NodeId> {
+        let down =
+            self.sightings().filter(|(_, seen)| seen.is_marked == Some(false) && seen.is_live == Some(false));
+        down.map(|(node, _)| node).collect()
+    }
+
+    /// Returns `true` if one witness sees a node live, and another does not.
+    pub(super) fn do_witnesses_disagree(&self) -> bool {
+        let down = self.down_members();
+        self.sightings().any(|(node, seen)| seen.is_live == Some(true) && down.contains(&node))
+    }
+}
+
+/// Returns the asks of a roll call.
+pub(super) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway>) -> Vec<(Address, Query)> {
+    let mut asks = Vec::new();
+    for member in members {
+        asks.extend(QUERIES.map(|query| (member.sql_address.clone(), query)));
+    }
+    asks
+}
+
+fn find_witnesses(views: &BTreeMap<NodeId, View>) -> Vec<NodeId> {
+    let sees_live = |member: &NodeId, node: &NodeId| {
+        views.get(member).and_then(|view| view.get(node)).is_some_and(|seen| seen.is_live == Some(true))
+    };
+    let live = Vec::from_iter(views.keys().copied().filter(|member| sees_live(member, member)));
+    if live.len() < 2 {
+        return live;
+    }
+
+    let has_partner = |member: &NodeId| {
+        live.iter().any(|other| other != member && sees_live(member, other) && sees_live(other, member))
+    };
+    let connected = Vec::from_iter(live.iter().copied().filter(has_partner));
+    connected
+        .iter()
+        .copied()
+        .filter(|member| connected.iter().all(|other| sees_live(member, other)))
+        .collect()
+}
+
+/// Reads the view of `member` from its replies. Returns `None` if they have no liveness records.
+fn read_view(member: NodeId, replies: &[&Reply]) -> Option<View> {
+    let mut liveness = None;
+    let mut gossip: &[NodeRow] = &[];
+    for answer in replies.iter().filter_map(|reply| reply.result.as_ref().ok()) {
+        match &answer.rows {
+            Rows::Liveness(rows) => liveness = Some((rows, answer.server_time)),
+            Rows::Nodes(rows) => gossip = rows,
+            _ => {}
+        }
+    }
+
+    let (rows, now) = liveness?;
+    let mut view = View::from_iter(rows.iter().map(|row| (row.node_id, read_record(row, now))));
+    for missed in gossip.iter().filter(|row| row.is_live == Some(false) && row.node_id != member) {
+        view.entry(missed.node_id).and_modify(|seen| seen.is_live = Some(false));
+    }
+    Some(view)
+}
+
+fn read_record(row: &LivenessRow, now: Timestamp) -> Seen {
+    Seen {
+        epoch: row.epoch,
+        is_live: row.expiration.map(|expiration| expiration > now),
+        is_marked: row.decommissioning,
+        is_draining: row.draining == Some(true) || row.upgrading == Some(true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the witnesses among members that each see the listed ones of five nodes live.
+    fn witnesses(views: &[(u32, &[u32])]) -> Vec<u32> {
+        let view = |live: &[u32]| {
+            let seen = |node| Seen {
+                epoch: None,
+                is_live: Some(live.contains(&node)),
+                is_marked: None,
+                is_draining: false,
+            };
+            View::from_iter((1..=5).map(|node| (NodeId(node), seen(node))))
+        };
+        let views = views.iter().map(|(member, live)| (NodeId(*member), view(live))).collect();
+        find_witnesses(&views).iter().map(|member| member.0).collect()
+    }
+
+    #[test]
+    fn member_that_is_expired_in_its_own_answer_is_no_witness() {
+        assert_eq!(witnesses(&[(1, &[2, 3]), (2, &[1, 2, 3]), (3, &[1, 2, 3])]), [2, 3]);
+        assert_eq!(witnesses(&[(1, &[2, 3]), (2, &[2, 3])]), [2]);
+        assert!(witnesses(&[(1, &[])]).is_empty());
+    }
+
+    #[test]
+    fn member_that_has_lost_touch_with_a_live_one_is_no_witness() {
+        assert_eq!(witnesses(&[(1, &[1, 3]), (2, &[1, 2, 3]), (3, &[1, 2, 3])]), [2, 3]);
+    }
+
+    #[test]
+    fn member_that_the_others_see_expired_is_no_witness_and_discredits_none() {
+        assert_eq!(witnesses(&[(1, &[1, 2, 3]), (2, &[2, 3]), (3, &[2, 3])]), [2, 3]);
+    }
+
+    #[test]
+    fn two_members_that_contradict_each_other_need_a_third() {
+        assert!(witnesses(&[(1, &[1]), (2, &[1, 2])]).is_empty());
+    }
+}
