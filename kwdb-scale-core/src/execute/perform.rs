@@ -149,7 +149,9 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     // Status requests also scan the meta ranges.
     let began = ports.clock.now();
     looked.statuses = read_statuses(ports, look, &looked.replies).await;
-    looked.scan_took += ports.clock.now().duration_since(began);
+    if looked.statuses.iter().all(|(_, statuses)| statuses.is_ok()) {
+        looked.scan_took += ports.clock.now().duration_since(began);
+    }
 
     looked.hosts = inspect_hosts(ports, look).await;
     looked.processes = inspect_processes(ports, look).await;
@@ -199,7 +201,8 @@ async fn query_gateway(
         let result = fetch(ports, gateway, query, any_answered, longest_scan, round_trip).await;
         let took = ports.clock.now().duration_since(began);
 
-        if scans_ranges(query) {
+        // The time of a failed scan is its timeout, which says nothing about its cost.
+        if scans_ranges(query) && result.is_ok() {
             poll.scan_took += took;
         } else if asks_leases(query) {
             poll.leases_took += took;

@@ -112,6 +112,13 @@ impl RollCall {
         let down = self.down_members();
         self.sightings().any(|(node, seen)| seen.is_live == Some(true) && down.contains(&node))
     }
+
+    /// Returns `true` unless the members that answer both times report the same nodes, epochs, liveness and marks.
+    pub(super) fn has_changed_since(&self, earlier: &Self) -> bool {
+        let pairs = self.views.iter().filter_map(|(member, view)| Some((view, earlier.views.get(member)?)));
+        let mut pairs = pairs.peekable();
+        pairs.peek().is_none() || pairs.any(|(view, earlier_view)| view != earlier_view)
+    }
 }
 
 /// Returns the asks of a roll call.

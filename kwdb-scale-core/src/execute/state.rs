@@ -152,8 +152,17 @@ pub(super) struct Pacing {
     pub reason: Option<WaitReason>,
     /// The next poll is due at this time, or sooner.
     pub wake: Option<Timestamp>,
+    pub rest: Option<Rest>,
     /// Interrupted actions that a poll found no longer running, each with the time of that poll.
     pub quiet: Vec<(Act, Timestamp)>,
+}
+
+/// A long pause between two polls of a step, during which only roll calls are taken.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Rest {
+    pub until: Timestamp,
+    pub next_roll_call: Timestamp,
+    pub waiting_for: String,
 }
 
 impl State {

@@ -120,6 +120,7 @@ impl Machine {
         // The removal of dead nodes is never paused.
         if !self.state.ledger.plan.marks_dead_nodes() {
             self.state.ending.pause_no_later_than(when);
+            self.state.pacing.rest = None;
             self.sleep = None;
         }
     }

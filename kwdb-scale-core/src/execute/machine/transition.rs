@@ -12,8 +12,9 @@ use super::sight::{self, Sight};
 use super::waits;
 use crate::assess::Assessment;
 use crate::execute::ending::{Course, Halt};
-use crate::execute::event::{Effect, Event, Looked, Order, Progress, WaitReason};
-use crate::execute::state::{Stage, State};
+use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
+use crate::execute::roll_call;
+use crate::execute::state::{Rest, Stage, State};
 use crate::execute::steps::names::name;
 use crate::execute::steps::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::{self, guard, hook, limits};
@@ -44,7 +45,7 @@ impl Transition<'_> {
         self.accept_due_pause();
         match event {
             Event::Start => self.begin(self.state.stage),
-            Event::Woke => self.poll(),
+            Event::Woke => self.wake(),
             Event::Looked(looked) => self.evaluate_poll(&looked),
             Event::Acted(result) => self.finish_action(result),
             Event::Cancel(Cancel::Leave) => self.halt(Halt::Stop),
@@ -134,6 +135,17 @@ impl Transition<'_> {
         self.poll();
     }
 
+    /// Ends a sleep with a poll. During a rest that is only a roll call, unless something has ended the sleep early.
+    fn wake(&mut self) {
+        let rest = self.state.pacing.rest.as_ref();
+        if !rest.is_some_and(|rest| (rest.next_roll_call..rest.until).contains(&self.at)) {
+            return self.poll();
+        }
+
+        let asks = roll_call::asks(self.state.gateways(self.at));
+        self.effects.push_back(Effect::Look(Look { asks, ..Look::default() }));
+    }
+
     fn poll(&mut self) {
         let state = &mut *self.state;
         if state.has_ended() {
@@ -141,6 +153,7 @@ impl Transition<'_> {
         }
 
         state.run.awaits_hook = false;
+        state.pacing.rest = None;
         if state.stage == Stage::Step
             && state.current_step().is_none()
             && state.run.interrupted_hooks.is_empty()
@@ -175,9 +188,15 @@ impl Transition<'_> {
     }
 
     fn evaluate_poll(&mut self, looked: &Looked) {
+        let earlier = self.state.run.roll_call.clone();
         self.take_roll_call(looked);
         if let Some(text) = self.state.run.requests.record_answers(self.at, looked) {
             self.note(text);
+        }
+
+        if let Some(rest) = self.state.pacing.rest.take() {
+            let has_news = self.state.run.roll_call.has_changed_since(&earlier) || !looked.nudged.is_empty();
+            return if has_news { self.poll() } else { self.rest(rest.until, rest.waiting_for) };
         }
 
         self.state.pacing.scan_took = looked.scan_took;
@@ -336,8 +355,17 @@ impl Transition<'_> {
         } else if self.state.run.requests.has_due() {
             self.poll();
         } else {
-            self.sleep(waits::time_of_next_poll(self.state, self.at).min(deadline), waiting_for);
+            self.rest(waits::time_of_next_poll(self.state, self.at).min(deadline), waiting_for);
         }
+    }
+
+    /// Sleeps until the step's next poll. If that is far away, watches the members at the policy's interval.
+    fn rest(&mut self, until: Timestamp, waiting_for: String) {
+        let next_roll_call = later(self.at, self.state.policy().poll);
+        if next_roll_call < until {
+            self.state.pacing.rest = Some(Rest { until, next_roll_call, waiting_for: waiting_for.clone() });
+        }
+        self.sleep(until.min(next_roll_call), waiting_for);
     }
 
     fn sleep(&mut self, until: Timestamp, waiting_for: String) {

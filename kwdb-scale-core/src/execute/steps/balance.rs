@@ -338,6 +338,13 @@ fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
     };
     let limit = ctx.state.policy().max_status_age;
 
+    // A failed query says nothing about any one node.
+    if ctx.obs.nodes.values().all(|node| node.stores.is_empty())
+        && let Some(error) = ctx.looked.replies.iter().find_map(|reply| reply.result.as_ref().err())
+    {
+        return Err(error.clone());
+    }
+
     let mut list = Vec::new();
     for node in ctx.obs.of_class(NodeClass::Member) {
         if node.stores.is_empty() {
