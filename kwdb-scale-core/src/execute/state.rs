@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use jiff::{SignedDuration, Timestamp};
 
 use super::ending::Ending;
-use super::event::{Effect, WaitReason};
+use super::event::{Effect, Order, WaitReason};
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
 use super::roll_call::RollCall;
@@ -90,11 +90,15 @@ pub(super) struct Run {
     /// The host of a stopped node that the next poll inspects. See `steps::boot`.
     pub inspects_after_stop: Option<HostName>,
     pub resting: BTreeMap<Address, Backoff>,
+    /// The time at which the last poll was sent.
+    pub asked_at: Option<Timestamp>,
     pub roll_call: RollCall,
     /// The members that the witnesses have last seen down.
     pub down_members: BTreeSet<NodeId>,
     /// The witnesses of the last poll were too few or disagreed, so the next one asks every member.
     pub asks_everyone: bool,
+    /// The action that waits for a new roll call, because its facts are old.
+    pub held_order: Option<Box<Order>>,
     /// Start of the period in which there have been too few witnesses.
     pub blind_since: Option<Timestamp>,
     /// Start of the period in which the cluster has been too unhealthy for the first action.

@@ -61,7 +61,9 @@ impl Machine {
         self.nudged.append(&mut looked.nudged);
         self.state.run.checked = None;
 
-        if self.outage.is_some()
+        if let Some(order) = self.state.run.held_order.take() {
+            self.judge_held_order(at, order, &looked);
+        } else if self.outage.is_some()
             && let Some(change) = outage::find_death_or_foreign_mark(&self.state, &self.observation(&looked))
         {
             self.give_up_on_store(format!("{change}, so the operation no longer waits for the store"));
@@ -107,6 +109,9 @@ impl Machine {
         // An action is still queued only if an outage holds it.
         if self.queued_action().is_some() {
             self.refuse_stale_action();
+        }
+        if self.state.run.held_order.take().is_some() {
+            self.refuse_outdated_action();
         }
         if let Some(outcome @ Event::Acted(_)) = self.answer.take() {
             self.transition(at).handle(outcome);

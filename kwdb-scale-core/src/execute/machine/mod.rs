@@ -6,6 +6,7 @@
 
 mod adapter;
 mod fence;
+mod freshness;
 mod inputs;
 mod io;
 mod outage;
@@ -75,6 +76,8 @@ enum Turn {
     Decide,
     /// The lease is being extended for an action.
     Extend(Box<Order>),
+    /// The members have confirmed the facts of an action, and the lease must be read again.
+    Refreshed(Box<Order>),
     /// The lease outlasts the action.
     Act(Box<Order>),
     /// The run has ended, and no longer depends on the journal or the lock.

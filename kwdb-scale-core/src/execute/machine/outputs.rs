@@ -18,7 +18,12 @@ impl Machine {
         if let Some(output) = self.unfenced.pop_front() {
             return output;
         }
-        if !matches!(self.turn, Turn::Act(_)) && mem::take(&mut self.is_lease_extended) {
+
+        // The poll for a held action was abandoned.
+        if self.state.run.held_order.take().is_some() {
+            self.refuse_outdated_action();
+        }
+        if !matches!(self.turn, Turn::Act(_) | Turn::Refreshed(_)) && mem::take(&mut self.is_lease_extended) {
             return Output::ShortenLease;
         }
 
@@ -28,7 +33,11 @@ impl Machine {
             Turn::Release => self.release_next_effect(at),
             Turn::Decide if self.do_effects_await_store() => self.watch_during_outage(at),
             Turn::Decide => self.decide(at),
-            Turn::Act(order) => Some(self.begin_action(order)),
+            Turn::Refreshed(order) => {
+                self.turn = Turn::Extend(order);
+                None
+            }
+            Turn::Act(order) => Some(self.begin_action_if_fresh(at, order)),
             Turn::Close => self.close(),
         };
         output.unwrap_or_else(|| Output::Sync { patience: self.max_wait_for_record() })
@@ -94,6 +103,7 @@ impl Machine {
         }
 
         self.fence.begin_poll();
+        self.state.run.asked_at = Some(at);
         if self.outage.is_some() {
             self.fence.distrust_poll();
             outage::add_liveness_queries(&self.state, at, &mut look);
@@ -116,7 +126,7 @@ impl Machine {
         Output::ExtendLease(length)
     }
 
-    fn begin_action(&mut self, order: Box<Order>) -> Output {
+    pub(super) fn begin_action(&mut self, order: Box<Order>) -> Output {
         if let Act::Drain { node } | Act::Stop { node } = order.act {
             self.state.run.finishing.insert(node);
         }

@@ -147,7 +147,7 @@ impl Machine {
         self.refuse_action(PortErrorKind::Unreachable, message.to_owned());
     }
 
-    fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
+    pub(super) fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
         self.turn = Turn::Sync;
         self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));
     }

@@ -236,9 +236,7 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
         {
             Verdict::Wait(format!("{name} to stop: the connection was lost after the command was sent"))
         }
-        Some((Act::Confirm { .. }, ActResult::Counted(counted)))
-            if ctx.has_acted_within(CONFIRMATION_LASTS) =>
-        {
+        Some((Act::Confirm { .. }, ActResult::Counted(counted))) if is_count_recent(ctx) => {
             match counted.get(&node) {
                 Some(0) => stop_node_if_safe(ctx, gate, node),
                 Some(left) => Verdict::stop(
@@ -259,6 +257,13 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
             request_final_count(ctx, gate, node, name)
         }
     }
+}
+
+/// Returns `true` if this poll began soon after the final count. Its own length does not matter, because it counts
+/// the replicas too, and a slow poll would otherwise outdate every count.
+fn is_count_recent(ctx: &Ctx<'_>) -> bool {
+    let times = ctx.state.pacing.acted_at.zip(ctx.state.run.asked_at);
+    times.is_some_and(|(counted, asked)| asked.duration_since(counted) < CONFIRMATION_LASTS)
 }
 
 /// Returns the node's host if a unit or a container owns its process and may restart it.
