@@ -267,7 +267,9 @@ async fn inspect_host(ports: &Ports, look: &Look, host: &HostName) -> Result<Hos
 
 async fn inspect_processes(ports: &Ports, look: &Look) -> BTreeMap<NodeId, ProcessState> {
     let inspections = look.processes.iter().map(|target| async move {
-        let state = ports.lifecycle.process(target).await;
+        let deadline = SignedDuration::try_from(target.deadline).unwrap_or(SignedDuration::MAX);
+        let search = ports.lifecycle.process(target);
+        let state = within(&*ports.clock, deadline, "the search for the process", search).await;
         (target.node, state.unwrap_or(ProcessState::Unknown))
     });
     join_all(inspections).await.into_iter().collect()

@@ -99,6 +99,8 @@ pub(super) struct Run {
     pub asks_everyone: bool,
     /// The action that waits for a new roll call, because its facts are old.
     pub held_order: Option<Box<Order>>,
+    /// The gone nodes whose host has failed to answer, each with the time of the last attempt.
+    pub silent_hosts: BTreeMap<NodeId, Timestamp>,
     /// Start of the period in which there have been too few witnesses.
     pub blind_since: Option<Timestamp>,
     /// Start of the period in which the cluster has been too unhealthy for the first action.

@@ -12,6 +12,7 @@ mod io;
 mod outage;
 mod outputs;
 mod sight;
+mod silent_hosts;
 mod sync;
 #[cfg(test)]
 mod tests;

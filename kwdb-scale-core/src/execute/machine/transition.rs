@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use jiff::Timestamp;
 
 use super::sight::{self, Sight};
-use super::waits;
+use super::{silent_hosts, waits};
 use crate::assess::Assessment;
 use crate::execute::ending::{Course, Halt};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
@@ -165,6 +165,7 @@ impl Transition<'_> {
         look.begun.extend(steps::interrupted::checks_to_poll(state, self.at));
         look.longest_scan = state.run.longest_scan;
         sight::add_roll_call(state, self.at, &mut look);
+        silent_hosts::limit_searches(state, self.at, &mut look);
 
         let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
         state.run.requests.add_to(&mut look, self.at, via.as_ref());
@@ -202,6 +203,7 @@ impl Transition<'_> {
         self.state.pacing.scan_took = looked.scan_took;
         self.state.pacing.wake = None;
         self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
+        silent_hosts::record_answers(self.state, self.at, looked);
 
         match sight::assess(self.state, self.at, looked) {
             Sight::AskOthers => return self.poll(),

@@ -1,0 +1,45 @@
+//! Keeps the host of a gone node from holding up each poll, once it has failed to answer.
+//!
+//! Its silence proves nothing and forbids nothing. So it is asked only now and then, with a short deadline.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::execute::event::{Look, Looked};
+use crate::execute::state::State;
+use crate::execute::steps::names::host;
+use crate::fact::Fact;
+use crate::ports::ProcessState;
+
+const ASKED_EVERY: SignedDuration = SignedDuration::from_secs(15);
+const SHORT_DEADLINE: Duration = Duration::from_secs(3);
+
+/// Omits or shortens the search for the processes on silent hosts.
+pub(super) fn limit_searches(state: &State, at: Timestamp, look: &mut Look) {
+    let silent = &state.run.silent_hosts;
+    look.processes.retain(|target| {
+        silent.get(&target.node).is_none_or(|asked| at.duration_since(*asked) >= ASKED_EVERY)
+    });
+
+    for target in look.processes.iter_mut().filter(|target| silent.contains_key(&target.node)) {
+        target.deadline = SHORT_DEADLINE;
+    }
+}
+
+pub(super) fn record_answers(state: &mut State, at: Timestamp, looked: &Looked) {
+    for node in state.ledger.plan.gone() {
+        let inspection = host(&state.ledger, node).and_then(|host| looked.hosts.get(host));
+        let is_silent = match (looked.processes.get(&node), inspection) {
+            (Some(process), _) => *process == ProcessState::Unknown,
+            (None, Some(facts)) => matches!(facts, Fact::Unknown(_)),
+            (None, None) => continue,
+        };
+
+        if is_silent {
+            state.run.silent_hosts.insert(node, at);
+        } else {
+            state.run.silent_hosts.remove(&node);
+        }
+    }
+}
