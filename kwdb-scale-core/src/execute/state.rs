@@ -149,7 +149,7 @@ pub(super) struct Pacing {
     pub gate_since: Option<Timestamp>,
     /// The time and the gateway of the last action.
     pub acted_at: Option<Timestamp>,
-    pub acted_via: Option<Address>,
+    pub acted_via: Option<Gateway>,
     /// The hooks that were started in this step or undo, in this run.
     pub hooks: BTreeSet<(Hook, NodeId)>,
     /// Notes that were already reported.

@@ -54,7 +54,7 @@ impl fmt::Display for Stopped {
 }
 
 /// Describes an action, such as `drain node 4`.
-fn describe_action(act: &Act) -> String {
+pub(super) fn describe_action(act: &Act) -> String {
     match act {
         Act::SetSetting { name, value, .. } => format!("set {name} = {value}"),
         Act::RestoreSetting { name, value } => format!("restore {name} = {value}"),

@@ -19,11 +19,13 @@ use crate::execute::steps::names::name;
 use crate::execute::steps::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::{self, guard, hook, limits};
 use crate::execute::summary;
+use crate::execute::text::describe_action;
 use crate::execute::warnings;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
+use crate::ports::PortErrorKind;
 use crate::rows::Query;
 use crate::topology::NodeId;
 use crate::util::time::later;
@@ -410,7 +412,7 @@ impl Transition<'_> {
         }
 
         self.state.pacing.reason = None;
-        self.state.pacing.acted_via = Some(order.via.sql_address.clone());
+        self.state.pacing.acted_via = Some(order.via.clone());
         self.notify(Progress::Acting { act });
         self.effects.push_back(Effect::Act(Box::new(order)));
     }
@@ -439,18 +441,29 @@ impl Transition<'_> {
         state.pacing.acted_at = Some(self.at);
         state.work.forget_stale_facts();
 
-        if let ActResult::Failed { kind, .. } = &result {
-            state.pacing.tries += 1;
-            state.pacing.failing_since.get_or_insert(self.at);
-            if kind.is_transient()
-                && let Some(gateway) = state.pacing.acted_via.clone()
-            {
-                state.back_off(gateway, self.at);
-            }
+        if let ActResult::Failed { kind, message } = &result {
+            self.note_failure(*kind, message);
         }
 
         self.record(Record::Outcome { step: self.state.ledger.cursor, result });
         self.poll();
+    }
+
+    fn note_failure(&mut self, kind: PortErrorKind, message: &str) {
+        let state = &mut *self.state;
+        state.pacing.tries += 1;
+        state.pacing.failing_since.get_or_insert(self.at);
+
+        // The step reports any other failure itself.
+        let Some(act) = state.ledger.pending.clone() else { return };
+        if !kind.is_transient() {
+            return;
+        }
+
+        if let Some(gateway) = state.pacing.acted_via.clone() {
+            state.back_off(gateway.sql_address, self.at);
+        }
+        self.note(format!("failed to {}: {message}", describe_action(&act)));
     }
 
     fn queue_hook(&mut self, hook: Hook, node: NodeId) {

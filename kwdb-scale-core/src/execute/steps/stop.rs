@@ -232,7 +232,7 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
 
     match last {
         Some((Act::Stop { .. }, ActResult::Failed { kind, .. }))
-            if kind.may_have_been_done() && stop_is_recent(ctx) =>
+            if kind.may_have_been_done() && may_still_stop(ctx, node) =>
         {
             Verdict::Wait(format!("{name} to stop: the connection was lost after the command was sent"))
         }
@@ -316,9 +316,11 @@ fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     )
 }
 
-fn stop_is_recent(ctx: &Ctx<'_>) -> bool {
-    let limit = ctx.state.policy().removed_deadline;
-    ctx.has_acted_within(limit)
+/// Returns `true` for a while after a stop without an answer, unless the host shows that the node runs on without one.
+fn may_still_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    let is_command_over = ctx.state.run.over.contains(&(Act::Stop { node }, None));
+    let is_running = ctx.looked.processes.get(&node) == Some(&ProcessState::Running);
+    !(is_command_over && is_running) && ctx.has_acted_within(ctx.state.policy().removed_deadline)
 }
 
 /// Checks the preconditions again, on facts newer than the final replica count, and then stops the node.
