@@ -17,7 +17,7 @@ use crate::execute::roll_call;
 use crate::execute::state::{Rest, Stage, State};
 use crate::execute::steps::names::name;
 use crate::execute::steps::verdict::{self, Ctx, Verdict};
-use crate::execute::steps::{self, guard, hook, limits};
+use crate::execute::steps::{self, emergency, guard, hook, limits};
 use crate::execute::summary;
 use crate::execute::text::describe_action;
 use crate::execute::warnings;
@@ -207,10 +207,13 @@ impl Transition<'_> {
         self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
         silent_hosts::record_answers(self.state, self.at, looked);
 
+        // The guard does not wait for witnesses.
+        let is_emergency =
+            emergency::find(self.state, &self.state.work, &self.state.run.roll_call, self.at).is_some();
         match sight::assess(self.state, self.at, looked) {
-            Sight::AskOthers => return self.poll(),
-            Sight::Blind(stopped) => return self.stop(stopped),
-            Sight::Enough => {}
+            Sight::AskOthers if !is_emergency => return self.poll(),
+            Sight::Blind(stopped) if !is_emergency => return self.stop(stopped),
+            _ => {}
         }
 
         let (obs, assessment) = match self.state.run.checked.take() {
@@ -271,8 +274,9 @@ impl Transition<'_> {
             notify: &mut events,
             records: &mut records,
         };
-        let verdict =
-            steps::interrupted::await_ends(&mut ctx).unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
+        let verdict = emergency::respond(&mut ctx, &mut work)
+            .or_else(|| steps::interrupted::await_ends(&mut ctx))
+            .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
 
         self.state.work = work;
         self.effects.extend(events.into_iter().map(Effect::Notify));

@@ -3,13 +3,13 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::state::{Stage, State, scan_pause};
-use crate::execute::steps::{interrupted, limits};
+use crate::execute::steps::{guard, interrupted, limits};
 use crate::execute::work::{Removal, Work};
 use crate::journal::{StopReason, Stopped};
 use crate::plan::Step;
 use crate::util::time::later;
 
-/// Interval between polls when the leaving nodes are almost empty.
+/// Interval between polls while ranges drop replicas, and when the leaving nodes are almost empty.
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
 
@@ -57,8 +57,8 @@ pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
 fn usual_interval(state: &State) -> SignedDuration {
     let poll = state.policy().poll;
     match &state.work {
+        _ if state.stage == Stage::Step && guard::is_needed(state) => poll.min(NEAR_THE_END),
         Work::Empty(_) if !state.ledger.withdrawn.is_empty() => poll.max(scan_pause(state)),
-        Work::Empty(work) if !work.guard.is_over => poll.min(NEAR_THE_END),
         Work::Empty(work) => interval_of_removal(&work.removal, poll),
         Work::MarkGone(work) if !work.gate.reads_health => poll,
         Work::Repair(removal) => interval_of_removal(removal, poll),

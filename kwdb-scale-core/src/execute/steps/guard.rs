@@ -8,9 +8,9 @@
 //!    data is copied. Time-series ranges that may not be requested wait up to 20 minutes for KWDB's scanner.
 //! 2. The ranges are counted at every poll until none is left. Then each remaining member must renew its
 //!    liveness record once more, which proves that it was up throughout.
-//! 3. If a member is down or draining meanwhile, the live leaving nodes are recommissioned, and the ranges
-//!    are sent to their queues to regain their replicas. The nodes are marked again when the cluster is
-//!    healthy.
+//! 3. If a member is down or draining meanwhile, the live leaving nodes are [recommissioned](super::emergency),
+//!    and the ranges are sent to their queues to regain their replicas. The nodes are marked again when the
+//!    cluster is healthy.
 //!
 //! Ranges that keep their number of replicas need no protection, because KWDB swaps those one for one.
 
@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::names::{name, names, verb};
+use super::names::{names, verb};
+use super::trouble::{Trouble, find_troubles};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways, remaining_members};
 use super::{leave, rivals};
@@ -29,7 +30,6 @@ use crate::execute::work::{Emptying, Guard, Work};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::journal::{Act, ActResult, StopReason};
-use crate::observation::Node;
 use crate::plan::Step;
 use crate::rows::{Query, RangeRow};
 use crate::shrinking::{Shrinking, shrinking_from, time_to_shrink};
@@ -92,21 +92,31 @@ pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &
     look
 }
 
-pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+/// Takes from a poll what the search for an emergency needs.
+pub(super) fn prepare(ctx: &mut Ctx<'_>, guard: &mut Guard) {
     if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. })) {
         // The last action succeeded, so reset the retry count for the next one.
         ctx.state.pacing.tries = 0;
         ctx.state.pacing.failing_since = None;
     }
 
+    let plan = ctx.plan();
+    let Some(Step::AwaitEmpty { nodes }) = plan.steps.get(ctx.state.ledger.cursor) else { return };
+    let shows_marks = nodes.iter().all(|node| ctx.state.roster.is_marked(*node));
+    if shows_marks && !guard.is_over && ctx.state.ledger.withdrawn.is_empty() {
+        count_shrinking(ctx, guard, nodes);
+    }
+}
+
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if !ctx.state.ledger.withdrawn.is_empty() {
         return decide_while_recommissioned(ctx, work, nodes);
     }
-    if let Some(verdict) =
-        await_visible_mark(ctx, nodes).or_else(|| protect_shrinking_ranges(ctx, &mut work.guard, nodes))
-    {
+    if let Some(verdict) = await_visible_mark(ctx, nodes) {
         return verdict;
     }
+
+    follow_shrinking_ranges(ctx, &mut work.guard, nodes);
     if let Some(verdict) = rivals::resolve_race(ctx, &mut work.guard, nodes) {
         return verdict;
     }
@@ -179,25 +189,24 @@ fn has_acted_recently(ctx: &Ctx<'_>) -> bool {
     ctx.has_acted_within(limit)
 }
 
-/// Counts the ranges that are dropping replicas, and recommissions the leaving nodes if a remaining member is
-/// down or draining.
-fn protect_shrinking_ranges(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
+/// Hurries the ranges that are dropping replicas, and ends the guard after the last one.
+///
+/// This poll has shown no emergency. So if a member is in trouble, no leaving node can return.
+fn follow_shrinking_ranges(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) {
     if guard.is_over {
-        return None;
+        return;
     }
-    count_shrinking(ctx, guard, nodes);
-    let left = guard.left.clone()?;
-    let troubles: Vec<(NodeId, String)> = remaining_members(ctx)
-        .filter_map(|n| describe_if_down_or_draining(ctx, n).map(|why| (n.id, why)))
-        .collect();
+    let Some(left) = guard.left.clone() else { return };
+    let troubles = find_troubles(ctx.state, &ctx.state.run.roll_call);
 
     if left.ranges.is_empty() {
         guard.urgent.pause();
         if left.concerns_a_zone {
-            return await_heartbeats(ctx, guard, nodes, &troubles);
+            await_heartbeats(ctx, guard, nodes, &troubles);
+        } else {
+            guard.is_over = true;
         }
-        guard.is_over = true;
-        return None;
+        return;
     }
 
     guard.unproven = None;
@@ -206,12 +215,12 @@ fn protect_shrinking_ranges(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeI
         explain_delayed_stop(ctx, &left);
     }
 
-    if let Some((_, why)) = troubles.first() {
+    if let Some(trouble) = troubles.first() {
         guard.urgent.pause();
-        return recommission_live_nodes(ctx, guard, nodes, why);
+        warn_that_nodes_stay_marked(ctx, nodes, *trouble);
+    } else {
+        request_replica_drops(ctx, guard, nodes, &left);
     }
-    request_replica_drops(ctx, guard, nodes, &left);
-    None
 }
 
 /// Records the ranges that have yet to drop replicas, if this poll has read them, and schedules the next count.
@@ -239,44 +248,24 @@ fn explain_delayed_stop(ctx: &mut Ctx<'_>, left: &Shrinking) {
     ));
 }
 
-/// Ends the guard once every remaining member has renewed its liveness record. Recommissions the leaving nodes
-/// if a member goes down before its renewal.
-fn await_heartbeats(
-    ctx: &mut Ctx<'_>,
-    guard: &mut Guard,
-    nodes: &[NodeId],
-    troubles: &[(NodeId, String)],
-) -> Option<Verdict> {
+/// Ends the guard once every remaining member has renewed its liveness record.
+fn await_heartbeats(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], troubles: &[Trouble]) {
+    // A poll without a witness lists no member, which must not pass for a proof.
+    if ctx.obs.membership.known().is_none() {
+        return;
+    }
+
     let expirations: BTreeMap<NodeId, Timestamp> =
         remaining_members(ctx).filter_map(|n| Some((n.id, *n.expiration.known()?))).collect();
-    let mut unproven = guard.unproven.take().unwrap_or_else(|| expirations.clone());
+    let unproven = guard.unproven.get_or_insert_with(|| expirations.clone());
     unproven.retain(|node, expired| expirations.get(node).is_none_or(|now| now <= expired));
 
-    // At this point a member that is draining but up does no harm.
-    let lost = troubles.iter().find(|(node, _)| unproven.contains_key(node) && !is_up(ctx, *node));
-    let is_proven = unproven.is_empty();
-    guard.unproven = Some(unproven);
-    let Some((_, why)) = lost else {
-        guard.is_over = is_proven;
-        return None;
-    };
-
-    // If no leaving node can return either, waiting for the lost member's heartbeat protects nothing.
-    let verdict = recommission_live_nodes(ctx, guard, nodes, why);
-    guard.is_over = verdict.is_none();
-    verdict
-}
-
-fn describe_if_down_or_draining(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
-    let name = name(&ctx.state.ledger, node.id);
-    if node.is_healthy() == Fact::Known(false) {
-        return Some(format!("{name} is down"));
+    // No leaving node can return, so waiting for the heartbeat of a lost member protects nothing.
+    let lost = troubles.iter().find(|trouble| trouble.is_down && unproven.contains_key(&trouble.member));
+    guard.is_over = unproven.is_empty() || lost.is_some();
+    if let Some(trouble) = lost {
+        warn_that_nodes_stay_marked(ctx, nodes, *trouble);
     }
-    (node.draining == Fact::Known(true)).then(|| format!("{name} is draining"))
-}
-
-fn is_up(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    ctx.obs.nodes.get(&node).is_some_and(|n| n.is_healthy() == Fact::Known(true))
 }
 
 fn is_marked_and_down(ctx: &Ctx<'_>, node: NodeId) -> bool {
@@ -302,43 +291,17 @@ fn request_replica_drops(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId],
     ctx.send(|sender| guard.urgent.send_due(sender, &wanted));
 }
 
-/// Recommissions the live leaving nodes. A dead one stays marked, because otherwise nothing would repair its
-/// ranges.
-fn recommission_live_nodes(
-    ctx: &mut Ctx<'_>,
-    guard: &mut Guard,
-    nodes: &[NodeId],
-    why: &str,
-) -> Option<Verdict> {
-    let can_come_back = ctx.state.ledger.withdrawable();
-    let live: Vec<NodeId> =
-        nodes.iter().copied().filter(|n| can_come_back.contains(n) && is_up(ctx, *n)).collect();
-    if live.is_empty() {
-        let text = format!(
-            "{why} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member \
-             again, or add a host if it does not come back",
-            names(&ctx.state.ledger, nodes),
-            verb(nodes, "leaves", "leave"),
-            verb(nodes, "is", "are"),
-            verb(nodes, "stays", "stay"),
-        );
-        ctx.warn(Warning::new(WarningKind::NodeDown, text));
-        return None;
-    }
-
-    for node in &live {
-        let text = format!(
-            "{why} while ranges drop replicas, and KWDB would drop live ones: {} is recommissioned until \
-             all members are up",
-            names(&ctx.state.ledger, [node])
-        );
-        ctx.warn(Warning::new(WarningKind::Recommissioned, text).with_node(*node));
-    }
-
-    let list = names(&ctx.state.ledger, &live);
-    *guard = Guard::default();
-    ctx.state.pacing.gate_since = None;
-    Some(verdict::attempt(ctx, Act::Recommission { nodes: live }, &format!("recommissioning {list}")))
+fn warn_that_nodes_stay_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId], trouble: Trouble) {
+    let text = format!(
+        "{} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member again, or add \
+         a host if it does not come back",
+        trouble.describe(ctx.state),
+        names(&ctx.state.ledger, nodes),
+        verb(nodes, "leaves", "leave"),
+        verb(nodes, "is", "are"),
+        verb(nodes, "stays", "stay"),
+    );
+    ctx.warn(Warning::new(WarningKind::NodeDown, text));
 }
 
 /// Returns the ranges that have dropped replicas and need them back, and the number of replicas that they
@@ -374,17 +337,11 @@ fn decide_while_recommissioned(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[
     let is_clear = marks.iter().all(|b| *b == MarkState::Clear);
     work.guard.is_withdrawn = is_clear;
 
-    let trouble = remaining_members(ctx).find_map(|node| describe_if_down_or_draining(ctx, node));
-    if !is_clear && trouble.is_some() {
-        let done = matches!(&ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
-        if done && has_acted_recently(ctx) {
-            return Verdict::Wait(format!(
-                "{needed} members to see that {list} {} no longer marked",
-                verb(&taken_back, "is", "are")
-            ));
-        }
-        let act = Act::Recommission { nodes: taken_back };
-        return verdict::attempt(ctx, act, &format!("recommissioning {list}"));
+    if !is_clear && !find_troubles(ctx.state, &ctx.state.run.roll_call).is_empty() {
+        return Verdict::Wait(format!(
+            "{needed} members to see that {list} {} no longer marked",
+            verb(&taken_back, "is", "are")
+        ));
     }
     if marks.contains(&MarkState::Unclear) {
         return Verdict::Wait(format!(

@@ -9,13 +9,13 @@
 
 use std::collections::BTreeSet;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::gone::{self, describe_last_unaware_member, majority_problems};
 use super::leave::changed_identity;
 use super::names::{name, names, verb};
 use super::setting;
-use super::verdict::{self, Ctx, Verdict};
+use super::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
 use super::view::{MarkState, health_queries, mark_state, member_problems, poll_gateways, successor};
 use crate::assess::mark_lowers_need;
 use crate::execute::event::Look;
@@ -28,9 +28,6 @@ use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, TIME_UNTIL_DEAD};
 use crate::ports::ProcessState;
 use crate::rows::Query;
 use crate::topology::NodeId;
-
-/// Time within which a mark or a setting shows, even if its command has failed.
-const ACT_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
 
 pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[NodeId]) -> Look {
     if !work.gate.reads_health {

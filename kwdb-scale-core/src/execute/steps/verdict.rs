@@ -25,6 +25,9 @@ pub(super) const TRIES: u32 = 3;
 const FIRST_PAUSE: SignedDuration = SignedDuration::from_secs(2);
 const DOUBLINGS: u32 = 4;
 
+/// Time within which a mark or a setting shows, even if its command has failed.
+pub(super) const ACT_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
+
 /// A step's decision on what to do next.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::execute) enum Verdict {

@@ -178,7 +178,7 @@ pub(super) fn member_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<
         match node.class {
             NodeClass::Removed => {}
             // It was already dead when the plan was made. The checks accept that only for a scale-out.
-            NodeClass::Dead if had_class_in_plan(ctx, node.id, NodeClass::Dead) => {}
+            NodeClass::Dead if had_class_in_plan(ctx.state, node.id, NodeClass::Dead) => {}
             NodeClass::Dead => why.push(format!("{name} is down")),
             // It was emptied earlier and left running, so no data is moving off it.
             NodeClass::Leaving if node.is_drained() => {}
@@ -319,7 +319,7 @@ pub(super) fn marked_so_far(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
 
 /// Returns the members that were down when the plan was made, and still are.
 fn known_dead<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
-    ctx.obs.of_class(NodeClass::Dead).filter(|n| had_class_in_plan(ctx, n.id, NodeClass::Dead))
+    ctx.obs.of_class(NodeClass::Dead).filter(|n| had_class_in_plan(ctx.state, n.id, NodeClass::Dead))
 }
 
 /// Describes the nodes of the plan that the gateway does not know, because its gossip is incomplete. Without
@@ -339,8 +339,8 @@ pub(super) fn count_usable_members(ctx: &Ctx<'_>) -> usize {
     ctx.obs.counted_members().saturating_sub(known_dead(ctx).count())
 }
 
-fn had_class_in_plan(ctx: &Ctx<'_>, node: NodeId, class: NodeClass) -> bool {
-    ctx.state.ledger.plan.fingerprint.nodes.get(&node).is_some_and(|n| n.class == class)
+pub(super) fn had_class_in_plan(state: &State, node: NodeId, class: NodeClass) -> bool {
+    state.ledger.plan.fingerprint.nodes.get(&node).is_some_and(|n| n.class == class)
 }
 
 /// Returns another live node that advertises a leaving node's address, which means that the machine has been
@@ -387,6 +387,6 @@ fn format_range_count(n: usize) -> String {
 /// Returns the nodes that are not marked, except those that were already dead when the plan was made.
 pub(super) fn remaining_members<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
     ctx.obs.nodes.values().filter(move |node| {
-        node.decommissioning == Fact::Known(false) && !had_class_in_plan(ctx, node.id, NodeClass::Dead)
+        node.decommissioning == Fact::Known(false) && !had_class_in_plan(ctx.state, node.id, NodeClass::Dead)
     })
 }
