@@ -21,7 +21,8 @@ use super::machine::{Extension, Input, Machine, Output};
 use super::moves::requests::Running;
 use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
-use crate::journal::{ActResult, End};
+use super::watch::{recommission_through_any, unless_emergency};
+use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::util::time::later;
 use crate::words::panic_message;
@@ -236,6 +237,8 @@ impl Driver {
         }
 
         let polling = poll_and_check(&self.ports, &self.machine, self.caller.as_deref(), look);
+        let polling = unless_emergency(&self.ports, &self.machine, polling)
+            .map(|polled| polled.unwrap_or_else(|answers| Input::Event(Event::Looked(*answers))));
         let mut input =
             match select(pin!(self.canceller.wait_for_request()), pin!(self.requests.drive_during(polling)))
                 .await
@@ -251,7 +254,7 @@ impl Driver {
     }
 
     async fn act(&mut self, order: &Order) {
-        let result = self.requests.drive_during(act_in_time(&self.ports, &self.machine, order)).await;
+        let result = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
         let result =
             result.unwrap_or_else(|error| ActResult::Failed { kind: error.kind(), message: error.chain() });
 
@@ -324,16 +327,19 @@ async fn poll_and_check(
     Input::Checked(looked, Box::new((observation, assessment)))
 }
 
-async fn act_in_time(ports: &Ports, machine: &Machine, order: &Order) -> Result<ActResult, PortError> {
-    let acting = pin!(perform_act(ports, machine.ledger(), order));
-    let deadline = later(ports.clock.now(), order.time_limit());
-
-    match select(acting, ports.clock.await_deadline(deadline)).await {
-        Either::Left((result, _)) => result,
-        Either::Right(_) => {
-            let message =
-                format!("the port did not finish the action by its deadline of {:#}", order.deadline);
-            Err(PortError::new(PortErrorKind::Deadline, message))
-        }
+/// Performs an action.
+async fn act(ports: &Ports, machine: &Machine, order: &Order) -> Result<ActResult, PortError> {
+    if machine.is_guard_action(&order.act) {
+        return recommission_through_any(ports, machine, order).await;
     }
+
+    let acting = perform_act(ports, machine.ledger(), order);
+    if !matches!(order.act, Act::Mark { .. }) {
+        return acting.await;
+    }
+
+    // The server sets the mark before it counts the replicas, so ranges may drop theirs while the call hangs.
+    unless_emergency(ports, machine, acting).await.unwrap_or_else(|_| {
+        Err(PortError::new(PortErrorKind::Deadline, "the call was abandoned, because a member is down"))
+    })
 }

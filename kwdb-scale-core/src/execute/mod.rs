@@ -29,6 +29,7 @@ mod summary;
 mod suspension;
 mod text;
 mod warnings;
+mod watch;
 mod work;
 
 pub use crate::journal::{

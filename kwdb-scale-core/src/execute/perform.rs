@@ -120,7 +120,7 @@ pub(super) fn follow_up_query(replies: &[Reply]) -> Option<Query> {
 }
 
 /// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.
-async fn yield_now() {
+pub(super) async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|cx| {
         if std::mem::replace(&mut has_yielded, true) {
@@ -371,12 +371,17 @@ fn replicas_if_marked(statuses: &[DecommissionStatus], node: NodeId) -> Option<u
     status.decommissioning.then_some(status.replicas)
 }
 
-/// Performs the action of an order through the port that is responsible for it.
+/// Performs the action of an order, and abandons it at its time limit.
 pub(super) async fn perform_act(
     ports: &Ports,
     ledger: &Ledger,
     order: &Order,
 ) -> Result<ActResult, PortError> {
+    within(&*ports.clock, order.time_limit(), "the action", call_port(ports, ledger, order)).await
+}
+
+/// Performs the action of an order through the port that is responsible for it.
+async fn call_port(ports: &Ports, ledger: &Ledger, order: &Order) -> Result<ActResult, PortError> {
     let via = &order.via;
     let deadline = order.deadline.unsigned_abs();
 

@@ -25,12 +25,13 @@ use jiff::Timestamp;
 
 use super::ending::Course;
 use super::event::{Effect, Event, Looked, Nudged, Order, Progress};
+use super::roll_call::RollCall;
 use super::state::{Stage, State};
-use super::steps::guard;
+use super::steps::{emergency, guard};
 use crate::journal::{Act, Ledger, Record};
-use crate::observation::Observation;
+use crate::observation::{Observation, Reply};
 use crate::plan::{Plan, Step};
-use crate::topology::RangeId;
+use crate::topology::{Gateway, RangeId};
 pub use adapter::step;
 use fence::{Fence, Urgency};
 pub(super) use io::{Extension, Input, JournalState, Output};
@@ -156,6 +157,27 @@ impl Machine {
 
     pub(super) fn is_guarding(&self) -> bool {
         !self.state.has_ended() && guard::is_needed(&self.state)
+    }
+
+    /// Returns `true` if the guard must act on these answers at once.
+    pub(super) fn is_emergency(&self, at: Timestamp, replies: &[Reply]) -> bool {
+        let call = RollCall::new(&self.state.members(), replies);
+        emergency::find(&self.state, &self.state.work, &call, at).is_some()
+    }
+
+    /// Returns `true` if the driver must watch the members during a poll or a mark.
+    pub(super) fn needs_watch(&self) -> bool {
+        self.state.stage == Stage::Step && self.is_guarding()
+    }
+
+    /// Returns `true` for the guard's recommission, which any member may perform.
+    pub(super) fn is_guard_action(&self, act: &Act) -> bool {
+        Urgency::of_action(&self.state, act) == Urgency::GuardActs
+    }
+
+    /// Returns all remaining members, the most reliable first.
+    pub(super) fn ranked_members(&self, at: Timestamp) -> Vec<&Gateway> {
+        self.state.ranked_members(at)
     }
 
     /// Returns the observation on which the checks of a poll must run.

@@ -23,12 +23,16 @@ use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_mark_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
-    let first = if gate.reads_health {
-        health_queries().to_vec()
-    } else {
-        vec![Query::Liveness, Query::Nodes, Query::Stores]
-    };
-    poll_gateways(state, at, &first, &[Query::Liveness])
+    if !gate.reads_health {
+        return poll_gateways(state, at, &[Query::Liveness, Query::Nodes, Query::Stores], &[Query::Liveness]);
+    }
+
+    // This also opens the connections that the guard needs. After a cut, a login can hang even on a healthy member.
+    let mut look = poll_gateways(state, at, &health_queries(), &[Query::Liveness]);
+    for member in state.rested_gateways(at) {
+        look.add(&member.sql_address, Query::Liveness);
+    }
+    look
 }
 
 pub(super) fn decide_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {

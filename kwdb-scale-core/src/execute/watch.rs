@@ -1,0 +1,144 @@
+//! The concurrent work of the driver that keeps the guard from waiting behind a gateway, a host or a scan.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures_util::FutureExt as _;
+use futures_util::future::{Either, join_all, select, select_all};
+use jiff::{SignedDuration, Timestamp};
+
+use super::event::{Look, Looked, Order};
+use super::machine::Machine;
+use super::perform::{perform_act, perform_poll, yield_now};
+use super::roll_call;
+use crate::journal::ActResult;
+use crate::observation::Reply;
+use crate::ports::{Gateway, PortError, Ports};
+use crate::topology::NodeId;
+use crate::util::time::later;
+
+/// Interval at which each member is asked, and at which the answers are judged.
+const INTERVAL: SignedDuration = SignedDuration::from_millis(500);
+/// Time for which the answer of a member counts, while its next one is outstanding.
+const ANSWER_LASTS: SignedDuration = SignedDuration::from_millis(1_500);
+/// Time after which the guard's recommission is also sent to the next member.
+const NEXT_MEMBER_AFTER: SignedDuration = SignedDuration::from_secs(3);
+
+/// The latest replies of each member, with the time of their arrival.
+#[derive(Default)]
+struct Answers(Mutex<BTreeMap<NodeId, (Timestamp, Vec<Reply>)>>);
+
+impl Answers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Timestamp, Vec<Reply>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn recent(&self, now: Timestamp) -> Vec<Reply> {
+        let mut answers = self.lock();
+        answers.retain(|_, (arrived, _)| now.duration_since(*arrived) <= ANSWER_LASTS);
+        answers.values().flat_map(|(_, replies)| replies.clone()).collect()
+    }
+}
+
+/// Awaits `work` while watching the members. If their answers show an emergency first, abandons `work` and returns them.
+///
+/// Work that ends within the first interval causes no further query.
+pub(super) async fn unless_emergency<T>(
+    ports: &Ports,
+    machine: &Machine,
+    work: impl Future<Output = T>,
+) -> Result<T, Box<Looked>> {
+    if !machine.needs_watch() {
+        return Ok(work.await);
+    }
+
+    match select(pin!(work), pin!(await_emergency(ports, machine))).await {
+        Either::Left((result, _)) => Ok(result),
+        Either::Right((replies, _)) => Err(Box::new(Looked { replies, ..Looked::default() })),
+    }
+}
+
+async fn await_emergency(ports: &Ports, machine: &Machine) -> Vec<Reply> {
+    sleep(ports, INTERVAL).await;
+
+    // Each member is asked by itself, so that a silent one delays no other.
+    let answers = Answers::default();
+    let members = machine.ranked_members(ports.clock.now());
+    let mut asking = pin!(join_all(members.into_iter().map(|member| keep_asking(ports, member, &answers))));
+
+    loop {
+        if let Either::Left(_) = select(asking.as_mut(), pin!(sleep(ports, INTERVAL))).await {
+            return pending().await;
+        }
+
+        let now = ports.clock.now();
+        let replies = answers.recent(now);
+        if machine.is_emergency(now, &replies) {
+            return replies;
+        }
+    }
+}
+
+async fn keep_asking(ports: &Ports, member: &Gateway, answers: &Answers) {
+    let look = Look { asks: roll_call::asks([member]), ..Look::default() };
+    loop {
+        let replies = perform_poll(ports, &look).await.replies;
+        answers.lock().insert(member.node, (ports.clock.now(), replies));
+        sleep(ports, INTERVAL).await;
+    }
+}
+
+/// Sends the guard's recommission to one member after another, without waiting for those that are slow.
+///
+/// Returns the first success or else an error.
+pub(super) async fn recommission_through_any(
+    ports: &Ports,
+    machine: &Machine,
+    order: &Order,
+) -> Result<ActResult, PortError> {
+    let send = |via: &Gateway| {
+        let order = Order { via: via.clone(), ..order.clone() };
+        async move { perform_act(ports, machine.ledger(), &order).await }.boxed()
+    };
+    let mut others = machine.ranked_members(ports.clock.now());
+    others.retain(|member| member.node != order.via.node);
+    let mut others = others.into_iter().peekable();
+
+    let mut calls = vec![send(&order.via)];
+    let mut transient_error = None;
+    loop {
+        let has_others = others.peek().is_some();
+        let next_is_due =
+            async { if has_others { sleep(ports, NEXT_MEMBER_AFTER).await } else { pending().await } };
+        let answer = match select(select_all(&mut calls), pin!(next_is_due)).await {
+            Either::Left(((result, index, _), _)) => Some((index, result)),
+            Either::Right(_) => None,
+        };
+
+        if let Some((index, result)) = answer {
+            drop(calls.remove(index));
+
+            // A transient error takes precedence, because the step then tries again.
+            match result {
+                Ok(done) => return Ok(done),
+                Err(error) if calls.is_empty() && !has_others => {
+                    return Err(transient_error.unwrap_or(error));
+                }
+                Err(error) if error.kind().is_transient() => transient_error = Some(error),
+                Err(_) => {}
+            }
+        }
+
+        if let Some(member) = others.next() {
+            calls.push(send(member));
+        }
+    }
+}
+
+/// Sleeps beside calls to ports. Always yields, so that those run even if the clock returns immediately.
+async fn sleep(ports: &Ports, length: SignedDuration) {
+    ports.clock.await_deadline(later(ports.clock.now(), length)).await;
+    yield_now().await;
+}
