@@ -24,6 +24,7 @@ use super::recorder::Recorder;
 use super::watch::{recommission_through_any, unless_emergency};
 use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
+use crate::topology::NodeId;
 use crate::util::time::later;
 use crate::words::panic_message;
 
@@ -254,10 +255,11 @@ impl Driver {
     }
 
     async fn act(&mut self, order: &Order) {
-        let result = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
+        let (result, unanswered) = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
         let result =
             result.unwrap_or_else(|error| ActResult::Failed { kind: error.kind(), message: error.chain() });
 
+        self.report(Input::Unanswered(unanswered));
         self.report(Input::Journal(self.recorder.state()));
         self.report(Input::Event(Event::Acted(result)));
     }
@@ -327,19 +329,20 @@ async fn poll_and_check(
     Input::Checked(looked, Box::new((observation, assessment)))
 }
 
-/// Performs an action.
-async fn act(ports: &Ports, machine: &Machine, order: &Order) -> Result<ActResult, PortError> {
+/// Performs an action. Also returns the members that were sent the guard's recommission, and have not answered.
+async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResult, PortError>, Vec<NodeId>) {
     if machine.is_guard_action(&order.act) {
         return recommission_through_any(ports, machine, order).await;
     }
 
     let acting = perform_act(ports, machine.ledger(), order);
     if !matches!(order.act, Act::Mark { .. }) {
-        return acting.await;
+        return (acting.await, Vec::new());
     }
 
     // The server sets the mark before it counts the replicas, so ranges may drop theirs while the call hangs.
-    unless_emergency(ports, machine, acting).await.unwrap_or_else(|_| {
+    let result = unless_emergency(ports, machine, acting).await.unwrap_or_else(|_| {
         Err(PortError::new(PortErrorKind::Deadline, "the call was abandoned, because a member is down"))
-    })
+    });
+    (result, Vec::new())
 }

@@ -11,6 +11,7 @@ mod ending;
 mod event;
 mod hooks;
 mod inputs;
+mod late_calls;
 mod leftovers;
 mod machine;
 mod moves;

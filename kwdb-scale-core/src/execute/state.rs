@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::ending::Ending;
 use super::event::{Effect, Order, WaitReason};
+use super::late_calls::LateCalls;
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
 use super::roll_call::RollCall;
@@ -99,6 +100,7 @@ pub(super) struct Run {
     pub asks_everyone: bool,
     /// The action that waits for a new roll call, because its facts are old.
     pub held_order: Option<Box<Order>>,
+    pub late_calls: LateCalls,
     /// The gone nodes whose host has failed to answer, each with the time of the last attempt.
     pub silent_hosts: BTreeMap<NodeId, Timestamp>,
     /// Start of the period in which there have been too few witnesses.
@@ -183,7 +185,11 @@ impl State {
         let stage = Stage::at_resume(&ledger, ending);
 
         // A repair does not wait for its hooks, so a finished step may have an unfinished hook.
-        let mut run = Run { is_resumed: ledger.admitted, ..Run::default() };
+        let mut run = Run {
+            is_resumed: ledger.admitted,
+            late_calls: LateCalls::of_earlier_runs(&ledger),
+            ..Run::default()
+        };
         if stage == Stage::Step && ledger.plan.request.operation.is_repair() {
             let unfinished = ledger.hooks.iter().filter(|run| run.result.is_none());
             run.interrupted_hooks = unfinished.map(|run| (run.hook, run.node)).collect();

@@ -92,39 +92,43 @@ async fn keep_asking(ports: &Ports, member: &Gateway, answers: &Answers) {
 
 /// Sends the guard's recommission to one member after another, without waiting for those that are slow.
 ///
-/// Returns the first success or else an error.
+/// Returns the first success or else an error, and the members that have not answered.
 pub(super) async fn recommission_through_any(
     ports: &Ports,
     machine: &Machine,
     order: &Order,
-) -> Result<ActResult, PortError> {
+) -> (Result<ActResult, PortError>, Vec<NodeId>) {
     let send = |via: &Gateway| {
         let order = Order { via: via.clone(), ..order.clone() };
-        async move { perform_act(ports, machine.ledger(), &order).await }.boxed()
+        async move { (order.via.node, perform_act(ports, machine.ledger(), &order).await) }.boxed()
     };
     let mut others = machine.ranked_members(ports.clock.now());
     others.retain(|member| member.node != order.via.node);
     let mut others = others.into_iter().peekable();
 
     let mut calls = vec![send(&order.via)];
+    let mut unanswered = vec![order.via.node];
     let mut transient_error = None;
     loop {
         let has_others = others.peek().is_some();
         let next_is_due =
             async { if has_others { sleep(ports, NEXT_MEMBER_AFTER).await } else { pending().await } };
         let answer = match select(select_all(&mut calls), pin!(next_is_due)).await {
-            Either::Left(((result, index, _), _)) => Some((index, result)),
+            Either::Left((((member, result), index, _), _)) => Some((index, member, result)),
             Either::Right(_) => None,
         };
 
-        if let Some((index, result)) = answer {
+        if let Some((index, member, result)) = answer {
             drop(calls.remove(index));
+            if !result.as_ref().is_err_and(|error| error.kind().may_arrive_late()) {
+                unanswered.retain(|other| *other != member);
+            }
 
             // A transient error takes precedence, because the step then tries again.
             match result {
-                Ok(done) => return Ok(done),
+                Ok(done) => return (Ok(done), unanswered),
                 Err(error) if calls.is_empty() && !has_others => {
-                    return Err(transient_error.unwrap_or(error));
+                    return (Err(transient_error.unwrap_or(error)), unanswered);
                 }
                 Err(error) if error.kind().is_transient() => transient_error = Some(error),
                 Err(_) => {}
@@ -133,6 +137,7 @@ pub(super) async fn recommission_through_any(
 
         if let Some(member) = others.next() {
             calls.push(send(member));
+            unanswered.push(member.node);
         }
     }
 }

@@ -108,6 +108,10 @@ pub struct Ledger {
     pub(crate) hooks: Vec<HookRun>,
     /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
+    /// A mark has had no answer, so it may still arrive.
+    pub(crate) has_unanswered_mark: bool,
+    /// A recommission since the last mark may have had no answer.
+    pub(crate) has_unanswered_recommission: bool,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
     #[doc(hidden)]
     pub is_outdated: bool,
@@ -156,6 +160,8 @@ impl Ledger {
             not_enabled: BTreeSet::new(),
             hooks: Vec::new(),
             adopted: BTreeSet::new(),
+            has_unanswered_mark: false,
+            has_unanswered_recommission: false,
             is_outdated: false,
         }
     }
@@ -417,7 +423,14 @@ impl Ledger {
         // The next poll shows what earlier actions did. A failure in an earlier run must not fail
         // this one.
         self.last = None;
-        self.pending = None;
+        if let Some(act) = self.pending.take() {
+            self.note_unanswered(&act);
+        }
+    }
+
+    fn note_unanswered(&mut self, act: &Act) {
+        self.has_unanswered_mark |= act.marks();
+        self.has_unanswered_recommission |= matches!(act, Act::Recommission { .. });
     }
 
     fn finish_step(&mut self, note: &str) {
@@ -440,6 +453,12 @@ impl Ledger {
         let may_still_run = matches!(result, ActResult::Failed { kind, .. } if kind.may_have_been_done());
         if !may_still_run {
             self.begun.retain(|begun| *begun != act);
+        }
+
+        // The guard sends its recommission to several members, and records only the first answer.
+        let is_by_guard = matches!(act, Act::Recommission { .. }) && self.suspended.is_none();
+        if is_by_guard || matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late()) {
+            self.note_unanswered(&act);
         }
 
         match (&act, result) {
@@ -506,6 +525,7 @@ impl Ledger {
             Act::SetSetting { name, value, old } => self.save_setting(name, value, old.as_ref()),
             Act::Mark { nodes } | Act::MarkGone { nodes } => {
                 self.marked.extend(nodes);
+                self.has_unanswered_recommission = false;
                 self.adopted.retain(|node| !nodes.contains(node));
             }
             Act::Stop { node } => {

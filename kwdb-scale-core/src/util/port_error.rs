@@ -56,6 +56,11 @@ impl PortErrorKind {
         matches!(self, Self::Deadline | Self::ConnectionLost | Self::UnknownNode | Self::Other)
     }
 
+    /// Returns `true` if the call has had no answer, and so may still reach its server.
+    pub(crate) fn may_arrive_late(self) -> bool {
+        matches!(self, Self::Deadline | Self::ConnectionLost)
+    }
+
     /// Returns `true` if a retry, later or elsewhere, may succeed.
     pub fn is_transient(self) -> bool {
         matches!(self, Self::Unreachable | Self::Deadline | Self::ConnectionLost | Self::ShuttingDown)

@@ -8,6 +8,7 @@ use super::io::{Input, Output};
 use super::transition::Transition;
 use super::{HookState, Machine, Turn, outage, sight};
 use crate::execute::event::{Effect, Event, Looked, Progress};
+use crate::execute::late_calls::Call;
 use crate::execute::state::Stage;
 use crate::journal::{ActResult, Cancel, StopReason, Stopped};
 
@@ -31,6 +32,7 @@ impl Machine {
                 self.state.run.checked = Some(checked);
             }
             Input::Event(Event::Acted(result)) => self.accept_outcome(result),
+            Input::Unanswered(members) => self.state.run.late_calls.expect(Call::Recommission, members),
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(report) => self.begin_repair(at, report),
 

@@ -16,6 +16,8 @@ pub(in crate::execute) enum Input {
     Event(Event),
     /// The results of a poll, with the inputs and the findings of its checks.
     Checked(Looked, Box<(Observation, Assessment)>),
+    /// The guard's recommission was also sent to these members, which have not answered.
+    Unanswered(Vec<NodeId>),
     /// The caller asks for a pause at this time.
     Pause(Timestamp),
     Shutdown,

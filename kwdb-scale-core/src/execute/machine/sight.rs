@@ -34,7 +34,8 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     let mut members = state.gateways(at);
     for member in state.members() {
         let is_asked = look.asks.iter().any(|(gateway, _)| *gateway == member.sql_address);
-        if is_asked || state.run.asks_everyone {
+        let is_awaited = state.run.late_calls.involve(member.node) && state.is_rested(member, at);
+        if is_asked || is_awaited || state.run.asks_everyone {
             members.push(member);
         }
     }
@@ -48,6 +49,7 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
 pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) -> BTreeSet<NodeId> {
     let call = RollCall::new(&state.members(), &looked.replies);
     update_backoffs(state, at, &call, looked);
+    state.run.late_calls.update(at, &call, &state.roster, state.ledger.plan.policy.act_deadline);
 
     let mut returned = BTreeSet::new();
     if call.count_witnesses() > 0 {

@@ -13,6 +13,7 @@ use super::{silent_hosts, waits};
 use crate::assess::Assessment;
 use crate::execute::ending::{Course, Halt};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
+use crate::execute::late_calls::Call;
 use crate::execute::roll_call;
 use crate::execute::state::{Rest, Stage, State};
 use crate::execute::steps::names::name;
@@ -466,6 +467,11 @@ impl Transition<'_> {
 
         if let Some(gateway) = state.pacing.acted_via.clone() {
             state.back_off(gateway.sql_address, self.at);
+            if kind.may_arrive_late()
+                && let Some(call) = Call::of(&act)
+            {
+                state.run.late_calls.expect(call, [gateway.node]);
+            }
         }
         self.note(format!("failed to {}: {message}", describe_action(&act)));
     }

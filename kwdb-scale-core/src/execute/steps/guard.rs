@@ -10,7 +10,7 @@
 //!    liveness record once more, which proves that it was up throughout.
 //! 3. If a member is down or draining meanwhile, the live leaving nodes are [recommissioned](super::emergency),
 //!    and the ranges are sent to their queues to regain their replicas. The nodes are marked again when the
-//!    cluster is healthy.
+//!    cluster is healthy, and no recommission can [still arrive](super::late_calls).
 //!
 //! Ranges that keep their number of replicas need no protection, because KWDB swaps those one for one.
 
@@ -18,12 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::late_calls;
 use super::names::{names, verb};
 use super::trouble::{Trouble, find_troubles};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways, remaining_members};
 use super::{leave, rivals};
 use crate::execute::event::Look;
+use crate::execute::late_calls::Call;
 use crate::execute::moves::urgent::Wanted;
 use crate::execute::state::{State, scan_pause};
 use crate::execute::work::{Emptying, Guard, Work};
@@ -375,6 +377,12 @@ fn mark_again_when_healthy(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[Node
     let why = if marked.len() < nodes.len() { health_problems(ctx, &marked, counted) } else { Vec::new() };
     let Some(first) = why.first().cloned() else {
         ctx.state.pacing.gate_since = None;
+        if marked.len() < nodes.len()
+            && let Some(waiting) = late_calls::await_arrival(ctx, Call::Recommission, nodes)
+        {
+            return waiting;
+        }
+
         // Replicas have moved back meanwhile, so reset the step's state.
         *work = Emptying::default();
         let act = Act::Mark { nodes: nodes.to_vec() };

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::emptiness::{self, Count, Counts, planned_stores, stop_for_recommission};
+use super::late_calls;
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
@@ -12,6 +13,7 @@ use super::view::{
     MarkState, gateway_views, health_problems, health_queries, mark_state, poll_gateways, remaining_members,
 };
 use crate::execute::event::Look;
+use crate::execute::late_calls::Call;
 use crate::execute::moves::nudge::{MAX_LISTED, Moving};
 use crate::execute::state::State;
 use crate::execute::work::{Emptying, Gate};
@@ -78,7 +80,9 @@ pub(super) fn decide_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) 
     if !why.is_empty() {
         return verdict::await_preconditions(ctx, why);
     }
-    verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
+    late_calls::await_arrival(ctx, Call::Recommission, nodes).unwrap_or_else(|| {
+        verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
+    })
 }
 
 /// Describes a leaving node whose address or stores differ from the plan's. Returns `None` if all match, or

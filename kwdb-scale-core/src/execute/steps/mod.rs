@@ -17,6 +17,7 @@ mod install;
 pub(super) mod interrupted;
 mod jobs;
 mod join;
+mod late_calls;
 mod leave;
 pub(super) mod limits;
 mod mark_gone;

@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::names::{names, verb};
 use super::recheck::POLLS;
 use super::setting::{current_value, ensure_restored, ensure_set, queries, unless_done};
-use super::verdict::{self, Ctx, Verdict};
+use super::verdict::{Ctx, Verdict};
 use super::view::{GatewayView, MarkState, gateway_views, mark_state, poll_gateways};
-use super::{guard, preflight};
+use super::{guard, preflight, undo};
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
 use crate::execute::state::{Stage, State};
 use crate::execute::work::Work;
-use crate::journal::{Act, ActResult, StopReason};
+use crate::journal::{Act, StopReason};
 use crate::plan::Step;
 use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
 use crate::request::NodeRef;
@@ -93,43 +92,43 @@ pub(super) fn decide(ctx: &mut Ctx<'_>) -> Verdict {
         return verdict;
     }
 
+    if let Some(verdict) = undo::await_late_mark(ctx, &nodes_being_emptied(ctx.state)) {
+        return verdict;
+    }
+
     let message = "paused; balancing is off, but KWDB still repairs ranges, and moves relational ones for \
                    constraints, localities or full disks";
     Verdict::stop(StopReason::Suspended, message)
 }
 
+/// Returns the nodes of the current step whose mark a suspension may clear.
+fn nodes_being_emptied(state: &State) -> Vec<NodeId> {
+    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = state.current_step() else {
+        return Vec::new();
+    };
+    let ours = state.ledger.withdrawable();
+    nodes.iter().copied().filter(|node| ours.contains(node)).collect()
+}
+
 /// Recommissions the live nodes that are being emptied.
 fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = ctx.state.current_step() else {
-        return None;
-    };
     let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
     let ledger = &ctx.state.ledger;
 
     // A node that is down stays marked, because otherwise nothing would repair its ranges.
-    let ours = ledger.withdrawable();
-    let mut marked = nodes.clone();
+    let mut marked = nodes_being_emptied(ctx.state);
     marked.retain(|node| {
-        ours.contains(node)
-            && !is_seen_down(&views, *node)
-            && mark_state(ctx.looked, *node, needed) != MarkState::Clear
+        !is_seen_down(&views, *node) && mark_state(ctx.looked, *node, needed) != MarkState::Clear
     });
     if marked.is_empty() {
         return None;
     }
 
-    let list = names(ledger, &marked);
-    if matches!(ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
-        return Some(Verdict::Wait(format!(
-            "{needed} members to see that {list} {} no longer marked",
-            verb(&marked, "is", "are")
-        )));
-    }
     if let Some(note) = ledger.plan.regrowth() {
         ctx.note(note);
     }
-    Some(verdict::attempt(ctx, Act::Recommission { nodes: marked }, &format!("recommissioning {list}")))
+    Some(undo::clear_marks(ctx, marked))
 }
 
 fn is_seen_down(views: &[GatewayView<'_>], node: NodeId) -> bool {

@@ -6,11 +6,13 @@ use jiff::Timestamp;
 
 use super::emptiness::planned_stores;
 use super::join::find_new_node;
+use super::late_calls;
 use super::names::{name, names, verb};
-use super::verdict::{self, Ctx, Verdict};
+use super::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
 use super::view::{GatewayView, MarkState, gateway_views, mark_state, poll_gateways, successor};
 use super::{certify, hook, install, setting, stop};
 use crate::execute::event::Look;
+use crate::execute::late_calls::Call;
 use crate::execute::state::State;
 use crate::execute::work::{Undoing, Work};
 use crate::hook::Hook;
@@ -62,6 +64,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         .or_else(|| certify::restore_certificates(ctx))
         .or_else(|| install::remove_unused(ctx))
         .or_else(|| restore_settings(ctx, work))
+        .or_else(|| await_late_mark(ctx, &Vec::from_iter(returning.iter().copied())))
         .or_else(|| stop_if_drained(ctx, &returning))
         .or_else(|| hook::start_undo_hook(ctx, &removed));
     if let Some(verdict) = unfinished {
@@ -101,7 +104,7 @@ fn warn_of_kept_marks(ctx: &mut Ctx<'_>) {
 
 /// Returns the nodes that become members again. An undo that gives way to a repair takes only those that the
 /// repair needs.
-fn nodes_to_recommission(ctx: &mut Ctx<'_>, removed: &BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Verdict> {
+fn nodes_to_recommission(ctx: &Ctx<'_>, removed: &BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Verdict> {
     if ctx.state.ending.gives_way() {
         if ctx.obs.membership.known().is_none() {
             return Err(Verdict::Wait("a member to list the nodes".into()));
@@ -120,7 +123,7 @@ fn possibly_marked(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
 }
 
 /// Clears the marks of `nodes`. Returns `None` once the members see them cleared.
-fn recommission(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> {
+fn recommission(ctx: &mut Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> {
     // A decommission request with an unknown outcome may have changed state other than the liveness bit.
     // Recommission even if the bit is clear, to revert that too.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
@@ -129,13 +132,28 @@ fn recommission(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> {
         return None;
     }
 
+    Some(clear_marks(ctx, nodes))
+}
+
+/// Recommissions `nodes`, or waits until the members see that.
+pub(super) fn clear_marks(ctx: &Ctx<'_>, nodes: Vec<NodeId>) -> Verdict {
+    let needed = ctx.state.views_needed();
     let list = names(&ctx.state.ledger, &nodes);
-    if matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
-        let needed = ctx.state.views_needed();
+
+    let is_done = matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
+    let has_mark_arrived_late = ctx.state.run.late_calls.include(Call::Mark)
+        && !ctx.has_acted_within(ACT_SHOWS_WITHIN)
+        && nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Set);
+    if is_done && !has_mark_arrived_late {
         let are = verb(&nodes, "is", "are");
-        return Some(Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked")));
+        return Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked"));
     }
-    Some(verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}")))
+    verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}"))
+}
+
+/// Returns a wait while a mark of the recommissioned `nodes` may still arrive.
+pub(super) fn await_late_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+    if nodes.is_empty() { None } else { late_calls::await_arrival(ctx, Call::Mark, nodes) }
 }
 
 /// Stops the undo if a recommissioned node is drained, because only a restart ends a drain.

@@ -1,0 +1,107 @@
+//! Marks and recommissions that have had no answer, and may still arrive.
+//!
+//! A call that a cut link holds up reaches its member after the heal, and KWDB writes the mark unconditionally. A late
+//! recommission would then clear a newer mark, and a late mark would outlast an undo. So such a call counts as over
+//! only when its member has been a witness for one action's deadline.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::roll_call::RollCall;
+use super::roster::Roster;
+use crate::journal::{Act, Ledger};
+use crate::topology::NodeId;
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Call {
+    Mark,
+    Recommission,
+}
+
+impl Call {
+    pub(super) fn of(act: &Act) -> Option<Self> {
+        match act {
+            Act::Recommission { .. } => Some(Self::Recommission),
+            _ => act.marks().then_some(Self::Mark),
+        }
+    }
+}
+
+/// The calls that may still arrive, by the member that they were sent to.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct LateCalls(BTreeMap<(Call, NodeId), Times>);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Times {
+    witness_since: Option<Timestamp>,
+    awaited_since: Option<Timestamp>,
+}
+
+impl LateCalls {
+    /// The journal does not say which member a call was sent to, so a resumed run suspects each.
+    pub(super) fn of_earlier_runs(ledger: &Ledger) -> Self {
+        let mut calls = Vec::from_iter(ledger.pending.as_ref().and_then(Call::of));
+        calls.extend(ledger.has_unanswered_mark.then_some(Call::Mark));
+        calls.extend(ledger.has_unanswered_recommission.then_some(Call::Recommission));
+
+        let mut late = Self::default();
+        for call in calls {
+            late.expect(call, ledger.gateways.iter().map(|gateway| gateway.node));
+        }
+        late
+    }
+
+    pub(super) fn expect(&mut self, call: Call, members: impl IntoIterator<Item = NodeId>) {
+        for member in members {
+            self.0.insert((call, member), Times::default());
+        }
+    }
+
+    pub(super) fn involve(&self, member: NodeId) -> bool {
+        self.0.keys().any(|(_, via)| *via == member)
+    }
+
+    pub(super) fn include(&self, call: Call) -> bool {
+        self.0.keys().any(|(other, _)| *other == call)
+    }
+
+    /// Forgets the calls whose member has been a witness for `deadline`, or is being removed.
+    pub(super) fn update(
+        &mut self,
+        at: Timestamp,
+        roll_call: &RollCall,
+        roster: &Roster,
+        deadline: SignedDuration,
+    ) {
+        self.0.retain(|(_, member), times| {
+            if roll_call.is_witness(*member) {
+                return at.duration_since(*times.witness_since.get_or_insert(at)) < deadline;
+            }
+            if roll_call.role(*member).is_some() {
+                times.witness_since = None;
+            }
+            !roster.is_marked(*member)
+        });
+    }
+
+    /// Returns the members whose `call` is still awaited.
+    pub(super) fn awaited(&self, call: Call) -> Vec<NodeId> {
+        self.0.keys().filter(|(other, _)| *other == call).map(|(_, member)| *member).collect()
+    }
+
+    /// Forgets each `call` whose member is still away after it has been awaited for `patience`. Returns those members.
+    pub(super) fn give_up(&mut self, at: Timestamp, call: Call, patience: SignedDuration) -> Vec<NodeId> {
+        let mut given_up = Vec::new();
+        for ((_, member), times) in self.0.iter_mut().filter(|((other, _), _)| *other == call) {
+            let is_overdue = at.duration_since(*times.awaited_since.get_or_insert(at)) >= patience;
+            let is_almost_over = times.witness_since.is_some() && !patience.is_zero();
+            if is_overdue && !is_almost_over {
+                given_up.push(*member);
+            }
+        }
+
+        self.0.retain(|(other, member), _| *other != call || !given_up.contains(member));
+        given_up
+    }
+}
