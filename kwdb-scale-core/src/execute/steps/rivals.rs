@@ -20,10 +20,15 @@ use super::view::{MarkState, gateway_views, mark_state};
 use crate::execute::work::Guard;
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
+use crate::util::time::later;
 
 /// A mark that appears more than this long after ours is not part of a race, because an operation would have
 /// seen ours first.
 const RACE_WINDOW: SignedDuration = SignedDuration::from_mins(2);
+/// Time after our mark in which a rival's mark may still be on its way. That rival yields within moments, so we poll
+/// at intervals of [`QUICK_POLL`] to see it.
+const GOSSIP_WINDOW: SignedDuration = SignedDuration::from_secs(3);
+const QUICK_POLL: SignedDuration = SignedDuration::from_secs(1);
 /// Time that the other operation has to recommission its nodes.
 const ROUND: SignedDuration = SignedDuration::from_mins(2);
 
@@ -53,6 +58,9 @@ pub(super) fn resolve_race(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId
     let Some(lowest) = theirs.first().copied() else {
         guard.rivals.since = None;
         guard.rivals.are_late = false;
+        if ctx.at.duration_since(ctx.entered()) < GOSSIP_WINDOW {
+            ctx.wake(later(ctx.at, QUICK_POLL));
+        }
         return restore_shared_mark(ctx, guard, nodes);
     };
 

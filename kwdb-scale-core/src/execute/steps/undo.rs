@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::emptiness::planned_stores;
 use super::join::find_new_node;
@@ -21,7 +21,11 @@ use crate::plan::Step;
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
+use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
+
+/// Interval of the polls just after a recommission.
+const CLEARED_POLL: SignedDuration = SignedDuration::from_millis(500);
 
 pub(super) fn build_poll(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.temporary_settings().into_keys().collect();
@@ -104,7 +108,7 @@ fn warn_of_kept_marks(ctx: &mut Ctx<'_>) {
 
 /// Returns the nodes that become members again. An undo that gives way to a repair takes only those that the
 /// repair needs.
-fn nodes_to_recommission(ctx: &Ctx<'_>, removed: &BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Verdict> {
+fn nodes_to_recommission(ctx: &mut Ctx<'_>, removed: &BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Verdict> {
     if ctx.state.ending.gives_way() {
         if ctx.obs.membership.known().is_none() {
             return Err(Verdict::Wait("a member to list the nodes".into()));
@@ -136,7 +140,7 @@ fn recommission(ctx: &mut Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> 
 }
 
 /// Recommissions `nodes`, or waits until the members see that.
-pub(super) fn clear_marks(ctx: &Ctx<'_>, nodes: Vec<NodeId>) -> Verdict {
+pub(super) fn clear_marks(ctx: &mut Ctx<'_>, nodes: Vec<NodeId>) -> Verdict {
     let needed = ctx.state.views_needed();
     let list = names(&ctx.state.ledger, &nodes);
 
@@ -145,6 +149,10 @@ pub(super) fn clear_marks(ctx: &Ctx<'_>, nodes: Vec<NodeId>) -> Verdict {
         && !ctx.has_acted_within(ACT_SHOWS_WITHIN)
         && nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Set);
     if is_done && !has_mark_arrived_late {
+        // Poll again soon, because a rival marks a shared node again as soon as it sees that node cleared.
+        if ctx.has_acted_within(ACT_SHOWS_WITHIN) {
+            ctx.wake(later(ctx.at, CLEARED_POLL));
+        }
         let are = verb(&nodes, "is", "are");
         return Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked"));
     }
