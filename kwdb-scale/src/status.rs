@@ -1,7 +1,9 @@
 //! The state of a cluster and of its operations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use futures_util::future::{Either, join_all, select};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::SavedSetting;
@@ -9,6 +11,7 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::policy::{Policy, TIME_UNTIL_DEAD};
+use kwdb_scale_core::ports::{Gateway, ProcessState, StopNode};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::rows::StoreRow;
 use kwdb_scale_core::shrinking::shrinking;
@@ -19,6 +22,9 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past, Why};
 use crate::progress::{NOT_SHARED, Snapshot};
+
+/// Time for which the status waits for the host of a dead node.
+const HOST_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The state of a cluster and of its operations, as `kwscale status` prints it.
 ///
@@ -95,6 +101,9 @@ pub struct NodeStatus {
     pub class: NodeClass,
     /// The time at which its liveness expired, by the cluster's clock. `None` if it is up or removed.
     pub down_since: Option<Timestamp>,
+    /// Whether it runs although it counts as dead. `None` unless [`Cluster::find_cut_off_nodes`] has found out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_cut_off: Option<bool>,
     /// `is_live` of `kwbase node status`.
     pub live: Option<bool>,
     /// `is_available` of `kwbase node status`.
@@ -189,6 +198,30 @@ impl Cluster {
 
         status.unwatched = self.unwatched_decommission(observation).await;
         status
+    }
+
+    /// Asks the host of each dead node whether that node still runs, and sets [`NodeStatus::is_cut_off`].
+    ///
+    /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
+    pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
+        let inventory = self.inventory();
+        let hosts = HostMap::new(observation, &inventory);
+        let probes = status.nodes.iter_mut().filter(|node| node.class == NodeClass::Dead).map(|node| async {
+            if let Some(target) = probe_target(observation, &hosts, node.id) {
+                node.is_cut_off = self.is_running(&target).await;
+            }
+        });
+        join_all(probes).await;
+    }
+
+    async fn is_running(&self, node: &StopNode) -> Option<bool> {
+        let ports = self.ports();
+        let limit = ports.clock.now().checked_add(node.deadline).ok()?;
+        match select(ports.lifecycle.process(node), ports.clock.await_deadline(limit)).await {
+            Either::Left((Ok(ProcessState::Running), _)) => Some(true),
+            Either::Left((Ok(ProcessState::Stopped), _)) => Some(false),
+            _ => None,
+        }
     }
 
     /// Adds the running and the last operation. Errors go to [`Status::unknown`].
@@ -329,6 +362,25 @@ impl Unknowns {
     }
 }
 
+/// Describes a node for a question about its process. Returns `None` if another node may answer in its place.
+fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> Option<StopNode> {
+    let node = observation.nodes.get(&id)?;
+    let address = node.address.known()?;
+    if observation.nodes.values().any(|other| other.id > id && other.address == node.address) {
+        return None;
+    }
+
+    let member = observation.of_class(NodeClass::Member).next()?;
+    let via = Gateway {
+        node: member.id,
+        address: member.address.known()?.clone(),
+        sql_address: member.sql_address.known()?.clone(),
+        host: hosts.host_of(member).cloned(),
+    };
+    let host = hosts.host_of(node).cloned();
+    Some(StopNode { node: id, address: address.clone(), host, via, deadline: HOST_DEADLINE })
+}
+
 fn node_status(
     node: &Node,
     now: Option<Timestamp>,
@@ -349,6 +401,7 @@ fn node_status(
         address: address.map(|a| a.to_string()),
         class: node.class,
         down_since: expiration.filter(|end| now.is_some_and(|now| *end <= now)),
+        is_cut_off: None,
         live: unknown.value_or_note(&name("live"), node.is_live.clone()),
         available: unknown.value_or_note(&name("available"), node.is_available.clone()),
         decommissioning: unknown.value_or_note(&name("decommissioning"), node.decommissioning.clone()),

@@ -89,7 +89,9 @@ impl Report<'_> {
         let mut names = Vec::new();
         let mut ids = Vec::new();
         for node in &self.0.nodes {
-            if node.class == NodeClass::Dead && node.live == Some(false) && !self.is_being_repaired(node.id) {
+            let is_down =
+                node.class == NodeClass::Dead && node.live == Some(false) && node.is_cut_off != Some(true);
+            if is_down && !self.is_being_repaired(node.id) {
                 names.push(node_name(node));
                 ids.push(node.id.0.to_string());
             }
@@ -157,6 +159,12 @@ impl Report<'_> {
         let down = self.down_members_advice(global);
 
         let mut text = String::new();
+        for node in self.0.nodes.iter().filter(|node| node.is_cut_off == Some(true)) {
+            text.push_str(&format!(
+                "{} runs, but the members cannot reach it: check the network between them, and that it is not frozen\n",
+                node_name(node)
+            ));
+        }
         for node in self.0.removed_running.iter().filter(|node| !self.is_stopped_by_resume(node)) {
             text.push_str(&format!(
                 "{node} is decommissioned and empty, but still running: stop its process permanently"

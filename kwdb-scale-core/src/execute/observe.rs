@@ -127,7 +127,7 @@ impl ObserveError {
 /// With a request, also inspects the joining hosts, the hosts of all nodes and the control host, and tests
 /// the connections between the joining hosts and the members.
 ///
-/// Read-only. A leaving node serves as the gateway only if no other seed answers. If you have [`Ports`],
+/// Read-only. A node that leaves or is cut off serves as the gateway only if no other seed answers. If you have [`Ports`],
 /// [`Ports::observe`] is shorter.
 ///
 /// # Errors
@@ -142,7 +142,7 @@ pub async fn observe(
     let avoided = request.map(AvoidedGateways::for_request).unwrap_or_default();
 
     let (primary, mut replies) = choose_primary(facts, &avoided).await?;
-    for query in full_survey().into_iter().filter(|query| *query != Query::Cluster) {
+    for query in full_survey().into_iter().filter(|query| !view_survey().contains(query)) {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
     if let Some(query) = follow_up_query(&replies) {
@@ -164,7 +164,7 @@ pub async fn observe(
     Ok(observation)
 }
 
-/// Returns the first seed that answers and is not avoided, with its replies so far.
+/// Returns the first seed that answers, is not avoided and is not cut off, with its replies so far.
 async fn choose_primary(
     facts: &dyn FactSource,
     avoided: &AvoidedGateways,
@@ -182,10 +182,14 @@ async fn choose_primary(
     for seed in seeds {
         match facts.fetch(&seed, &Query::Cluster).await {
             Ok(answer) => {
-                let is_avoided =
-                    matches!(&answer.rows, Rows::Cluster(row) if avoided.ids.contains(&row.gateway_node));
+                let node = if let Rows::Cluster(row) = &answer.rows { Some(row.gateway_node) } else { None };
+                let liveness = fetch_reply(facts, &seed, Query::Liveness).await;
+                let is_unfit =
+                    node.is_some_and(|node| avoided.ids.contains(&node) || shows_expired(&liveness, node));
+
                 replies.push(Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) });
-                if !is_avoided {
+                replies.push(liveness);
+                if !is_unfit {
                     primary = Some(seed);
                     break;
                 }
@@ -201,12 +205,18 @@ async fn choose_primary(
         }
     }
 
-    // Fall back to a leaving node. The checks then report that no remaining member answered.
+    // Fall back to a node that leaves or is cut off. The checks then report that no remaining member answered.
     let Some(primary) = primary.or(fallback) else {
         return Err(ObserveError { tried, last });
     };
     replies.retain(|reply| reply.gateway == primary);
     Ok((primary, replies))
+}
+
+fn shows_expired(liveness: &Reply, node: NodeId) -> bool {
+    let Ok(answer) = &liveness.result else { return false };
+    let Rows::Liveness(rows) = &answer.rows else { return false };
+    rows.iter().any(|row| row.node_id == node && row.expiration.is_some_and(|end| end <= answer.server_time))
 }
 
 /// Returns `true` if other seeds would fail in the same way. A server certificate that has expired or lacks a

@@ -60,7 +60,8 @@ pub(crate) async fn status(
     };
 
     record.survey.use_observation(&observation);
-    let status = cluster.status_of(&observation).await;
+    let mut status = cluster.status_of(&observation).await;
+    cluster.find_cut_off_nodes(&mut status, &observation).await;
     let deploy_statuses = if deploy { Some(read_deploy_statuses(&cluster).await) } else { None };
     if ui.json() {
         ui.print_json(&status_json(&status, &record, deploy_statuses))?;

@@ -80,13 +80,17 @@ pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
         let sightings = alive.iter().filter(|(id, _)| *id == node.id);
         let mut signs_of_life: Vec<String> =
             sightings.map(|(_, gateway)| format!("alive according to {gateway}")).collect();
+        let is_cut_off = signs_of_life.is_empty() && is_down(cx.obs, node);
         signs_of_life.extend(running_process_evidence(cx, node));
 
         if !signs_of_life.is_empty() {
             let message =
                 format!("{} is still running, although its machine is stated to be gone", name(node));
-            let cure =
-                "if it has just died, try again in 15 s; if it is running, do not state that it is gone";
+            let cure = if is_cut_off {
+                "it runs, but the members cannot reach it: repair the network between them, or stop it for good"
+            } else {
+                "if it has just died, try again in 15 s; if it is running, do not state that it is gone"
+            };
             let retry = Retry::WhenFactChanges(format!("liveness of {}", node.id));
             found.push(Problem::new(message).evidence(signs_of_life).cure(cure).retry(retry));
         } else if !is_down(cx.obs, node) {
