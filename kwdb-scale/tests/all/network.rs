@@ -1,0 +1,390 @@
+//! Operations while links drop packets.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale::core::execute::Progress;
+use kwdb_scale::core::ports::{
+    BegunMark, DecommissionControl, DecommissionStatus, FactSource, Gateway, PortError, PortErrorKind, Ports,
+};
+use kwdb_scale::core::rows::{Answer, Query};
+use kwdb_scale::sim::{Call, Fault, Faulty, Link, SimHost, TableSpec, Which, World};
+use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Event, NodeId, Operation, async_trait};
+use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
+
+use crate::large::{PATIENCE, until};
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn address(host: u16) -> Address {
+    SimHost::numbered(host).address
+}
+
+fn settled(members: u16) -> World {
+    let world = World::started(members);
+    world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
+    world.advance(seconds(900));
+    world
+}
+
+fn is_marked(model: &Model, node: u32) -> bool {
+    use MembershipStatus::{Decommissioned, Decommissioning};
+    matches!(model.membership_status(NodeId(node)), Some(Decommissioning | Decommissioned))
+}
+
+/// The first time at which something was true of the model.
+#[derive(Clone, Default)]
+struct Moment(Arc<OnceLock<Timestamp>>);
+
+impl Moment {
+    fn when(world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
+        let moment = Self::default();
+        let time = moment.0.clone();
+        world.when(condition, move |model| time.set(model.now()).unwrap());
+        moment
+    }
+
+    /// Returns the first moment after this one at which a condition holds.
+    fn then(&self, world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
+        let earlier = self.clone();
+        Self::when(world, move |model| earlier.0.get().is_some() && condition(model))
+    }
+
+    fn time(&self) -> Timestamp {
+        *self.0.get().expect("the moment has not come")
+    }
+
+    /// Cuts a link from this moment on, for a while.
+    fn cut(&self, world: &World, link: Link, length: Duration) {
+        let [began, ended] = [self.clone(), self.clone()];
+        let healed = link.clone();
+        world.when(move |_| began.0.get().is_some(), move |model| model.cut(link));
+        world.when(
+            move |model| ended.0.get().is_some_and(|at| model.now() >= *at + length),
+            move |model| model.heal(&healed),
+        );
+    }
+}
+
+async fn connect(world: &World, change_ports: impl Fn(Ports) -> Ports + Send + Sync + 'static) -> Cluster {
+    ClusterBuilder::simulated(world).ports(change_ports).build().await.unwrap()
+}
+
+/// Without requests, ranges take minutes to drop their replicas.
+fn without_requests(ports: Ports) -> Ports {
+    Ports { queue: None, ..ports }
+}
+
+async fn start(cluster: &Cluster, change: Change) -> Operation {
+    cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
+}
+
+/// Follows an operation until it is done. Returns the text of its notes and waits, each with its time.
+async fn finish(operation: Operation) -> Vec<(Timestamp, String)> {
+    let mut events = operation.events();
+    let mut lines = Vec::new();
+    while let Some(event) = events.next().await {
+        if let Event::Progress { at, progress, .. } = event
+            && let Progress::Note { text } | Progress::Waiting { waiting_for: text, .. } = progress
+        {
+            lines.push((at, text));
+        }
+    }
+
+    operation.wait().await.unwrap();
+    lines
+}
+
+fn first_time(lines: &[(Timestamp, String)], words: &str) -> Option<Timestamp> {
+    lines.iter().find(|(_, line)| line.contains(words)).map(|(at, _)| *at)
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_acts_at_once_whichever_member_is_cut_off() {
+    for (victim, hidden) in [(1, None), (2, None), (4, None), (3, Some(1))] {
+        let world = settled(5);
+        let marked = Moment::when(&world, |model| is_marked(model, 5));
+        marked.cut(&world, Link::Peers(address(victim)), seconds(120));
+        if let Some(gateway) = hidden {
+            marked.cut(&world, Link::Node(address(gateway)), seconds(120));
+        }
+
+        let victim = NodeId(victim.into());
+        let down =
+            marked.then(&world, move |model| model.membership_status(victim) != Some(MembershipStatus::Live));
+        let cleared = marked.then(&world, |model| !is_marked(model, 5));
+        let lines =
+            finish(start(&connect(&world, without_requests).await, Change::remove(["n5"])).await).await;
+
+        let delay = cleared.time().duration_since(down.time());
+        assert!(delay <= SignedDuration::from_secs(5), "{victim}: {delay:#}");
+        for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
+            assert!(line.contains(&format!("({victim}) is down")), "{victim}: {line}");
+        }
+        assert!(first_time(&lines, &format!("({victim}) was down, and is live again")).is_some());
+    }
+}
+
+/// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after 200 s.
+#[derive(Debug)]
+struct HoldsFirstCall {
+    world: World,
+    holds_mark: bool,
+    has_held: AtomicBool,
+}
+
+impl HoldsFirstCall {
+    async fn connect(world: &World, holds_mark: bool) -> Cluster {
+        let control = Arc::new(Self { world: world.clone(), holds_mark, has_held: false.into() });
+        connect(world, move |ports| Ports { control: control.clone(), ..without_requests(ports) }).await
+    }
+
+    fn cut_once(&self, via: &Gateway, is_mark: bool) {
+        if is_mark == self.holds_mark && !self.has_held.swap(true, Ordering::Relaxed) {
+            let link = Link::Node(via.address.clone());
+            self.world.cluster().cut(link.clone());
+            self.world.at(self.world.now() + seconds(200), move |model| model.heal(&link));
+        }
+    }
+}
+
+type Statuses = Result<Vec<DecommissionStatus>, PortError>;
+
+#[async_trait]
+impl DecommissionControl for HoldsFirstCall {
+    async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
+        self.cut_once(via, true);
+        self.world.control().mark(via, nodes, deadline).await
+    }
+
+    async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
+        self.cut_once(via, false);
+        self.world.control().recommission(via, nodes, deadline).await
+    }
+
+    async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
+        self.world.control().mark_under_way(begun).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
+    let world = settled(5);
+    let marked = Moment::when(&world, |model| is_marked(model, 5));
+    marked.cut(&world, Link::Peers(address(3)), seconds(40));
+    let down =
+        marked.then(&world, |model| model.membership_status(NodeId(3)) != Some(MembershipStatus::Live));
+    let cleared = marked.then(&world, |model| !is_marked(model, 5));
+    let marked_again = cleared.then(&world, |model| is_marked(model, 5));
+
+    finish(start(&HoldsFirstCall::connect(&world, false).await, Change::remove(["n5"])).await).await;
+
+    assert!(cleared.time() <= down.time() + seconds(6));
+    assert!(marked_again.time() >= marked.time() + seconds(230));
+}
+
+#[tokio::test(start_paused = true)]
+async fn undo_outlasts_a_late_mark() {
+    let world = settled(4);
+    let cluster = HoldsFirstCall::connect(&world, true).await;
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    until(&operation, |snapshot| snapshot.replicas.is_some()).await;
+
+    operation.undo().await.unwrap();
+    world.advance(seconds(300));
+    assert!(!is_marked(&world.cluster(), 4));
+}
+
+fn lose_n5(world: &World) {
+    world.kill("n5");
+    world.advance(seconds(20));
+}
+
+fn remove_lost_n5() -> Change {
+    Change::remove(["n5"]).gone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
+    let world = settled(5);
+    lose_n5(&world);
+    let slow = Faulty::new(&world, world.ports().lifecycle);
+    let slow = Arc::new(slow.with(Call::Process, Which::All, Fault::Delay(seconds(23))));
+    let cluster = connect(&world, move |ports| Ports { lifecycle: slow.clone(), ..ports }).await;
+    let plan = cluster.plan(remove_lost_n5()).await.unwrap();
+
+    let during_poll = world.now() + seconds(3);
+    Moment::when(&world, move |model| model.now() >= during_poll).cut(
+        &world,
+        Link::Peers(address(3)),
+        seconds(200),
+    );
+    let marked = Moment::when(&world, |model| is_marked(model, 5));
+    finish(cluster.start(plan).await.unwrap()).await;
+
+    assert!(marked.time() >= during_poll + seconds(200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
+    let mut times = Vec::new();
+    for drops in [false, true] {
+        let world = settled(5);
+        world.add_host(SimHost::numbered(6));
+        if drops {
+            world.cluster().cut(Link::Host(address(5)));
+        }
+        lose_n5(&world);
+        world.advance(seconds(150));
+
+        let began = world.now();
+        let change = Change::replace(["n5"], ["n6"]).gone().await_balance(false);
+        finish(start(&Cluster::simulated(&world), change).await).await;
+        times.push(world.now().duration_since(began).as_secs());
+    }
+    assert!(times[1] < times[0] + 60, "{times:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
+    let world = settled(6);
+    lose_n5(&world);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(remove_lost_n5()).await.unwrap();
+
+    let began = world.now();
+    Moment::when(&world, |_| true).cut(&world, Link::Peers(address(3)), seconds(300));
+    let lines = finish(cluster.start(plan).await.unwrap()).await;
+
+    assert!(first_time(&lines, "n3 (node 3)").is_some_and(|at| at < began + seconds(30)), "{lines:#?}");
+    assert!(!lines.iter().any(|(at, line)| line.contains("to agree") && *at > began + seconds(30)));
+}
+
+/// Makes the scans of the ranges slow once `n4` has joined, and records when liveness is read from then on.
+#[derive(Debug)]
+struct SlowScans {
+    world: World,
+    /// The first scan times out, and the others are quick.
+    fails_once: bool,
+    has_failed: AtomicBool,
+    liveness_reads: Mutex<Vec<Timestamp>>,
+}
+
+#[async_trait]
+impl FactSource for SlowScans {
+    fn seeds(&self) -> Vec<Address> {
+        self.world.facts().seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        match query {
+            _ if self.world.node_on("n4").is_none() => {}
+            Query::Liveness => self.liveness_reads.lock().unwrap().push(self.world.now()),
+            Query::Ranges if !self.fails_once => self.world.advance(seconds(20)),
+            Query::Ranges if !self.has_failed.swap(true, Ordering::Relaxed) => {
+                self.world.advance(seconds(30));
+                return Err(PortError::new(PortErrorKind::Deadline, "the scan has timed out"));
+            }
+            _ => {}
+        }
+        self.world.facts().fetch(gateway, query).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
+    for fails_once in [true, false] {
+        let world = settled(3);
+        world.add_host(SimHost::numbered(4));
+        let scans = Arc::new(SlowScans {
+            world: world.clone(),
+            fails_once,
+            has_failed: false.into(),
+            liveness_reads: Mutex::default(),
+        });
+
+        let facts = scans.clone();
+        let cluster =
+            connect(&world, move |ports| Ports { facts: facts.clone(), ..without_requests(ports) }).await;
+        finish(start(&cluster, Change::add(["n4"])).await).await;
+
+        let reads = scans.liveness_reads.lock().unwrap();
+        let longest_gap = reads.windows(2).map(|pair| pair[1].duration_since(pair[0]).as_secs()).max();
+        assert!(longest_gap.is_some_and(|gap| (20..40).contains(&gap)), "{longest_gap:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_link_does_not_starve_a_scale_in() {
+    let world = settled(4);
+    let plan = Cluster::simulated(&world).plan(Change::remove(["n4"])).await.unwrap();
+
+    let slow = Faulty::new(&world, Arc::new(world.facts()));
+    let slow = Arc::new(slow.with(Call::Fetch, Which::From(30), Fault::Delay(seconds(6))));
+    let cluster = connect(&world, move |ports| Ports { facts: slow.clone(), ..ports }).await;
+    finish(cluster.start(plan).await.unwrap()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_stop_is_reported_and_repeated_soon_after_the_heal() {
+    let world = settled(4);
+    let emptied = Moment::when(&world, |model| model.replica_count(NodeId(4)) == 0);
+    emptied.cut(&world, Link::Node(address(4)), seconds(100));
+
+    let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+
+    assert!(
+        first_time(&lines, "did not answer in time").is_some_and(|at| at < emptied.time() + seconds(100))
+    );
+    assert!(world.now() < emptied.time() + seconds(200), "{lines:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn operator_that_is_cut_off_does_not_blame_the_cluster() {
+    let world = settled(4);
+    let marked = Moment::when(&world, |model| is_marked(model, 4));
+    for host in 1..=4 {
+        marked.cut(&world, Link::Host(address(host)), seconds(120));
+    }
+
+    let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+
+    assert!(first_time(&lines, "this machine may be cut off").is_some(), "{lines:#?}");
+    assert_eq!(first_time(&lines, " is down"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_witnesses_names_the_missing_members() {
+    let world = settled(4);
+    let marked = Moment::when(&world, |model| is_marked(model, 4));
+    marked.cut(&world, Link::Peers(address(1)), seconds(120));
+    marked.cut(&world, Link::Node(address(2)), seconds(120));
+
+    let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+
+    let names_both = |line: &String| {
+        line.contains("n1 (node 1) answers, but is not live") && line.contains("n2 (node 2) does not answer")
+    };
+    assert!(lines.iter().any(|(_, line)| names_both(line)), "{lines:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_is_cut_off_is_not_believed_and_not_called_dead() {
+    let world = settled(5);
+    world.cut_off("n1");
+    world.advance(seconds(30));
+    let cluster = Cluster::simulated(&world);
+
+    let observation = cluster.observe().await.unwrap();
+    let mut status = cluster.status_of(&observation).await;
+    cluster.find_cut_off_nodes(&mut status, &observation).await;
+    assert_eq!(status.members, 4);
+    assert_eq!(serde_json::to_value(&status).unwrap()["nodes"][0]["is_cut_off"], true);
+
+    let refusal = format!("{:?}", cluster.plan(Change::remove(["n1"]).gone()).await.unwrap_err());
+    assert!(refusal.contains("the members cannot reach it") && !refusal.contains("just died"), "{refusal}");
+}
