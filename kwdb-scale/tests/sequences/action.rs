@@ -68,6 +68,8 @@ pub(crate) enum Feature {
     IdleRanges,
     /// Every attempt to change `server.time_until_store_dead` is denied.
     FixedDeadTime,
+    /// A lost machine drops packets, instead of refusing them.
+    LostMachinesDrop,
 }
 
 /// The users of the library. Each has separate journals, unless they share a store.
@@ -98,6 +100,8 @@ pub(crate) enum Action {
     /// Lets this many seconds pass.
     Wait(u64),
     Inject(Fault),
+    /// Cuts a link for this many seconds, at a moment that counts from now. It is skipped if it is not possible then.
+    CutAt(Moment, Cut, u64),
     /// Puts an empty machine at the address of a lost one.
     Reinstall(Host),
     /// Asks for a plan, which may be refused.
@@ -124,6 +128,21 @@ pub(crate) enum Fault {
     HooksWork,
     DecommissionByHand(NodeId),
     RecommissionByHand(NodeId),
+}
+
+/// Links that drop packets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cut {
+    /// Between a node and all others.
+    Isolate(NodeId),
+    /// From the first node to the second.
+    OneWay(NodeId, NodeId),
+    /// Between the operators and a node.
+    HideNode(NodeId),
+    /// Between the operators and the host of a node.
+    HideHost(NodeId),
+    /// Between the operators and all hosts.
+    HideAll,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

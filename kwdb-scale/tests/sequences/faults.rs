@@ -1,27 +1,27 @@
 //! Performs what happens to the cluster without the library.
 
 use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::Link;
 use kwdb_scale::{Address, NodeId};
 
-use crate::action::{Fault, Host};
+use crate::action::{Fault, Feature, Host};
 use crate::nodes::{FEWEST_MEMBERS, Node};
 use crate::scene::Scene;
 
 impl Scene {
-    /// Returns `true` if the fault can happen now. At most one needed node is down at a time.
+    /// Returns `true` if the fault can happen now. At most one needed node is down or cut off at a time.
     pub(crate) fn is_possible(&self, fault: Fault) -> bool {
         let dead = self.ids(Node::is_dead);
         let members = self.ids(Node::is_member);
+        let is_whole = dead.is_empty() && self.ids(|node| node.is_cut_off).is_empty();
 
         match fault {
             Fault::HookFails(_) | Fault::HooksWork => true,
             _ if self.gateway().is_none() => false,
-            Fault::Dies(id) | Fault::IsLost(id) => {
-                dead.is_empty() && self.ids(|node| node.is_up).contains(&id)
-            }
+            Fault::Dies(id) | Fault::IsLost(id) => is_whole && self.ids(|node| node.is_up).contains(&id),
             Fault::Returns(id) => dead.contains(&id) && !self.lost.contains(&id),
             Fault::DecommissionByHand(id) => {
-                dead.is_empty() && members.len() > FEWEST_MEMBERS && members.contains(&id)
+                is_whole && members.len() > FEWEST_MEMBERS && members.contains(&id)
             }
             Fault::RecommissionByHand(id) => self.ids(Node::is_leaving).contains(&id),
         }
@@ -33,6 +33,10 @@ impl Scene {
             Fault::IsLost(id) => {
                 self.kill(id);
                 self.lost.insert(id);
+                if self.setup.has(Feature::LostMachinesDrop) {
+                    let address = self.node(id).host.address;
+                    self.world.cluster().cut(Link::Host(address));
+                }
             }
             Fault::Returns(id) => self.restart(id),
             Fault::HookFails(hook) => self.probe.record().failing_hook = Some(hook),
@@ -66,6 +70,7 @@ impl Scene {
     pub(crate) fn reinstall(&self, host: Host) {
         let host = self.world.host(&host.name()).unwrap();
         self.world.cluster().wipe_store(&host.store_key(&host.stores[0]));
+        self.world.cluster().heal(&Link::Host(host.address));
     }
 
     fn decommission_by_hand(&self, id: NodeId) {

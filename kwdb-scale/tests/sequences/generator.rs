@@ -6,7 +6,7 @@ use kwdb_scale::core::plan::Plan;
 use kwdb_scale::{Cure, Hook, NodeId};
 
 use crate::action::{
-    Action, Command, Course, Fault, Feature, Flag, Goal, Host, Interruption, Moment, Operator, Setup,
+    Action, Command, Course, Cut, Fault, Feature, Flag, Goal, Host, Interruption, Moment, Operator, Setup,
 };
 use crate::nodes::{FEWEST_MEMBERS, Node};
 use crate::random::Random;
@@ -15,6 +15,8 @@ use crate::scene::Scene;
 pub(crate) struct Generator {
     seed: u64,
     random: Random,
+    /// Chooses the faults of the network, so that a seed has the same other actions without them.
+    network: Random,
     turns_left: usize,
 }
 
@@ -22,12 +24,12 @@ impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let turns_left = 4 + random.below(8);
-        Self { seed, random, turns_left }
+        Self { seed, random, network: Random::new(!seed), turns_left }
     }
 
     pub(crate) fn choose_setup(&mut self) -> Setup {
         let members = 3 + self.random.below(4) as u16;
-        let features = self.random.subset(&[
+        let mut features = self.random.subset(&[
             (Feature::Hooks, 80),
             (Feature::Zones, 15),
             (Feature::LapsingLock, 15),
@@ -41,6 +43,7 @@ impl Generator {
             (Feature::IdleRanges, 40),
             (Feature::FixedDeadTime, 10),
         ]);
+        features.extend(self.network.subset(&[(Feature::LostMachinesDrop, 50)]));
         Setup { seed: self.seed, members, features }
     }
 
@@ -56,7 +59,13 @@ impl Generator {
                 let operator = if self.random.one_in(4) { Operator::Bob } else { Operator::Alice };
                 Some(vec![Action::Turn(operator)])
             }
-            Some(Action::Turn(_)) => Some(self.choose_turn(scene)),
+            Some(Action::Turn(_)) => {
+                let mut actions = self.choose_turn(scene);
+                if !actions.is_empty() && self.network.one_in(6) {
+                    actions.splice(..0, self.choose_cut(scene));
+                }
+                Some(actions)
+            }
             Some(_) => Some(vec![Action::Wait(self.random.one_of([20, 20, 40, 120, 180, 900]))]),
         }
     }
@@ -211,6 +220,9 @@ impl Generator {
 
         let mut actions = Vec::from_iter(fault.map(Action::Inject));
         actions.push(Action::Wait(5));
+        if self.network.one_in(2) {
+            actions.extend(self.choose_cut(scene));
+        }
         actions.push(Action::Start(self.choose_course(scene, plan)));
         actions
     }
@@ -306,6 +318,34 @@ impl Generator {
     fn choose_victim(&mut self, scene: &Scene, fault: fn(NodeId) -> Fault) -> Option<Fault> {
         let victims = scene.ids(|node| scene.is_possible(fault(node.id)));
         self.random.pick(&victims).map(fault)
+    }
+
+    fn choose_cut(&mut self, scene: &Scene) -> Option<Action> {
+        // The first node is the usual gateway, and the next id is that of a node which may join.
+        let mut nodes = scene.ids(|node| node.is_up);
+        let next = NodeId(scene.ids(|_| true).last()?.0 + 1);
+        nodes.extend([*nodes.first()?, next]);
+        let node = self.network.pick(&nodes)?;
+
+        nodes.retain(|other| *other != node);
+        let other = self.network.pick(&nodes)?;
+        let cut = self.network.one_of([
+            Cut::Isolate(node),
+            Cut::Isolate(node),
+            Cut::Isolate(node),
+            Cut::OneWay(other, node),
+            Cut::HideNode(node),
+            Cut::HideHost(node),
+            Cut::HideAll,
+        ]);
+
+        let moment = match self.network.below(8) {
+            0 => Moment::AtOnce,
+            1 | 2 => Moment::AfterSeconds(self.network.below(5) as u64),
+            3 | 4 => Moment::AfterSeconds(self.network.below(120) as u64),
+            _ => Moment::AfterActs(self.network.below(5) as u32),
+        };
+        Some(Action::CutAt(moment, cut, self.network.one_of([5, 20, 45, 120, 280, 900])))
     }
 
     fn choose_failing_hook(&mut self) -> Fault {

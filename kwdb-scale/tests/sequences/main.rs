@@ -19,6 +19,8 @@
 //! 12. A holder of the lock that was replaced begins nothing but the guard's recommission (`store.rs`).
 //! 13. While a range names a gone store, it drops no live replica that it needs (`repairs.rs`).
 //! 14. A recommission that comes too late does not turn a removed node into a dead member.
+//! 15. A mark, a drain, a stop and the clearing of data rest on fresh liveness from two members (`timing.rs`).
+//! 16. If a member goes down while ranges drop replicas, the guard's recommission is sent in time (`timing.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -39,6 +41,7 @@ mod excuses;
 mod faults;
 mod generator;
 mod moves;
+mod network;
 mod nodes;
 mod operations;
 mod outcomes;
@@ -55,6 +58,7 @@ mod runner;
 mod scene;
 mod settings;
 mod store;
+mod timing;
 
 use std::ops::Range;
 

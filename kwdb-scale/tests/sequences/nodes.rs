@@ -20,6 +20,8 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) host: SimHost,
     pub(crate) is_up: bool,
+    /// It runs, but the other nodes cannot reach it.
+    pub(crate) is_cut_off: bool,
     pub(crate) is_drained: bool,
     pub(crate) is_marked: bool,
     pub(crate) replicas: u64,
@@ -37,6 +39,7 @@ impl Node {
             id,
             host: host.clone(),
             is_up: process.is_some() && model.listening(&host.address),
+            is_cut_off: model.is_cut_off(id),
             is_drained: process.is_some_and(|process| process.phase == Phase::Draining),
             is_marked,
             replicas: model.replica_count(id),
@@ -49,7 +52,7 @@ impl Node {
     }
 
     pub(crate) fn is_member(&self) -> bool {
-        self.is_up && !self.is_marked
+        self.is_up && !self.is_cut_off && !self.is_marked
     }
 
     /// Returns `true` if the library may take the node for a live member.

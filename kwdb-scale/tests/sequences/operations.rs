@@ -161,6 +161,7 @@ impl Scene {
         }
         self.probe.record().interruption = None;
         self.probe.record().hold = None;
+        self.probe.record().timing.guarded_from = None;
         self.probe.record().journal_fails = false;
         self.probe.record().is_lock_lost = false;
 

@@ -9,10 +9,11 @@ use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
 use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::ports::{
-    BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, Gateway, HostFacts, Journal,
-    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, PortErrorKind, ProcessState, RaftProgress,
-    ReplicateQueue, SettingsControl, StartNode, StartOutcome, StopNode,
+    BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, FactSource, Gateway, HostFacts,
+    Journal, Journals, LockGuard, NodeLifecycle, OperationLock, PortError, PortErrorKind, ProcessState,
+    RaftProgress, ReplicateQueue, SettingsControl, StartNode, StartOutcome, StopNode,
 };
+use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::MemJournals;
 use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
@@ -23,6 +24,7 @@ use crate::probe::{OperationId, Probe};
 pub(crate) fn watch_ports(probe: &Arc<Probe>, ports: Ports) -> Ports {
     let watched = Arc::new(Watched { probe: probe.clone(), inner: ports.clone() });
     Ports {
+        facts: watched.clone(),
         lifecycle: watched.clone(),
         control: watched.clone(),
         settings: watched.clone(),
@@ -82,6 +84,22 @@ impl LockGuard for Lapsing<Box<dyn LockGuard>> {
 struct Watched {
     probe: Arc<Probe>,
     inner: Ports,
+}
+
+#[async_trait]
+impl FactSource for Watched {
+    fn seeds(&self) -> Vec<Address> {
+        self.inner.facts.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        self.probe.cut_if_due();
+        self.probe.check_guard();
+
+        let answer = self.inner.facts.fetch(gateway, query).await?;
+        self.probe.after_answer(&answer);
+        Ok(answer)
+    }
 }
 
 #[async_trait]
@@ -178,7 +196,7 @@ impl DecommissionControl for Watched {
     }
 
     async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
-        self.probe.before_recommission(nodes);
+        self.probe.before_recommission(nodes, via.node);
         self.inner.control.recommission(via, nodes, deadline).await
     }
 

@@ -19,11 +19,13 @@ use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
 use crate::excuses::Excuses;
+use crate::network::Network;
 use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
 use crate::outcomes::{self, Outcome};
 use crate::promise::Promise;
 use crate::repairs::Repairs;
 use crate::settings::Settings;
+use crate::timing::Timing;
 use crate::{Checked, moves};
 
 /// The owner and the id of a journal.
@@ -82,18 +84,25 @@ pub(crate) struct Record {
     pub(crate) settings: Settings,
     pub(crate) excuses: Excuses,
     repairs: Repairs,
+    pub(crate) network: Network,
+    pub(crate) timing: Timing,
     pub(crate) outcomes: Vec<Outcome>,
 }
 
 impl Record {
     fn running(&self) -> &Tracked {
-        &self.operations[self.running.as_ref().unwrap()]
+        self.last_operation().unwrap()
+    }
+
+    /// Returns the operation that wrote the last record.
+    pub(crate) fn last_operation(&self) -> Option<&Tracked> {
+        self.operations.get(self.running.as_ref()?)
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Probe {
-    world: World,
+    pub(crate) world: World,
     pub(crate) setup: Setup,
     began: Timestamp,
     nodes: Nodes,
@@ -165,12 +174,16 @@ impl Probe {
     pub(crate) fn disturb<T>(&self, node: NodeId, fault: impl FnOnce() -> T) -> T {
         self.check_ranges();
         let result = fault();
+        self.excuse_fault(node);
+        result
+    }
 
+    /// Notes that the test has just changed a node.
+    pub(crate) fn excuse_fault(&self, node: NodeId) {
         self.nodes.note_fault(node, self.world.now());
         self.record().repairs.note_fault();
         let without_quorum = self.world.cluster().ranges_without_quorum();
         self.record().without_quorum = without_quorum;
-        result
     }
 
     /// Blames us for each range that has lost its quorum, or a live replica that it needs, since the last check.
@@ -188,7 +201,7 @@ impl Probe {
         }
     }
 
-    fn fail(&self, invariant: String) {
+    pub(crate) fn fail(&self, invariant: String) {
         if self.record().broken.is_none() {
             self.note(format_args!("    BROKEN: {invariant}"));
             self.record().broken = Some(invariant);
@@ -208,6 +221,7 @@ impl Probe {
 
     fn count_act(&self, what: String) {
         self.check_ranges();
+        self.count_act_for_cut();
         self.note(format_args!("    {what}"));
 
         let mut record = self.record();
@@ -230,6 +244,7 @@ impl Probe {
 
     pub(crate) fn before_clear(&self, host: &HostName) {
         self.before_act(format!("clear {host}"));
+        self.must_have_fresh_witnesses("clearing a host");
 
         let owner = self.world.node_on(host.as_str());
         if self.nodes().iter().any(|node| Some(node.id) == owner && !node.is_removed()) {
@@ -239,6 +254,8 @@ impl Probe {
 
     pub(crate) fn before_mark(&self, ids: &[NodeId]) {
         self.before_act(format!("mark {ids:?}"));
+        self.must_have_fresh_witnesses("a mark");
+        self.record().timing.guarded_from = Some(self.world.now());
         self.record().excuses.end_for_marks(ids);
         if ids.iter().all(|id| is_marked(&self.world, *id)) {
             return;
@@ -258,13 +275,20 @@ impl Probe {
         }
     }
 
-    pub(crate) fn before_recommission(&self, ids: &[NodeId]) {
-        let is_guard_needed =
-            self.nodes().iter().any(|node| !node.is_marked && (!node.is_up || node.is_drained));
-        if !is_guard_needed {
+    pub(crate) fn before_recommission(&self, ids: &[NodeId], via: NodeId) {
+        self.check_guard();
+        let nodes = self.nodes();
+        if nodes.iter().any(|node| node.id == via && node.is_member())
+            && let Some(guarded_from) = &mut self.record().timing.guarded_from
+        {
+            *guarded_from = self.world.now();
+        }
+
+        let is_member_down = nodes.iter().any(|node| !node.is_marked && (!node.is_up || node.is_drained));
+        if !is_member_down && !self.is_network_disturbed() {
             self.must_hold_lock("a recommission");
         }
-        self.count_act(format!("recommission {ids:?}"));
+        self.count_act(format!("recommission {ids:?} through {via}"));
 
         let mut record = self.record();
         record.being_stopped.retain(|node| !ids.contains(node));
@@ -274,6 +298,7 @@ impl Probe {
     pub(crate) fn before_drain_or_stop(&self, how: &str, target: &StopNode) {
         let id = target.node;
         self.before_act(format!("{how} {id}"));
+        self.must_have_fresh_witnesses(how);
 
         if let Some(hit) = self.nodes().iter().find(|node| node.is_up && node.host.address == target.address)
             && (hit.id != id || hit.replicas > 0)
@@ -328,6 +353,12 @@ impl Probe {
         }
         drop(record);
 
+        if matches!(
+            entry,
+            journal::Record::Resumed | journal::Record::ResumedBy { .. } | journal::Record::Continued
+        ) {
+            self.record().timing.guarded_from = Some(self.world.now());
+        }
         match entry {
             journal::Record::Admitted => self.after_admission(),
             journal::Record::Joined { .. } => self.after_join(),

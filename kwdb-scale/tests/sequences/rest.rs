@@ -17,6 +17,7 @@ const MOST_REPAIRS: usize = 4;
 const BETWEEN_ACTIONS: Duration = Duration::from_secs(30);
 
 pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
+    scene.probe.end_cuts();
     scene.probe.note("the faults end");
     let mut tries = BTreeMap::new();
     let mut repairs = 0;

@@ -78,6 +78,7 @@ impl Scene {
             Action::Wait(seconds) => self.world.advance(Duration::from_secs(seconds)),
             Action::Inject(fault) if self.is_possible(fault) => self.inject(fault),
             Action::Inject(fault) => return Err(format!("{fault:?} is not possible")),
+            Action::CutAt(moment, cut, seconds) => self.probe.plan_cut(moment, cut, seconds),
             Action::Reinstall(host) => self.reinstall(host),
             Action::Plan(goal, flags) => self.planned = self.plan(self.operator, &goal, &flags).await.ok(),
             Action::Start(course) => {
@@ -110,6 +111,8 @@ impl Scene {
     }
 
     pub(crate) async fn unfinished(&self, operator: Operator) -> Vec<Unfinished> {
+        // The list is for one cluster, so it needs a member that answers.
+        self.probe.await_reachable_cluster();
         self.cluster(operator).unfinished().await.unwrap()
     }
 
