@@ -160,6 +160,10 @@ const QUICK: &[Entry] = &[
 const SLOW: &[Entry] = &[
     both("faults_lose_no_row_and_leave_nothing_behind", faults::lose_no_row_and_leave_nothing_behind),
     both(
+        "faults_cuts_lose_no_row_and_leave_nothing_behind",
+        faults::cuts_lose_no_row_and_leave_nothing_behind,
+    ),
+    both(
         "store_lets_another_machine_watch_pause_and_resume",
         store::store_lets_another_machine_watch_pause_and_resume,
     ),

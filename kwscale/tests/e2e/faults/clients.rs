@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::series::Sensors;
 use super::session::Session;
-use super::{Failure, HOSTS, POLL, running_hosts};
+use super::{Failure, POLL, running_hosts};
 use crate::support::{TestLab, run};
 
 const THINKING: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ impl Clients {
             let session = connect(&dir, 0).await.unwrap();
             let cluster = Cluster::open(lab.cluster_file()).await.unwrap();
             session.run("CREATE TABLE client (k INT PRIMARY KEY)").await.unwrap();
-            sensors.load(&session, &cluster, HOSTS).await.unwrap();
+            sensors.load(&session, &cluster, running_hosts(&dir).len()).await.unwrap();
         });
 
         let (keep_going, signal) = channel();

@@ -1,6 +1,9 @@
 //! Judges a cluster by the rows of its own tables, without our observation or checks.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use kwdb_scale::Cluster;
@@ -12,10 +15,15 @@ use kwdb_scale_core::ports::{
     FactSource, HostFacts, NodeLifecycle, PortError, Ports, ProcessState, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale_core::rows::{Query, Rows};
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::topology::{Address, HostName, RangeId};
 
 use super::running_hosts;
 use crate::support::{TestLab, run};
+
+/// Time after a cut by which the members have noticed it, and the guard's recommission has taken effect.
+const GUARDED_AFTER: Duration = Duration::from_secs(30);
+/// A sample that takes longer would delay the heal.
+const SAMPLE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Returns the values of the settings that an operation may change.
 pub(super) fn settings(lab: &TestLab<'_>) -> Rows {
@@ -58,6 +66,87 @@ fn fetch(lab: &TestLab<'_>, query: &Query) -> Result<Rows, PortError> {
         let facts = Cluster::open(lab.cluster_file()).await.unwrap().ports().facts;
         Ok(facts.fetch(&gateway, query).await?.rows)
     })
+}
+
+/// Samples of the live voters of every range during a cut.
+#[derive(Debug, Default)]
+pub(super) struct Voters {
+    samples: usize,
+    /// The number of voters and of live voters that each range had in the last sample.
+    counts: BTreeMap<RangeId, (usize, usize)>,
+    without_quorum: BTreeSet<RangeId>,
+    /// The ranges that have shrunk from five voters to fewer than three live ones, with the time of the sample before.
+    weakened: BTreeMap<RangeId, Duration>,
+    sampled_at: Duration,
+    /// The ranges that have had five voters.
+    large: BTreeSet<RangeId>,
+}
+
+impl Voters {
+    /// Takes a sample at a time since the cut. Skips it if the cluster does not answer in time.
+    pub(super) fn sample(&mut self, lab: &TestLab<'_>, gateway: &Address, at: Duration) {
+        let reading = async { tokio::time::timeout(SAMPLE_DEADLINE, count_voters(lab, gateway)).await };
+        let Ok(Ok(counts)) = run(reading) else { return };
+
+        for (range, &(voters, live)) in &counts {
+            if live * 2 <= voters {
+                self.without_quorum.insert(*range);
+            }
+            if voters >= 5 {
+                self.large.insert(*range);
+            }
+
+            let has_shrunk = self.counts.get(range).is_some_and(|(before, _)| voters < *before);
+            if has_shrunk && live < 3 && self.large.remove(range) {
+                self.weakened.insert(*range, self.sampled_at);
+            }
+        }
+
+        self.counts = counts;
+        self.sampled_at = at;
+        self.samples += 1;
+    }
+
+    pub(super) fn assert_safe(&self) {
+        assert!(self.without_quorum.is_empty(), "ranges have lost their quorum: {:?}", self.without_quorum);
+        let is_late = self.weakened.values().any(|at| *at > GUARDED_AFTER);
+        assert!(!is_late, "ranges kept dropping live replicas: {:?}", self.weakened);
+    }
+}
+
+impl fmt::Display for Voters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} samples; ranges without a quorum: {}; ranges that dropped a live replica that they needed: {}",
+            self.samples,
+            self.without_quorum.len(),
+            self.weakened.len()
+        )
+    }
+}
+
+/// Returns the number of voters of each range, and of those whose liveness is unexpired.
+async fn count_voters(
+    lab: &TestLab<'_>,
+    gateway: &Address,
+) -> Result<BTreeMap<RangeId, (usize, usize)>, PortError> {
+    let facts = Cluster::open(lab.cluster_file()).await.unwrap().ports().facts;
+    let Rows::Stores(stores) = facts.fetch(gateway, &Query::Stores).await?.rows else { unreachable!() };
+    let Rows::Ranges(ranges) = facts.fetch(gateway, &Query::Ranges).await?.rows else { unreachable!() };
+    let answer = facts.fetch(gateway, &Query::Liveness).await?;
+    let Rows::Liveness(mut expired) = answer.rows else { unreachable!() };
+
+    expired.retain(|row| row.expiration <= Some(answer.server_time));
+    let down = stores.iter().filter(|store| expired.iter().any(|row| row.node_id == store.node_id));
+    let down = Vec::from_iter(down.map(|store| store.store_id));
+
+    let mut counts = BTreeMap::new();
+    for range in ranges {
+        let live = range.replicas.iter().filter(|store| !down.contains(store)).count();
+        counts.insert(range.range_id, (range.replicas.len(), live));
+    }
+    Ok(counts)
 }
 
 /// Ends the process if it is about to stop a node that holds a replica.

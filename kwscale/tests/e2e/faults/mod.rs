@@ -5,6 +5,7 @@
 //! result from the servers' tables. Only real nodes have rows, which `clients.rs` writes and proves.
 
 mod clients;
+mod cut;
 mod judge;
 pub(crate) mod operator;
 #[allow(dead_code, reason = "shared with the sequences")]
@@ -27,6 +28,7 @@ use kwdb_scale_sim::lab::{Lab, LabHost};
 use self::clients::Clients;
 use self::random::Random;
 use self::round::Round;
+use crate::netns;
 use crate::support::{Case, TestLab};
 
 const ROUNDS: usize = 3;
@@ -54,19 +56,40 @@ impl From<kwdb_scale::Error> for Failure {
     }
 }
 
+/// What fails during the changes.
+#[derive(Clone, Copy, PartialEq)]
+enum Failing {
+    Processes,
+    Network,
+}
+
 pub(crate) fn lose_no_row_and_leave_nothing_behind(case: &Case) {
+    run_seeds(case, Failing::Processes);
+}
+
+pub(crate) fn cuts_lose_no_row_and_leave_nothing_behind(case: &Case) {
+    if netns::possible("faults_cuts") {
+        run_seeds(case, Failing::Network);
+    }
+}
+
+fn run_seeds(case: &Case, failing: Failing) {
     let list = env::var("KWDB_SCALE_FAULT_SEEDS").unwrap_or_else(|_| "1".to_owned());
     let Ok(seeds) = list.split(',').map(|seed| seed.trim().parse()).collect::<Result<Vec<u64>, _>>() else {
         panic!("KWDB_SCALE_FAULT_SEEDS is {list:?}; write a list of numbers, such as 1,2,3");
     };
 
     for seed in seeds {
-        run_seed(case, seed);
+        run_seed(case, seed, failing);
     }
 }
 
-fn run_seed(case: &Case, seed: u64) {
-    let lab = case.lab(HOSTS as u32, SPEED, &["--ranges", "10"]);
+fn run_seed(case: &Case, seed: u64, failing: Failing) {
+    let lab = match failing {
+        Failing::Processes => case.lab(HOSTS as u32, SPEED, &["--ranges", "10"]),
+        // With five members, a scale-in makes ranges drop replicas, which needs the guard.
+        Failing::Network => case.lab(5, SPEED, &["--ranges", "10", "--hosts", "netns"]),
+    };
     let _logs = KeepLogs { lab: &lab, seed };
     let clients = case.real.is_some().then(|| Clients::start(&lab));
     let settings = judge::settings(&lab);
@@ -74,7 +97,7 @@ fn run_seed(case: &Case, seed: u64) {
 
     let mut random = Random::new(seed);
     for _ in 0..ROUNDS {
-        let round = Round::choose(&mut random, &lab);
+        let round = Round::choose(&mut random, &lab, failing);
         println!("seed {seed}: {round:?}");
         round.play(case, &lab);
 

@@ -9,9 +9,10 @@ use kwdb_scale::Change;
 use kwdb_scale_sim::lab::Lab;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::cut::Cut;
 use super::operator::{FAULT_IS_DUE, Interruption, Task};
 use super::random::Random;
-use super::{SPEED, running_hosts};
+use super::{Failing, SPEED, running_hosts};
 use crate::support::{Case, Running, TestLab};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -32,6 +33,10 @@ enum Fault {
         seconds: usize,
         returns: bool,
     },
+    Cut {
+        cut: Cut,
+        seconds: usize,
+    },
 }
 
 #[derive(Debug)]
@@ -47,7 +52,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn choose(random: &mut Random, lab: &TestLab<'_>) -> Self {
+    pub(super) fn choose(random: &mut Random, lab: &TestLab<'_>, failing: Failing) -> Self {
         let mut members =
             Vec::from_iter(running_hosts(&lab.inside("")).iter().map(|host| host.name.to_string()));
         let kind = match random.one_of([Kind::Out, Kind::In, Kind::Replace, Kind::Repair]) {
@@ -63,8 +68,10 @@ impl Round {
             victims.push(new.clone());
         }
 
-        // Only one node is down at a time, and a repair has one already.
-        let fault = if kind == Kind::Repair || random.one_in(4) {
+        let fault = if failing == Failing::Network {
+            Fault::choose_cut(random, victims, &members)
+        } else if kind == Kind::Repair || random.one_in(4) {
+            // Only one node is down at a time, and a repair has one already.
             Fault::KillOperator
         } else {
             Fault::Outage {
@@ -96,7 +103,7 @@ impl Round {
         });
 
         // After a loss the operation may wait for the node, and only a person knows that this is futile.
-        let may_finish = self.fault.inject(case, lab);
+        let may_finish = self.fault.inject(case, lab, self.kind);
         if !may_finish && operator.runs() {
             operator.signal(Signal::KILL);
         }
@@ -122,8 +129,24 @@ impl Round {
 }
 
 impl Fault {
+    /// Cuts off one of `victims`, of which the first is a remaining member, or cuts off the operator.
+    fn choose_cut(random: &mut Random, mut victims: Vec<String>, other_members: &[String]) -> Self {
+        let member = victims[0].clone();
+        let cut = match random.below(6) {
+            0 => Cut::Operator,
+            1 => Cut::OneWay { from: other_members[random.below(other_members.len())].clone(), to: member },
+            2 => Cut::Isolate(member),
+            _ => Cut::Isolate(random.take(&mut victims)),
+        };
+        Self::Cut { cut, seconds: 25 + random.below(35) }
+    }
+
     /// Returns `true` if the operator can go on afterwards.
-    fn inject(&self, case: &Case, lab: &TestLab<'_>) -> bool {
+    fn inject(&self, case: &Case, lab: &TestLab<'_>, kind: Kind) -> bool {
+        if let Self::Cut { cut, seconds } = self {
+            cut.hold(case, lab, *seconds, kind == Kind::Repair);
+            return true;
+        }
         let Self::Outage { host, is_frozen, seconds, returns } = self else { return false };
 
         // The new node may not have started yet, and the leaving one may have been stopped.
