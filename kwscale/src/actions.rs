@@ -45,7 +45,7 @@ impl Actions {
                     let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                     actions
                         .advice
-                        .push(format!("if a machine is lost for good: replace {nodes} with --gone"));
+                        .push(format!("repair the network of a node that is down but still runs; if a machine is lost for good: replace {nodes} with --gone"));
                 }
                 _ => {}
             }

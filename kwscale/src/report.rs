@@ -159,12 +159,6 @@ impl Report<'_> {
         let down = self.down_members_advice(global);
 
         let mut text = String::new();
-        for node in self.0.nodes.iter().filter(|node| node.is_cut_off == Some(true)) {
-            text.push_str(&format!(
-                "{} runs, but the members cannot reach it: check the network between them, and that it is not frozen\n",
-                node_name(node)
-            ));
-        }
         for node in self.0.removed_running.iter().filter(|node| !self.is_stopped_by_resume(node)) {
             text.push_str(&format!(
                 "{node} is decommissioned and empty, but still running: stop its process permanently"
@@ -196,8 +190,18 @@ impl Report<'_> {
 
     /// Returns the text below the table: advice, idle hosts, ranges, settings, jobs and unknown facts.
     fn summary(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
+        let mut text = String::new();
+        for node in self.0.nodes.iter().filter(|node| node.is_cut_off == Some(true)) {
+            text.push_str(&format!(
+                "{} runs, but the members cannot reach it: check the network between them, and that it is not frozen\n",
+                node_name(node)
+            ));
+        }
+
         // A running operation handles down and emptied nodes itself, so give no advice about them.
-        let mut text = if is_busy { String::new() } else { self.node_advice(global) };
+        if !is_busy {
+            text.push_str(&self.node_advice(global));
+        }
 
         if !self.0.hosts_without_node.is_empty() {
             let hosts: Vec<String> = self.0.hosts_without_node.iter().map(ToString::to_string).collect();

@@ -252,7 +252,7 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
                 ranges.len(),
                 list.join(", ")
             ),
-            "restart the nodes that are down, or stop fewer nodes at once; to remove a node permanently, \
+            "restart or reconnect the nodes that are down, or stop fewer nodes at once; to remove a node permanently, \
              scale it in first",
             Retry::WhenFactChanges("replicas of the ranges named".to_owned()),
         );
@@ -405,7 +405,7 @@ fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
                 "wait until its replicas are replaced, and try again"
             }
             NodeClass::Leaving => "wait until it is empty, stop it, and try again",
-            NodeClass::Dead => "start it again and scale it in; a dead node's data may be needed",
+            NodeClass::Dead => "restart or reconnect it, and scale it in; a dead node's data may be needed",
             NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
         };
         answer.add_objection(

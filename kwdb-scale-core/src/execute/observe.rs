@@ -98,6 +98,9 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
              after one dies: retry, and start members that are down (never a removed node)",
         );
     }
+    if has_error(PortErrorKind::Unreachable) {
+        summary.push_str("; if the members run, this machine may be cut off from them");
+    }
     summary
 }
 
@@ -492,7 +495,7 @@ mod tests {
             error(&all).chain(),
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
              more than half of its members run, and not for half a minute after one dies: retry, and start members that \
-             are down (never a removed node)"
+             are down (never a removed node); if the members run, this machine may be cut off from them"
         );
         assert!(!error(&all[1..]).chain().contains("half"), "none of them runs");
         let alone = error(&all[..1]).chain();

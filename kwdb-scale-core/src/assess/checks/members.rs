@@ -12,6 +12,9 @@ use crate::policy::MIN_MEMBERS;
 use crate::topology::{NodeClass, NodeId, StartMode};
 use crate::version::Version;
 
+/// The cure for a member that is down. The cluster cannot tell whether it has died or is cut off.
+const BRING_BACK: &str = "repair its network if it still runs, or else restart it with its existing store";
+
 pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.obs.of_class(NodeClass::Unknown) {
@@ -63,7 +66,7 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
             NodeClass::Dead => found.push(
                 Problem::new(format!("{} is down", name(node)))
                     .evidence(liveness_evidence(node))
-                    .cure(format!("restart it with its existing store{}", cure_if_gone(cx)))
+                    .cure(format!("{BRING_BACK}{}", cure_if_gone(cx)))
                     .remedies(gone::remedies(cx))
                     .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             ),
@@ -110,7 +113,7 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
                 name(n)
             ))
             .evidence(liveness_evidence(n))
-            .cure(format!("restart it with its existing store, then scale in{}", cure_if_gone(cx)))
+            .cure(format!("{BRING_BACK}, then scale in{}", cure_if_gone(cx)))
             .remedies(gone::remedies(cx))
             .retry(Retry::WhenFactChanges(format!("liveness of {}", n.id)))
         })
