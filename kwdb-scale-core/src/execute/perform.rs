@@ -110,13 +110,18 @@ pub(super) fn reply_if_supported(
         return None;
     }
 
-    let result = result.map_err(|e| format!("{gateway}: {}", e.chain()));
+    let result = result.map_err(|e| with_address(&e.chain(), gateway));
     Some(Reply { gateway: gateway.clone(), query: query.clone(), result })
 }
 
 /// Returns the query that is needed to interpret the replies of one gateway, if there is one.
 pub(super) fn follow_up_query(replies: &[Reply]) -> Option<Query> {
     replies.iter().find_map(|reply| reply.result.as_ref().ok()?.rows.follow_up())
+}
+
+/// Puts the gateway's address in front of an error that lacks it.
+pub(super) fn with_address(error: &str, gateway: &Address) -> String {
+    if error.contains(gateway.as_str()) { error.to_owned() } else { format!("{gateway}: {error}") }
 }
 
 /// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.

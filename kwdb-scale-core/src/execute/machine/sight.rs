@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use crate::execute::event::{Look, Looked};
-use crate::execute::perform::scans_ranges;
+use crate::execute::perform::{scans_ranges, with_address};
 use crate::execute::roll_call::{self, Role, RollCall};
 use crate::execute::state::{Stage, State};
 use crate::execute::steps::names::{name, names, verb};
@@ -95,16 +95,14 @@ pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight
     let has_asked_everyone =
         state.run.asks_everyone || state.members().iter().all(|member| call.role(member.node).is_some());
 
+    let asked_at = state.run.asked_at.unwrap_or(at);
+    state.run.blind_since = (!has_enough).then(|| state.run.blind_since.unwrap_or(asked_at));
     state.run.asks_everyone = is_in_doubt;
     if is_in_doubt && !has_asked_everyone {
         return Sight::AskOthers;
     }
-    if has_enough {
-        state.run.blind_since = None;
-        return Sight::Enough;
-    }
 
-    let since = *state.run.blind_since.get_or_insert(at);
+    let Some(since) = state.run.blind_since else { return Sight::Enough };
     let limit = state.policy().stall_after;
     if at.duration_since(since) < limit {
         return Sight::Enough;
@@ -216,8 +214,4 @@ pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
 /// Returns `true` if no witness has this address. A new node may share it with a dead one.
 fn is_doubted(state: &State, call: &RollCall, gateway: &Address) -> bool {
     !state.members().iter().any(|member| member.sql_address == *gateway && call.is_witness(member.node))
-}
-
-fn with_address(error: &str, gateway: &Address) -> String {
-    if error.contains(gateway.as_str()) { error.to_owned() } else { format!("{gateway}: {error}") }
 }

@@ -342,7 +342,7 @@ fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
     if ctx.obs.nodes.values().all(|node| node.stores.is_empty())
         && let Some(error) = ctx.looked.replies.iter().find_map(|reply| reply.result.as_ref().err())
     {
-        return Err(error.clone());
+        return Err(format!("they cannot be read, as happens for a while after any node is lost ({error})"));
     }
 
     let mut list = Vec::new();

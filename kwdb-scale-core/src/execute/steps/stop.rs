@@ -161,6 +161,9 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         return stop_for_restarted_node(ctx, node);
     }
 
+    if expired == 0 && ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown) && !ended_there {
+        ctx.note(format!("the host of {name} does not answer; check the network if this step is slow"));
+    }
     if expired >= needed && process == ProcessState::Running && successor.is_none() {
         // The node is frozen or cut off, or the process is not ours. A stop command could fail or hit the
         // wrong process.
