@@ -6,7 +6,7 @@ use kwdb_scale::Hook::*;
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action::*, Command::*, Course::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
+    Action::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
     Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
@@ -37,6 +37,7 @@ pub(crate) fn all() -> Vec<Case> {
         member_is_down_when_nothing_can_be_recommissioned,
         setting_changes_between_a_crashed_attempt_and_the_next,
         moves_are_answered_while_the_store_is_down,
+        gateway_is_cut_off_while_ranges_drop_replicas,
     ]
 }
 
@@ -1124,6 +1125,20 @@ fn moves_are_answered_while_the_store_is_down() -> Sequence {
             Turn(Alice),
             Tell(0, Undo, Undisturbed),
             Wait(40),
+        ],
+    }
+}
+
+fn gateway_is_cut_off_while_ranges_drop_replicas() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 1, members: 5, features: vec![ManyRanges] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(5)]), vec![ServerPace]),
+            Wait(5),
+            CutAt(AfterSeconds(1), Isolate(NodeId(1)), 120),
+            Start(Undisturbed),
+            Wait(900),
         ],
     }
 }
