@@ -42,6 +42,7 @@ pub enum Event {
 /// A task for the driver. Effects are performed in order, and only the last of a batch may be answered by an
 /// [`Event`].
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "a box would change the public API")]
 pub enum Effect {
     /// Append a record to the journal. If that fails, the effects that follow must not be performed.
     Record(Record),
@@ -117,6 +118,8 @@ pub struct Look {
     pub cancelled: Vec<RangeId>,
     /// The longest time that the scans of an earlier poll took.
     pub(crate) longest_scan: SignedDuration,
+    /// Those of `hosts` that are stated to be gone, and get only a short time to answer.
+    pub(crate) gone_hosts: Vec<HostName>,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
     /// The members' hosts, each with the addresses of a new node to which it tries to connect. `hosts` has that node's host.

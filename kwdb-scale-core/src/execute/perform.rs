@@ -34,6 +34,9 @@ const READY_DEADLINE: Duration = Duration::from_secs(5);
 /// port's own deadlines.
 const CERTIFICATES_DEADLINE: SignedDuration = SignedDuration::from_mins(3);
 
+/// Deadline for inspecting the host of a gone node, which probably drops our packets if it is silent.
+const GONE_HOST_DEADLINE: SignedDuration = SignedDuration::from_secs(5);
+
 /// Timeout of a quick query once another member has answered all its queries. Without it, a hung member would
 /// delay the poll by the much longer deadline for scans.
 const QUICK_QUERY_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
@@ -250,7 +253,12 @@ async fn read_statuses(ports: &Ports, look: &Look, replies: &[Reply]) -> Vec<(Ad
 
 async fn inspect_hosts(ports: &Ports, look: &Look) -> BTreeMap<HostName, Fact<HostFacts>> {
     let inspections = look.hosts.iter().map(|host| async move {
-        let facts = inspect_host(ports, look, host).await;
+        let inspection = inspect_host(ports, look, host);
+        let facts = if look.gone_hosts.contains(host) {
+            within(&*ports.clock, GONE_HOST_DEADLINE, "the inspection", inspection).await
+        } else {
+            inspection.await
+        };
         (host.clone(), fact_from(facts))
     });
     join_all(inspections).await.into_iter().collect()

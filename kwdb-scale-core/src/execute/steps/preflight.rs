@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::clear::difference_from_consent;
+use super::names::host;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::gateway_views;
 use crate::assess::{Change, Finding, When};
@@ -58,6 +59,10 @@ pub(super) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
 
     if plan.request.operation.is_repair() {
         super::mark_gone::ask_every_member(state, &mut look);
+
+        // Planning has waited for these hosts in full. A new machine may have taken the name of one.
+        let hosts = plan.gone().into_iter().filter_map(|node| host(&state.ledger, node));
+        look.gone_hosts.extend(hosts.filter(|host| !plan.change.add.contains(host)).cloned());
     }
     if plan.request.concerns_authority() {
         look.authority = Some(plan.gateways.iter().filter_map(|g| g.host.clone()).take(2).collect());
