@@ -32,7 +32,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for a removed node, which would become a dead member.
     /// Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
-    /// policy's deadline for actions. It also returns that if the hook fails, and the nodes are recommissioned then.
+    /// policy's deadline for actions. It also returns that if the hook fails or cannot be run, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         // A broken lock must not prevent a recommission. A running operation stops when it sees the cleared
         // mark.
@@ -67,8 +67,17 @@ impl Cluster {
         let result = acting.control.recommission(&gateway, nodes, deadline).await;
         result.map_err(|e| Error::port("recommission failed", e))?;
 
-        let after = self.await_cleared_marks(nodes, &*ports.clock).await?;
-        self.run_joined_hooks(nodes, &after).await
+        match self.await_cleared_marks(nodes, &*ports.clock).await {
+            Ok(after) => self.run_joined_hooks(nodes, &after).await,
+            // A later look finds no mark, so nothing else would show that the hook is missing.
+            Err(error @ Error::Unreadable(_)) if self.configured_hooks().contains(&Hook::Joined) => {
+                let what =
+                    "the nodes are recommissioned, but the joined hook has not run, so do its work by hand";
+                let error = PortError::new(PortErrorKind::Unreachable, error.to_string());
+                Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Polls until an observation shows no mark on the nodes, because the flag spreads by gossip.
