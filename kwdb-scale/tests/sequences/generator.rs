@@ -62,7 +62,10 @@ impl Generator {
             Some(Action::Turn(_)) => {
                 let mut actions = self.choose_turn(scene);
                 if !actions.is_empty() && self.network.one_in(6) {
-                    actions.splice(..0, self.choose_cut(scene));
+                    // A cut that came first could make the chosen fault impossible.
+                    let has_fault = actions.iter().any(|action| matches!(action, Action::Inject(_)));
+                    let position = if has_fault { actions.len() } else { 0 };
+                    actions.splice(position..position, self.choose_cut(scene));
                 }
                 Some(actions)
             }

@@ -99,7 +99,8 @@ impl Scene {
     }
 
     pub(crate) async fn recommission(&self, operator: Operator, nodes: &[NodeId]) {
-        let result = self.cluster(operator).recommission(nodes).await;
+        let cluster = self.cluster(operator);
+        let result = self.repeat_after_a_cut(async || cluster.recommission(nodes).await).await;
         self.probe.note(format_args!("{operator:?} has recommissioned {nodes:?}: {result:?}"));
 
         if result.is_err_and(|error| error.reason() == Some(ErrorReason::HookFailed)) {
@@ -110,18 +111,32 @@ impl Scene {
     }
 
     pub(crate) async fn keep(&self, operator: Operator, node: NodeId) {
-        let keeping = async {
+        let keeping = async || {
             let mut recommission = Recommission::plan(&self.cluster(operator), [node]).await?;
             if let Some(undo) = recommission.start_undo().await? {
                 self.probe.clone().transcribe_events(undo.events()).await;
             }
             recommission.run().await
         };
-        let result = keeping.await;
+        let result = self.repeat_after_a_cut(keeping).await;
         self.probe.note(format_args!("  {result:?}"));
 
         if result.is_err_and(|error| error.reason() == Some(ErrorReason::HookFailed)) {
             self.probe.record().excuses.grant_for_hook(node, Hook::Joined);
+        }
+    }
+
+    /// Makes a call that has no journal. If it fails while the operators are cut off, repeats it after the heal.
+    async fn repeat_after_a_cut<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+        let began = self.world.now();
+        match Box::pin(call()).await {
+            Err(error) if error.reason() == Some(ErrorReason::HookFailed) => Err(error),
+            Err(error) if self.probe.record().network.hidden_until > began => {
+                self.probe.note(format_args!("  the call is repeated after the heal: {error}"));
+                self.probe.end_cuts();
+                Box::pin(call()).await
+            }
+            result => result,
         }
     }
 

@@ -401,6 +401,15 @@ impl Probe {
             }
         }
 
+        // An empty node that is cut off looks like one that was stopped, so an undo says that it stays removed.
+        if matches!(end, End::Undone(_)) {
+            for node in
+                self.nodes().iter().filter(|node| node.is_cut_off && node.is_marked && node.replicas == 0)
+            {
+                self.record().excuses.grant_for_mark(node.id);
+            }
+        }
+
         // An operation that can be resumed excuses nothing: its last ending must name what it leaves behind.
         if !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()) {
             for warning in operation.ledger.warnings() {

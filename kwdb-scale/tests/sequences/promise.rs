@@ -25,7 +25,7 @@ impl Promise {
             Goal::Add(_) => {}
             Goal::Remove(named) | Goal::Replace(named, _) => leaving.clone_from(named),
             Goal::Members(hosts) => {
-                for member in nodes.iter().filter(|node| node.is_member()) {
+                for member in nodes.iter().filter(|node| node.is_up && !node.is_marked) {
                     joining.retain(|host| *host != member.machine());
                     if !hosts.contains(&member.machine()) {
                         leaving.push(member.id);

@@ -38,6 +38,7 @@ pub(crate) fn all() -> Vec<Case> {
         setting_changes_between_a_crashed_attempt_and_the_next,
         moves_are_answered_while_the_store_is_down,
         gateway_is_cut_off_while_ranges_drop_replicas,
+        operator_is_cut_off_before_the_hook_of_a_recommission,
     ]
 }
 
@@ -1139,6 +1140,32 @@ fn gateway_is_cut_off_while_ranges_drop_replicas() -> Sequence {
             CutAt(AfterSeconds(1), Isolate(NodeId(1)), 120),
             Start(Undisturbed),
             Wait(900),
+        ],
+    }
+}
+
+fn operator_is_cut_off_before_the_hook_of_a_recommission() -> Sequence {
+    Sequence {
+        setup: Setup {
+            seed: 352,
+            members: 5,
+            features: vec![Hooks, Zones, TimeSeries, OddRate, RepairKeepsAddress, IdleRanges],
+        },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(3)]), vec![LeaveDrained, MoveAside, ServerPace, RedistributionOff]),
+            Wait(5),
+            Start(Interrupted(AfterSeconds(111), UndoRequest)),
+            Wait(180),
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(3)]), vec![BatchOfOne, Delete, TakeOver]),
+            Wait(5),
+            Start(Interrupted(InRecord { after: 0, is_stored: true }, Crash)),
+            Wait(40),
+            Turn(Alice),
+            CutAt(AfterSeconds(2), HideAll, 280),
+            Keep(NodeId(3)),
+            Wait(20),
         ],
     }
 }

@@ -111,9 +111,15 @@ async fn cure_refusal(scene: &mut Scene, operator: Operator, refusal: &Error) {
     }
 }
 
-/// Repairs the hooks, and restarts the members that are down or drained.
+/// Repairs the hooks and the links to lost machines, and restarts the members that are down or drained.
 fn ask_a_person(scene: &mut Scene) {
     scene.inject(Fault::HooksWork);
+
+    // A scale-in that has lost its node ends only with proof that the process is gone, such as a refused connection.
+    let links = scene.world.cluster().cut_links();
+    for link in links {
+        scene.world.cluster().heal(&link);
+    }
 
     for node in scene.nodes(|node| !scene.lost.contains(&node.id)) {
         if node.is_dead() || node.is_member() && node.is_drained {
