@@ -101,7 +101,7 @@ pub struct NodeStatus {
     pub class: NodeClass,
     /// The time at which its liveness expired, by the cluster's clock. `None` if it is up or removed.
     pub down_since: Option<Timestamp>,
-    /// Whether it runs although it counts as dead. `None` unless [`Cluster::find_cut_off_nodes`] has found out.
+    /// `true` if the node counts as dead, but its process runs. Set only by [`Cluster::find_cut_off_nodes`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_cut_off: Option<bool>,
     /// `is_live` of `kwbase node status`.

@@ -20,7 +20,7 @@ use crate::topology::{Address, Gateway, NodeId};
 /// The queries that a member must answer to be a witness. It answers both from its gossip, without any range.
 pub(super) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
 
-/// What a member that was asked has turned out to be.
+/// The role of a member in a roll call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Role {
     Witness,

@@ -56,7 +56,7 @@ impl From<kwdb_scale::Error> for Failure {
     }
 }
 
-/// What fails during the changes.
+/// The kind of fault that a run injects.
 #[derive(Clone, Copy, PartialEq)]
 enum Failing {
     Processes,
