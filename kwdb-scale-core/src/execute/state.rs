@@ -161,6 +161,8 @@ pub(super) struct Pacing {
     /// The next poll is due at this time, or sooner.
     pub wake: Option<Timestamp>,
     pub rest: Option<Rest>,
+    /// The stage has waited for a call that may still arrive, which extends its time limit.
+    pub has_awaited_late_call: bool,
     /// Interrupted actions that a poll found no longer running, each with the time of that poll.
     pub quiet: Vec<(Act, Timestamp)>,
 }

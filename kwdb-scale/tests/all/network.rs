@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::core::execute::Progress;
+use kwdb_scale::core::plan::Plan as CorePlan;
 use kwdb_scale::core::ports::{
     BegunMark, DecommissionControl, DecommissionStatus, FactSource, Gateway, PortError, PortErrorKind, Ports,
 };
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Call, Fault, Faulty, Link, SimHost, TableSpec, Which, World};
-use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Event, NodeId, Operation, async_trait};
+use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Event, NodeId, Operation, Plan, async_trait};
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::{PATIENCE, until};
@@ -196,6 +197,27 @@ async fn undo_outlasts_a_late_mark() {
 
     operation.undo().await.unwrap();
     world.advance(seconds(300));
+    assert!(!is_marked(&world.cluster(), 4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
+    let world = settled(4);
+    let lost_answer = Fault::LoseAnswer(PortErrorKind::ConnectionLost);
+    let control =
+        Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::All, lost_answer));
+    let cluster =
+        connect(&world, move |ports| Ports { control: control.clone(), ..without_requests(ports) }).await;
+
+    let mut plan = CorePlan::clone(&cluster.plan(Change::remove(["n4"])).await.unwrap());
+    plan.policy.join_deadline = plan.policy.act_deadline / 2;
+    plan.id = plan.content_id().unwrap();
+    let operation = cluster.start(Plan::from(plan)).await.unwrap();
+    until(&operation, |snapshot| snapshot.replicas.is_some()).await;
+    cluster.simulate_crash().await;
+
+    let interrupted = cluster.unfinished().await.unwrap().remove(0);
+    interrupted.undo().await.unwrap().wait().await.unwrap();
     assert!(!is_marked(&world.cluster(), 4));
 }
 

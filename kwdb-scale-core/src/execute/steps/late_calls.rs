@@ -40,6 +40,7 @@ pub(super) fn await_arrival(ctx: &mut Ctx<'_>, call: Call, nodes: &[NodeId]) -> 
         return None;
     }
 
+    ctx.state.pacing.has_awaited_late_call = true;
     Some(Verdict::Wait(format!(
         "{} to be live and reachable for {:#}, because an earlier {what} may still arrive",
         names(&ctx.state.ledger, &awaited),
