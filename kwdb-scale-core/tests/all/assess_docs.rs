@@ -90,9 +90,17 @@ fn table() -> String {
     let mut lines = Vec::new();
     for check in catalogue() {
         if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == check.name) {
-            lines.push(format!("\n## {heading}\n\n| check | rule or note | if not |\n|---|---|---|\n"));
+            lines.push(format!(
+                "\n## {heading}\n\n| check | rule or note | if not | in a repair |\n|---|---|---|---|\n"
+            ));
         }
-        lines.push(format!("| `{}` | {} | {} |\n", check.name, check.what, weight(check)));
+        lines.push(format!(
+            "| `{}` | {} | {} | {} |\n",
+            check.name,
+            check.what,
+            weight(check),
+            check.describe_repair()
+        ));
     }
     lines.concat()
 }

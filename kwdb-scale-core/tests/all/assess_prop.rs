@@ -229,7 +229,6 @@ const OTHERS: &[&str] = &[
     "hooks",
     "custom-check",
     "take-over",
-    "rate-lowered",
     "targets-known",
     "hosts-known",
     "cluster-readable",

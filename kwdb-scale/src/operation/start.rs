@@ -46,7 +46,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or [`Error::OtherCluster`]. Returns
     /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
-    /// A plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
+    /// Unless it is a repair, a plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
         let order = order.into();
         if order.plan.is_empty() {
@@ -67,7 +67,7 @@ impl Cluster {
             notes.extend(leftover.warning().map(|warning| Progress::Warning { warning }));
         }
 
-        // Any other change than a repair has been refused for this.
+        // Any other change than a repair has been refused for these two.
         if let Err(damaged) = history.newest_unfinished() {
             let text = format!(
                 "the journal {} cannot be read, so check by hand what its operation has changed; this repair \
@@ -75,6 +75,11 @@ impl Cluster {
                 damaged.id
             );
             notes.extend(Progress::from_warning(Warning::new(WarningKind::OtherOperation, text)));
+        }
+
+        if let Some(difference) = self.describe_changed_hooks(&order.plan.request) {
+            let text = format!("{difference}, so do the work of the missing ones by hand");
+            notes.extend(Progress::from_warning(Warning::new(WarningKind::HookSkipped, text)));
         }
 
         let Start { plan, consent, by } = order;
@@ -131,9 +136,12 @@ impl Cluster {
         {
             return Err(Error::Consent { plan: plan.id.clone(), wanted });
         }
-        self.must_have_planned_hooks(&plan.request)?;
 
         let is_repair = plan.request.operation.is_repair();
+        if !is_repair && let Some(message) = self.describe_changed_hooks(&plan.request) {
+            let cure = "make the plan again, or configure its hooks";
+            return Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]));
+        }
         if self.bypasses_store() && !is_repair {
             let message =
                 "a local journal is only for removing dead nodes, because other machines use the store";
@@ -170,19 +178,17 @@ impl Cluster {
         Ok(history)
     }
 
-    /// Refuses a plan that was made with other hooks.
-    fn must_have_planned_hooks(&self, request: &Request) -> Result<(), Error> {
+    /// Describes the difference if a plan was made with other hooks than are configured now.
+    fn describe_changed_hooks(&self, request: &Request) -> Option<String> {
         let planned = request.operation.extra_options().hooks;
         let configured = self.configured_hooks();
         if planned == configured {
-            return Ok(());
+            return None;
         }
 
         let planned = describe_hooks(&planned);
         let configured = describe_hooks(&configured);
-        let message = format!("the plan's hooks ({planned}) differ from the configured ones ({configured})");
-        let cure = "make the plan again, or configure its hooks";
-        Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]))
+        Some(format!("the plan's hooks ({planned}) differ from the configured ones ({configured})"))
     }
 
     /// Repeats the caller's checks and, if `compares_configuration` is `true`, the checks of the configuration. Their

@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 use kwdb_scale::core::execute::{End, Operation, Ports, Progress};
 use kwdb_scale::core::plan::{Plan, Step};
 use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
-use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, ReplicateQueue, async_trait};
+use kwdb_scale::core::ports::{Enqueued, Gateway, PortReplicateQueue, async_trait};
 use kwdb_scale::core::request::{Options, Pace};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
@@ -180,15 +180,14 @@ async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
 }
 
 #[tokio::test]
-async fn removing_a_dead_node_refuses_to_lower_the_copy_rate() {
+async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
     let world = world(1, 4, RangeKind::Relational, 4, 1);
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
     let cluster = Cluster::simulated(&world);
     let repair =
         |rate: &str| cluster.plan_within(Change::remove(["n4"]).gone().rate(rate.parse().unwrap()), PATIENCE);
-    let Err(Error::Refused(refusal)) = repair("8MiB").await else { panic!("not refused") };
-    assert_eq!(Vec::from_iter(refusal.reasons().map(|reason| reason.check.as_str())), ["rate-lowered"]);
+    assert!(repair("8MiB").await.unwrap().findings.iter().any(|finding| finding.check == "rate-lowered"));
     cluster.start(repair("64MiB").await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 

@@ -51,7 +51,6 @@ pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
             ))
             .cure(format!("free or add disk space, or {}", recommission_first(cx, "scale out first")))
             .retry(Retry::WhenFactChanges(format!("disk of {}", node.id)))
-            .warn_if(cx.is_repair())
         })
         .collect()
 }
@@ -138,7 +137,7 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
             format_bytes(total_room),
             percent(FULL)
         );
-        return vec![space_problem(cx, message).warn_if(cx.is_repair())];
+        return vec![space_problem(cx, message)];
     }
 
     receivers.iter().filter_map(|receiver| check_share_fits(cx, receiver)).collect()
@@ -164,7 +163,7 @@ fn room_until_full(disk: Disk) -> u64 {
     ((disk.room as f64 * FULL) as u64).saturating_sub(disk.used)
 }
 
-/// Refuses if a node has no room for the data that only it can take, except in a repair. Warns if its expected
+/// Refuses if a node has no room for the data that only it can take. Warns if its expected
 /// share nearly fills it.
 fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
     let Receiver { name, disk, share } = receiver;
@@ -182,7 +181,7 @@ fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
             percent(FULL),
             format_bytes(share.forced)
         );
-        return Some(space_problem(cx, message).warn_if(cx.is_repair()));
+        return Some(space_problem(cx, message));
     }
 
     if afterwards > REBALANCE_LIMIT {

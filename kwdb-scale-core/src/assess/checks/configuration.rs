@@ -34,7 +34,7 @@ pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds leaving nodes that have no configured host.
 pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.details.is_none() || cx.is_repair() || cx.request.inventory.hosts.is_empty() {
+    if cx.details.is_none() || cx.request.inventory.hosts.is_empty() {
         return Vec::new();
     }
 

@@ -28,7 +28,7 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
         let disks = cx.disks().as_host_sees(node);
-        found.extend(check_node(cx, &node.id.to_string(), &disks, arriving(Member::Node(node.id))));
+        found.extend(check_node(&node.id.to_string(), &disks, arriving(Member::Node(node.id))));
     }
 
     // Other checks refuse a new host without room, and know if its old data is deleted first.
@@ -37,19 +37,14 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
         if disks.iter().flatten().any(|disk| disk.free() < MIN_STORE_BYTES) {
             continue;
         }
-        let problem = check_node(cx, &format!("host {host}"), &disks, arriving(Member::Host(host.clone())));
+        let problem = check_node(&format!("host {host}"), &disks, arriving(Member::Host(host.clone())));
         found.extend(problem.map(|problem| problem.warn_if(true)));
     }
     found
 }
 
 /// Checks the disks of one node. `arriving` is `None` if it receives nothing from leaving nodes.
-fn check_node(
-    cx: &Context<'_>,
-    name: &str,
-    disks: &[Option<Disk>],
-    arriving: Option<u64>,
-) -> Option<Problem> {
+fn check_node(name: &str, disks: &[Option<Disk>], arriving: Option<u64>) -> Option<Problem> {
     let gain = arriving.unwrap_or(0).checked_div(disks.len() as u64)?;
     let left = |disk: &Disk| disk.free().saturating_sub(gain);
 
@@ -71,5 +66,5 @@ fn check_node(
     let problem = Problem::new(message)
         .cure("delete other files there, or add disk space: a node dies when its disk is full")
         .retry(Retry::WhenFactChanges(format!("disk of {name}")));
-    Some(problem.warn_if(too_small.is_none() || cx.is_repair()))
+    Some(problem.warn_if(too_small.is_none()))
 }

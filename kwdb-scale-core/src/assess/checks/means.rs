@@ -95,7 +95,7 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
 /// Checks that the host of each node in [`owned`] can query the cluster, because its stop command does that
 /// first.
 pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.request.options.finish != Finish::Stop || cx.is_repair() {
+    if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
 

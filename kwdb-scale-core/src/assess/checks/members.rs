@@ -106,7 +106,7 @@ fn cure_if_gone(cx: &Context<'_>) -> String {
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     cx.leaving
         .iter()
-        .filter(|n| n.class == NodeClass::Dead && !cx.is_repair())
+        .filter(|n| n.class == NodeClass::Dead)
         .map(|n| {
             Problem::new(format!(
                 "{} is down, and a dead node is removed only if you state that its machine is gone",

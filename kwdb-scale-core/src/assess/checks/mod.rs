@@ -65,6 +65,7 @@ pub struct Check {
     /// The source of the rule.
     pub source: &'static str,
     severities: Severities,
+    repair: InRepair,
     inputs: &'static [Input],
     when: &'static [When],
     /// Set if waiting may clear its refusals.
@@ -80,6 +81,27 @@ struct Severities {
     replace: Option<Severity>,
     /// For a request that is fulfilled already.
     nothing: Option<Severity>,
+}
+
+/// What a check does in a repair, during which ranges lack a replica.
+#[derive(Clone, Copy, Debug)]
+enum InRepair {
+    /// It cannot refuse any change, and runs as for any other.
+    Same,
+    Skipped,
+    /// Its refusals become warnings.
+    Warns,
+    Refuses(#[cfg_attr(not(feature = "mock"), expect(dead_code, reason = "only the manual shows it"))] Cause),
+}
+
+/// The only reasons for which a repair may be refused.
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    DataLoss,
+    Harm,
+    WrongTarget,
+    Failure,
+    Asked,
 }
 
 /// An input that checks need. `execute/inputs.rs` gathers these.
@@ -139,6 +161,22 @@ impl Check {
         self.inputs.iter().any(|declared| format!("{declared:?}") == input)
     }
 
+    /// Describes what the check does in a repair, for `docs/checks.md`.
+    #[cfg(feature = "mock")]
+    #[doc(hidden)]
+    pub fn describe_repair(&self) -> &'static str {
+        match self.repair {
+            InRepair::Same => "the same",
+            InRepair::Skipped => "not checked",
+            InRepair::Warns => "warning",
+            InRepair::Refuses(Cause::DataLoss) => "refused: it could lose data",
+            InRepair::Refuses(Cause::Harm) => "refused: it could harm a member",
+            InRepair::Refuses(Cause::WrongTarget) => "refused: it could act on the wrong thing",
+            InRepair::Refuses(Cause::Failure) => "refused: it cannot succeed",
+            InRepair::Refuses(Cause::Asked) => "refused: you have asked for that",
+        }
+    }
+
     pub(super) fn runs(&self, when: When) -> bool {
         self.when.contains(&when)
     }
@@ -148,7 +186,7 @@ impl Check {
     }
 
     /// Returns the severity of this check's findings for a kind of change, or `None` if the check does not
-    /// apply.
+    /// apply. In a repair, some checks only warn or are skipped: `docs/checks.md` lists those.
     pub fn severity(&self, kind: OperationKind) -> Option<Severity> {
         match kind {
             OperationKind::Out => self.severities.scale_out,
@@ -158,9 +196,18 @@ impl Check {
         }
     }
 
+    fn severity_in(&self, context: &Context<'_>) -> Option<Severity> {
+        let usual = self.severity(context.change.kind)?;
+        match self.repair {
+            InRepair::Skipped if context.is_repair() => None,
+            InRepair::Warns if context.is_repair() => Some(usual.min(Severity::Warn)),
+            _ => Some(usual),
+        }
+    }
+
     /// Runs the check if it applies to the change.
     pub(crate) fn run(&self, context: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
-        let Some(severity) = self.severity(context.change.kind) else { return Vec::new() };
+        let Some(severity) = self.severity_in(context) else { return Vec::new() };
 
         let mut findings = Vec::new();
         for Problem { message, evidence, cure, remedies, retry, at_most } in (self.run)(context) {

@@ -34,7 +34,7 @@ pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
              address",
         )
         .retry(Retry::WhenFactChanges("names of new hosts and members".to_owned()));
-    vec![problem.warn_if(cx.is_repair() || may_know_more)]
+    vec![problem.warn_if(may_know_more)]
 }
 
 /// Returns the host and the name, if a connection between two nodes was not made because the name is unknown.
@@ -73,7 +73,7 @@ pub(super) fn find_loopback_listeners(cx: &Context<'_>) -> Vec<Problem> {
             None => "listen at the machine's real address, or at 0.0.0.0".to_owned(),
         };
         let retry = Retry::WhenFactChanges(format!("addresses of host {host}"));
-        problems.push(Problem::new(message).cure(cure).retry(retry).warn_if(cx.is_repair()));
+        problems.push(Problem::new(message).cure(cure).retry(retry));
     }
     problems
 }

@@ -69,9 +69,6 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.is_repair() {
-        return Vec::new();
-    }
     let stop = match cx.request.options.finish {
         Finish::Stop => {
             "clients must leave the node before it is stopped: open transactions may see SQLSTATE 57P01 \
@@ -151,7 +148,7 @@ fn percent_more(value: u64, base: u64) -> u64 {
 
 pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     let options = &cx.request.options;
-    if cx.is_repair() || !options.drain || options.finish != Finish::LeaveDrained {
+    if !options.drain || options.finish != Finish::LeaveDrained {
         return Vec::new();
     }
     let message = "a drained node that keeps running still fires SQL schedules but cannot run them, which \
@@ -160,7 +157,7 @@ pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.is_repair() || cx.request.options.finish != Finish::Stop {
+    if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
 

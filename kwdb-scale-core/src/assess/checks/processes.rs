@@ -11,7 +11,7 @@ use crate::request::Finish;
 fn leaving_processes<'a>(
     cx: &Context<'a>,
 ) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {
-    let live = cx.leaving.iter().filter(|node| node.is_live == Fact::Known(true) && !cx.states_gone(node));
+    let live = cx.leaving.iter().filter(|node| node.is_live == Fact::Known(true));
     live.filter_map(|&node| {
         let facts = cx.host_facts(cx.hosts.host_of(node)?)?;
         let process = facts.process_at(node.address.known()?);

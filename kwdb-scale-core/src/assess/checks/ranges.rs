@@ -83,8 +83,7 @@ fn describe_under_replicated(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Ve
 
 pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
-    // Removing dead nodes is what repairs these ranges, and it needs only a live quorum.
-    if health.under_replicated.is_empty() || cx.is_repair() {
+    if health.under_replicated.is_empty() {
         return Vec::new();
     }
 

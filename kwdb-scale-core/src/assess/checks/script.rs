@@ -133,8 +133,7 @@ const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without in
 
 /// Finds the reasons why `deploy.sh decommission` cannot mark exactly the leaving nodes.
 pub(super) fn check_can_mark(cx: &Context<'_>) -> Vec<Problem> {
-    // No command runs on a lost machine.
-    if !marks_on_hosts(cx) || cx.is_repair() {
+    if !marks_on_hosts(cx) {
         return Vec::new();
     }
 

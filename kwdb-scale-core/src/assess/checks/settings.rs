@@ -12,7 +12,7 @@ use crate::rows::JobRow;
 use crate::version::Capabilities;
 
 pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
-    let problems = known_or(&cx.obs.jobs, "which jobs run", |rows| {
+    known_or(&cx.obs.jobs, "which jobs run", |rows| {
         let running: Vec<String> = rows.iter().filter(|job| job.hinders()).map(describe_job).collect();
         if running.is_empty() {
             return Vec::new();
@@ -31,10 +31,7 @@ pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
                 .cure(cure)
                 .after_secs(60),
         ]
-    });
-
-    // A repair must not wait.
-    problems.into_iter().map(|problem| problem.warn_if(cx.is_repair())).collect()
+    })
 }
 
 fn describe_job(job: &JobRow) -> String {
