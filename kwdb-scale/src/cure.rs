@@ -65,15 +65,20 @@ impl Cure {
         observation: &Observation,
         request: &Request,
     ) -> Vec<Self> {
-        if let Some(Retry::After(wait)) = finding.retry {
-            return vec![Self::Wait(Duration::try_from(wait).unwrap_or(Duration::from_secs(1)))];
-        }
+        let as_cure = |remedy: &Remedy| Self::of_remedy(remedy, observation, request);
+        let (detours, direct): (Vec<&Remedy>, Vec<&Remedy>) =
+            remedies.iter().partition(|remedy| matches!(remedy, Remedy::RemoveDeadInstead(_)));
 
-        let mut cures: Vec<Self> =
-            remedies.iter().filter_map(|remedy| Self::of_remedy(remedy, observation, request)).collect();
+        let mut cures: Vec<Self> = match finding.retry {
+            Some(Retry::After(wait)) => {
+                vec![Self::Wait(Duration::try_from(wait).unwrap_or(Duration::from_secs(1)))]
+            }
+            _ => direct.into_iter().filter_map(as_cure).collect(),
+        };
         if cures.is_empty() && finding.severity == Severity::Refuse {
             cures.push(Self::Person(finding.cure.clone().unwrap_or_else(|| finding.message.clone())));
         }
+        cures.extend(detours.into_iter().filter_map(as_cure));
         cures
     }
 
@@ -102,7 +107,7 @@ impl Cure {
             Remedy::ReplaceDead(nodes) => {
                 Self::replace_dead(name_dead_nodes(nodes, observation, request), &map, request)
             }
-            Remedy::RemoveDead(nodes) => {
+            Remedy::RemoveDead(nodes) | Remedy::RemoveDeadInstead(nodes) => {
                 let change = Change::remove(name_dead_nodes(nodes, observation, request)).gone();
                 Self::PlanIfGone(with_requested_options(change, request))
             }

@@ -44,8 +44,8 @@ pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_no
 use crate::details::Details;
 use crate::observation::Observation;
 use crate::policy::Policy;
-use crate::request::Request;
-use crate::topology::{HostName, NodeClass, NodeId};
+use crate::request::{Goal, NodeRef, Request};
+use crate::topology::{HostName, NodeClass, NodeId, format_node_ids};
 
 /// The kind of a membership change.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
@@ -198,12 +198,45 @@ pub(crate) fn run_checks(
         all.extend(run_check(check, &context));
     }
 
+    if matches!(when, When::Plan | When::Start) {
+        offer_repair_without_hosts(when, &context, &mut all);
+    }
+
     let mut findings: Vec<Finding> = all.iter().map(|(finding, _)| finding.clone()).collect();
     findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
     all.retain(|(_, remedies)| !remedies.is_empty());
 
     let time_budget = checks::time_budget(&context);
     Assessment { change, findings, remedies: all, time_budget }
+}
+
+/// Adds a second cure to each refusal of a repair, if it would be accepted without its new hosts.
+fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [(Finding, Vec<Remedy>)]) {
+    let is_refusal = |finding: &Finding| finding.severity == Severity::Refuse;
+    let has_hosts = !cx.request.operation.joining().is_empty();
+    if !cx.is_repair()
+        || !has_hosts
+        || cx.leaving.is_empty()
+        || !all.iter().any(|(finding, _)| is_refusal(finding))
+    {
+        return;
+    }
+
+    let dead = &cx.change.remove;
+    let goal = Goal::ScaleInGone { nodes: dead.iter().copied().map(NodeRef::Id).collect() };
+    let request =
+        Request { operation: goal.with(cx.request.operation.extra_options()), ..cx.request.clone() };
+    if run_checks(when, cx.obs, cx.details, &request, cx.policy).refused() {
+        return;
+    }
+
+    let other =
+        format!("to repair now, scale {} in with --gone, and add a host later", format_node_ids(dead));
+    for (finding, remedies) in all.iter_mut().filter(|(finding, _)| is_refusal(finding)) {
+        finding.cure =
+            Some(finding.cure.take().map_or_else(|| other.clone(), |cure| format!("{cure}; or, {other}")));
+        remedies.push(Remedy::RemoveDeadInstead(dead.clone()));
+    }
 }
 
 /// Runs one check. If it fails only because members are down, the cure is to start them.

@@ -20,6 +20,8 @@ pub enum Remedy {
     ReplaceDead(Vec<NodeId>),
     /// Remove these dead nodes, if their machines are lost.
     RemoveDead(Vec<NodeId>),
+    /// Leave the finding as it is, and remove these dead nodes without the new hosts that it concerns.
+    RemoveDeadInstead(Vec<NodeId>),
     /// Stop these nodes, which are decommissioned and empty, with a scale-in.
     StopEmpty(Vec<NodeId>),
     /// Recommission these nodes.

@@ -13,7 +13,7 @@ use kwdb_scale::core::ports::{
 use kwdb_scale::core::rows::{Answer, Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{Address, RangeId, StoreId};
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, TableSpec, Which, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, Event, NodeId, Operation, Pace, async_trait};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, NodeId, Operation, Pace, async_trait};
 
 use crate::large::{PATIENCE, until};
 
@@ -38,6 +38,25 @@ fn lose_n3(world: World) -> World {
 
 fn replace_n3() -> Change {
     Change::replace(["n3"], ["n8"]).gone().await_balance(false)
+}
+
+#[tokio::test]
+async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
+    for (members, is_offered) in [(4, true), (3, false)] {
+        let world = lose_n3(settled(members));
+        world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
+        let cluster = Cluster::simulated(&world);
+
+        let cures = cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap_err().cures();
+        assert!(matches!(cures.first(), Some(Cure::Person(_))), "{cures:?}");
+        assert_eq!(cures.len(), 1 + usize::from(is_offered), "{cures:?}");
+
+        if is_offered {
+            let Some(Cure::PlanIfGone(change)) = cures.last().cloned() else { panic!("{cures:?}") };
+            cluster.start(cluster.plan(change).await.unwrap()).await.unwrap().wait().await.unwrap();
+            assert_eq!(ranges_on_n3(&world), []);
+        }
+    }
 }
 
 async fn with_failing_queries(world: &World, kind: PortErrorKind) -> Cluster {
