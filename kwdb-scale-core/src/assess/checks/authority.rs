@@ -1,6 +1,8 @@
 //! Checks on the certificate authority (CA) that issues certificates for joining hosts, if the request asks
 //! for them.
 
+use jiff::SignedDuration;
+
 use super::Problem;
 use super::subjects::comma_separated;
 use crate::assess::{Choice, Context, Retry};
@@ -9,6 +11,9 @@ use crate::fact::Fact;
 use crate::host_facts::{AuthorityFacts, HostFacts, KeyMatch};
 use crate::request::Certificates;
 use crate::topology::HostName;
+
+/// A CA needs this much time left to issue a certificate, whose lifetime is a number of hours.
+const SHORTEST_USABLE: SignedDuration = SignedDuration::from_hours(2);
 
 const RETRY: &str = "the authority that issues certificates";
 
@@ -232,15 +237,24 @@ fn issuing_problems(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
         );
     }
 
-    if let Fact::Known(now) = &cx.obs.server_time
-        && facts.not_after.duration_since(*now) < EXPIRES_SOON
-    {
-        found.push(
-            Problem::new(format!("the CA's certificate on {place} expires at {}", facts.not_after))
-                .cure("renew the CA on the whole cluster before hosts join"),
-        );
-    }
+    found.extend(expiry_problem(cx, facts));
     found
+}
+
+/// Returns a problem if the CA expires soon. A repair can still use it, because new certificates end with their CA.
+fn expiry_problem(cx: &Context<'_>, facts: &AuthorityFacts) -> Option<Problem> {
+    let left = facts.not_after.duration_since(*cx.obs.server_time.known()?);
+    if left >= EXPIRES_SOON {
+        return None;
+    }
+
+    let problem =
+        Problem::new(format!("the CA's certificate on {} expires at {}", facts.place, facts.not_after));
+    Some(if cx.is_repair() && left >= SHORTEST_USABLE {
+        problem.cure("renew the CA and all certificates right after the repair").warn_if(true)
+    } else {
+        problem.cure("renew the CA on the whole cluster before hosts join")
+    })
 }
 
 pub(super) fn warn_key_is_copied(cx: &Context<'_>) -> Vec<Problem> {

@@ -784,7 +784,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "certificates-authority",
-        what: "requested certificates can be made, by the cluster's own CA",
+        what: "requested certificates can be made, by the cluster's own CA, which has 30 days left; a repair \
+               needs only two hours",
         source: PAGE,
         severities: Severities { scale_out: REFUSE, scale_in: NO, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),

@@ -236,10 +236,18 @@ fn leaf_faults(
         faults.push(format!("{file} is for '{}', not for '{user}'", found.escape_debug()));
     }
     faults.extend(purpose_fault(file, certificate));
-    if now.is_some_and(|now| certificate.not_after.duration_since(now) < EXPIRES_SOON) {
+    if now.is_some_and(|now| expires_too_soon(certificate, ca, now)) {
         faults.push(format!("{file} expires at {}", certificate.not_after));
     }
     faults
+}
+
+/// Returns `true` if a certificate has expired, or expires soon although its CA could issue one that lasts longer.
+fn expires_too_soon(certificate: &Certificate, ca: Option<&Certificate>, now: Timestamp) -> bool {
+    let left = certificate.not_after.duration_since(now);
+    let ends_with_ca =
+        ca.is_some_and(|ca| ca.not_after.duration_since(certificate.not_after).as_hours() < 24);
+    left < EXPIRES_SOON && !(ends_with_ca && left.is_positive())
 }
 
 impl CertificateSet {

@@ -607,3 +607,17 @@ fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     let late = ca.not_after - jiff::SignedDuration::from_hours(100);
     assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
 }
+
+#[test]
+fn a_certificate_may_expire_soon_only_together_with_its_ca() {
+    let days = |count: i64| jiff::SignedDuration::from_hours(24 * count);
+    let node = Certificate::from_pem(&data("node.crt")).unwrap();
+    let mut ca = Certificate::from_pem(&data("ca.crt")).unwrap();
+
+    ca.not_after = node.not_after + days(100);
+    assert!(expires_too_soon(&node, Some(&ca), node.not_after - days(10)));
+
+    ca.not_after = node.not_after + jiff::SignedDuration::from_hours(1);
+    assert!(!expires_too_soon(&node, Some(&ca), node.not_after - days(10)));
+    assert!(expires_too_soon(&node, Some(&ca), node.not_after + days(1)));
+}

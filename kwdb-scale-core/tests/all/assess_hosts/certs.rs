@@ -1,5 +1,7 @@
 //! Tests the checks on the certificates of hosts and on the location of the CA's key.
 
+use kwdb_scale_core::topology::NodeId;
+
 use super::*;
 
 #[test]
@@ -418,6 +420,28 @@ fn refuses_if_the_ca_cannot_issue_certificates() {
     request.options.certificates = Certificates::Issue;
     let found = assess(&scene.cluster.observe(), &request, &Policy::default());
     assert!(found.refusals().any(|f| f.to_string().contains("no CA is configured")));
+}
+
+#[test]
+fn only_a_repair_may_use_a_ca_that_expires_soon() {
+    for (is_repair, hours_left, expected) in
+        [(false, 240, Severity::Refuse), (true, 240, Severity::Warn), (true, 1, Severity::Refuse)]
+    {
+        let mut scene = Scene::secure();
+        let mut facts = inspected_ca(&mut scene);
+        facts.not_after = scene.cluster.now + SignedDuration::from_hours(hours_left);
+
+        let mut request = scene.cluster.request(replace(&[5], &[NEW]));
+        request.options.certificates = Certificates::Issue;
+        if is_repair {
+            scene.cluster.kill(5);
+            request.operation = Goal::ReplaceGone { nodes: vec![NodeId(5).into()], hosts: vec![host(NEW)] };
+        }
+
+        let assessment = found(&scene, Fact::Known(facts), &request);
+        let findings = assessment.findings.iter().filter(|f| f.check == "certificates-authority");
+        assert_eq!(Vec::from_iter(findings.map(|f| f.severity)), [expected], "{hours_left} h");
+    }
 }
 
 #[test]
