@@ -197,8 +197,9 @@ impl Node {
     /// Returns `true` if the node is dead, or is leaving and its liveness record has expired. Gossip may no
     /// longer have its descriptor.
     pub(crate) fn is_silent(&self) -> bool {
-        // A node that is not upgrading is unavailable only if its record has expired.
-        let has_expired = self.is_available == Fact::Known(false) && self.upgrading == Fact::Known(false);
+        // A node that is upgrading is unavailable even while it runs.
+        let may_run = self.upgrading != Fact::Known(false) && self.is_live == Fact::Known(true);
+        let has_expired = self.is_available == Fact::Known(false) && !may_run;
         self.class == NodeClass::Dead || (self.class == NodeClass::Leaving && has_expired)
     }
 
@@ -397,14 +398,12 @@ impl Observation {
         Fact::from_option(found.cloned(), "no node is known")
     }
 
-    /// Returns the lowest release among all nodes except removed ones. A dead node is ignored once gossip has
-    /// dropped its descriptor.
+    /// Returns the lowest release among the nodes that are up.
     pub fn version(&self) -> Fact<Version> {
         let mut lowest: Option<Version> = None;
-        for node in self.nodes.values().filter(|n| n.class != NodeClass::Removed) {
+        for node in self.nodes.values().filter(|n| n.class != NodeClass::Removed && !n.is_silent()) {
             match node.version() {
                 Fact::Known(v) => lowest = Some(lowest.map_or(v, |l| l.min(v))),
-                Fact::Unknown(_) if node.is_silent() && node.build.known().is_none() => {}
                 Fact::Unknown(why) => return Fact::Unknown(format!("of {}: {why}", node.id)),
             }
         }

@@ -99,6 +99,12 @@ impl<'a> Context<'a> {
         self.obs.nodes.values().filter(|node| node.class != NodeClass::Removed)
     }
 
+    /// Returns the nodes that are not known to be down. Only their releases and flags count, because those of a lost
+    /// machine can never change.
+    pub(super) fn running_nodes(&self) -> impl Iterator<Item = &'a Node> {
+        self.present_nodes().filter(|node| !is_down(self.obs, node))
+    }
+
     /// Returns `true` if the cluster is known to run in single-replica mode.
     pub(crate) fn single_replica(&self) -> bool {
         self.mode.known() == Some(&StartMode::SingleReplica)

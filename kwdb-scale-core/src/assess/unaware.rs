@@ -6,14 +6,14 @@ use super::Change;
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::Observation;
-use crate::observation::gone::{is_dead_time_high, unaware};
+use crate::observation::gone::{barring_marks, is_dead_time_high, unaware};
 use crate::observation::zone::ZoneSet;
 use crate::topology::NodeId;
 
 /// Returns `true` if the plan of a repair lowers `server.time_until_store_dead`, because it would wait for that.
 pub(crate) fn lowers_dead_time(obs: &Observation, change: &Change) -> bool {
     let would_wait = !unaware(obs, &change.remove).is_empty() || may_wait_for_new_node(obs, change);
-    would_wait && is_dead_time_high(obs)
+    (would_wait || !barring_marks(obs).is_empty()) && is_dead_time_high(obs)
 }
 
 /// Returns `true` if a new node can get the lease of a range that still names a dead store.

@@ -78,6 +78,25 @@ pub(crate) fn count_as_dead(obs: &Observation, gone: &[NodeId]) -> bool {
     gone.iter().any(|id| liveness_expiration(obs, *id).is_some_and(|end| later(end, time) < now))
 }
 
+/// Returns the nodes that went down during their upgrade and bar every mark and recommission, each with the time until
+/// which it does.
+///
+/// Only the node's own start clears its flag. KWDB ignores the flag while the node counts as dead (`LivenessStatus`,
+/// store_pool.go), whether or not it is marked.
+pub(crate) fn barring_marks(obs: &Observation) -> Vec<(NodeId, Fact<Timestamp>)> {
+    let mut barring = Vec::new();
+    for node in obs.nodes.values().filter(|node| node.upgrading == Fact::Known(true) && is_down(obs, node)) {
+        let Fact::Known(expired) = node.expiration else { continue };
+        let until = time_until_dead(obs).map(|time| later(expired, time));
+
+        let has_passed = until.known().zip(obs.server_time.known()).is_some_and(|(until, now)| until < now);
+        if !has_passed {
+            barring.push((node.id, until));
+        }
+    }
+    barring
+}
+
 /// Returns the start time of a node's process, from gossip or else from the node's last status row.
 pub(crate) fn started_at(node: &Node) -> Fact<Timestamp> {
     match &node.started_at {

@@ -150,6 +150,13 @@ impl Cluster {
         }
     }
 
+    /// Sets the release that a node reports, as if it had always run that one. Its behaviour does not change.
+    pub fn set_build(&mut self, node: NodeId, build: &str) {
+        if let Some(member) = self.member_mut(node) {
+            build.clone_into(&mut member.build);
+        }
+    }
+
     /// Returns the number of the process at `address`, if it is a node that can answer calls that need a
     /// quorum.
     pub(crate) fn serving(&self, address: &Address) -> Result<usize, RpcError> {

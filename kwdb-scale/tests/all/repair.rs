@@ -59,6 +59,45 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
     }
 }
 
+#[tokio::test]
+async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
+    let world = settled(4);
+    world.cluster().set_build(NodeId(3), "V3.1.0");
+    world.cluster().set_upgrading(NodeId(3), true);
+    world.cluster().set_setting(TIME_UNTIL_DEAD, "3h").unwrap();
+    world.kill("n3");
+    world.advance(Duration::from_secs(20));
+    let died = world.now();
+
+    let cluster = Cluster::simulated(&world);
+    assert!(cluster.plan(Change::add(["n8"])).await.is_ok());
+    let plan = cluster.plan(replace_n3()).await.unwrap();
+    assert!(plan.findings.iter().any(|finding| finding.check == "gone-upgrading"));
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert_eq!(ranges_on_n3(&world), []);
+    assert!(world.now() < died + Duration::from_secs(1800));
+    assert_eq!(world.cluster().setting(TIME_UNTIL_DEAD), Some("3h0m0s"));
+
+    world.advance(Duration::from_secs(1800));
+    let Err(Error::Refused(refusal)) = cluster.plan(Change::remove(["n4"])).await else {
+        panic!("no refusal")
+    };
+    assert_eq!(Vec::from_iter(refusal.reasons().map(|reason| reason.check.as_str())), ["none-upgrading"]);
+    world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
+    cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn live_members_on_two_releases_only_warn_a_repair() {
+    let world = settled(3);
+    world.cluster().set_build(NodeId(1), "V3.2.0");
+    let cluster = Cluster::simulated(&lose_n3(world));
+
+    let plan = cluster.plan(replace_n3()).await.unwrap();
+    assert!(plan.findings.iter().any(|finding| finding.check == "version-uniform"));
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
 async fn with_failing_queries(world: &World, kind: PortErrorKind) -> Cluster {
     let mut facts = Faulty::new(world, Arc::new(world.facts()));
     for call in 1..=20 {

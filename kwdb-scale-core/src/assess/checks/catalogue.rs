@@ -8,7 +8,7 @@ use super::{
     Check, Input, Problem, Severities, Subject, When, addresses, authority, capacity, certificates, cluster,
     configuration, flags, free_space, gone, holders, hosts, install, localities, machine, means, members,
     memory, mounts, names, network, notes, owner, processes, ranges, rate, script, series, series_disks,
-    service, settings, stores, streams, take_over, zones,
+    service, settings, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
 use crate::assess::{Context, Severity};
@@ -281,14 +281,26 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "none-upgrading",
-        what: "no node is being upgraded",
+        what: "no live node is being upgraded; except in a repair, no removed one [bars \
+               marks](operations.md#a-machine-dies-during-an-upgrade)",
         source: "the server refuses to decommission then (server.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),
         inputs: &[Cluster],
-        when: &[Plan, Start],
+        when: &[Plan, Start, Mark],
         subject: Some(Subject::Health),
-        run: members::check_none_upgrading,
+        run: upgrades::check_none_upgrading,
+    },
+    Check {
+        name: "gone-upgrading",
+        what: "no dead node keeps the flag of an upgrade",
+        source: "Decommission, Upgrade (server.go)",
+        severities: Severities { scale_out: NO, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster],
+        when: &[Plan, Start],
+        subject: None,
+        run: upgrades::warn_flag_stays,
     },
     Check {
         name: "none-leaving",
@@ -337,7 +349,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "version-supported",
-        what: "every node runs V2.2.1 or newer",
+        what: "every live node runs V2.2.1 or newer",
         source: "older open-source builds cannot join or decommission (cli/node.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),
@@ -348,7 +360,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "version-uniform",
-        what: "every node runs the same release",
+        what: "every live node runs the same release",
         source: "membership does not change during an upgrade",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Warns,
@@ -696,7 +708,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "host-version",
-        what: "a new host has the cluster's release",
+        what: "a new host has the release of a live member",
         source: "mixed releases are refused",
         severities: Severities { scale_out: REFUSE, scale_in: NO, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),

@@ -7,7 +7,7 @@ use super::{Problem, truncated_list};
 use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
 use crate::fact::Fact;
 use crate::observation::Node;
-use crate::observation::gone::{is_down, seen_alive, unaware};
+use crate::observation::gone::{barring_marks, is_down, seen_alive, unaware};
 use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::topology::{NodeClass, NodeId, format_node_ids};
 
@@ -166,8 +166,11 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
             "{TIME_UNTIL_DEAD} is lowered to {LOW_TIME_UNTIL_DEAD_TEXT} during the repair: another member that \
              is down for one to two minutes is rebuilt too"
         );
-        let evidence =
-            "a node that starts after a failure counts the lost stores as dead only after that time";
+        let evidence = if barring_marks(cx.obs).is_empty() {
+            "a node that starts after a failure counts the lost stores as dead only after that time"
+        } else {
+            "a node that died during its upgrade bars every mark for that time"
+        };
         found.push(Problem::new(message).evidence([evidence.to_owned()]));
     } else if let Some(latest) = late.values().max() {
         let nodes = format_node_ids(&Vec::from_iter(late.keys().copied()));

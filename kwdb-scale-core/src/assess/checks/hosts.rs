@@ -8,6 +8,7 @@ use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::topology::{HostName, NodeClass, is_wildcard_host};
+use crate::version::Version;
 
 pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -37,14 +38,16 @@ pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
-    let cluster_builds: Vec<&String> = cx.present_nodes().filter_map(|node| node.build.known()).collect();
+    // A repair may find several releases.
+    let builds: Vec<&String> = cx.running_nodes().filter_map(|node| node.build.known()).collect();
+    let newest = builds.iter().max_by_key(|build| Version::parse(build).ok());
 
     let mut found = Vec::new();
     for (host, facts) in joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts)) {
-        let problem = match (&facts.build, cluster_builds.first()) {
+        let problem = match (&facts.build, newest) {
             (Fact::Unknown(why), _) => Problem::unknown(&format!("the kwbase release of host {host}"), why),
             (Fact::Known(_), None) => Problem::new("the cluster's release is unknown"),
-            (Fact::Known(build), _) if cluster_builds.iter().all(|other| *other == build) => continue,
+            (Fact::Known(build), _) if builds.contains(&build) => continue,
             (Fact::Known(build), Some(members)) => {
                 Problem::new(format!("host {host} has kwbase {build}, the cluster runs {members}"))
                     .cure(format!("install KWDB {members} on host {host}"))

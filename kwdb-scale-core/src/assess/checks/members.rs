@@ -34,13 +34,7 @@ pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for node in cx.present_nodes() {
-        let is_dead =
-            node.class == NodeClass::Dead || cx.states_gone(node) || (cx.adopts(node) && node.is_silent());
-        if is_dead {
-            continue;
-        }
-
+    for node in cx.running_nodes() {
         let facts = [
             ("address", node.address.why_unknown()),
             ("locality", node.locality.why_unknown()),
@@ -121,7 +115,7 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
-    cx.present_nodes()
+    cx.running_nodes()
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
         .filter_map(|n| match &n.draining {
             Fact::Known(false) => None,
@@ -134,22 +128,6 @@ pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
             ),
             Fact::Unknown(why) => {
                 Some(Problem::unknown(&format!("whether {} is draining", name(n)), why).after_secs(10))
-            }
-        })
-        .collect()
-}
-
-pub(super) fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
-    cx.present_nodes()
-        .filter_map(|n| match &n.upgrading {
-            Fact::Known(false) => None,
-            Fact::Known(true) => Some(
-                Problem::new(format!("{} is being upgraded", name(n)))
-                    .cure("finish the upgrade first")
-                    .retry(Retry::WhenFactChanges(format!("upgrading of {}", n.id))),
-            ),
-            Fact::Unknown(why) => {
-                Some(Problem::unknown(&format!("whether {} is being upgraded", name(n)), why).after_secs(10))
             }
         })
         .collect()
@@ -239,7 +217,7 @@ pub(super) fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
-    cx.present_nodes()
+    cx.running_nodes()
         .filter_map(|n| Some((n, *n.version().known()?)))
         .filter(|(_, v)| *v < Version::OLDEST)
         .map(|(n, v)| {
@@ -256,7 +234,7 @@ pub(super) fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     let mut builds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in cx.present_nodes() {
+    for node in cx.running_nodes() {
         if let Some(build) = node.build.known() {
             builds.entry(build).or_default().push(node.id.to_string());
         }
@@ -268,7 +246,11 @@ pub(super) fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new("the nodes run different releases")
             .evidence(builds.iter().map(|(build, nodes)| format!("{build}: {}", nodes.join(", "))))
-            .cure("finish the upgrade first")
+            .cure(if cx.is_repair() {
+                "finish the upgrade after the repair"
+            } else {
+                "finish the upgrade first"
+            })
             .retry(Retry::WhenFactChanges("builds of the nodes".to_owned())),
     ]
 }
@@ -294,7 +276,7 @@ fn is_newer_patch(build: &str) -> bool {
 
 pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for node in cx.present_nodes() {
+    for node in cx.running_nodes() {
         let Some(build) = node.build.known() else { continue };
         if !node.version().known().is_some_and(|version| is_known_release(*version, build)) {
             unknown.entry(build).or_default().push(node.id);

@@ -36,6 +36,7 @@ mod stores;
 mod streams;
 mod subjects;
 mod take_over;
+mod upgrades;
 mod zones;
 
 pub(crate) use capacity::REBALANCE_LIMIT;

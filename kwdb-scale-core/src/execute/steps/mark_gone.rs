@@ -5,7 +5,8 @@
 //!
 //! A mark can lower the number of replicas that ranges need. A member that is [`unaware`] of the dead stores would
 //! then drop live replicas and keep the dead one. So such a mark waits until every member counts the stores as dead,
-//! and the step before it lowers `server.time_until_store_dead` to keep that wait short.
+//! and the step before it lowers `server.time_until_store_dead` to keep that wait short. The same setting ends the wait
+//! for a node that [bars marks](barring_marks).
 
 use std::collections::BTreeSet;
 
@@ -23,11 +24,12 @@ use crate::execute::state::State;
 use crate::execute::work::{Gate, Marking};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
-use crate::observation::gone::{is_dead_time_high, seen_alive, unaware};
+use crate::observation::gone::{barring_marks, is_dead_time_high, seen_alive, unaware};
 use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, TIME_UNTIL_DEAD};
 use crate::ports::ProcessState;
 use crate::rows::Query;
 use crate::topology::NodeId;
+use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[NodeId]) -> Look {
     if !work.gate.reads_health {
@@ -71,6 +73,7 @@ pub(super) fn decide_mark(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId
         .or_else(|| block_unless_gone(ctx, work, nodes))
         .or_else(|| lower_dead_time(ctx, work, nodes))
         .or_else(|| await_aware_members(ctx, work, nodes))
+        .or_else(|| await_end_of_bar(ctx))
         .or_else(|| block_unless_healthy(ctx, &mut work.gate, nodes));
     if let Some(verdict) = obstacle {
         return verdict;
@@ -180,10 +183,11 @@ fn describe_moved_replicas(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> S
     format!("{TIME_UNTIL_DEAD} is restored; while it was low, {moved}")
 }
 
-/// Lowers the setting if the plan says so and a member is unaware. Returns `None` when there is nothing more to
+/// Lowers the setting if the plan says so and the mark would wait for it. Returns `None` when there is nothing more to
 /// try, because a failure must not stop the repair.
 fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
-    let is_needed = is_dead_time_high(ctx.obs) && !unaware(ctx.obs, nodes).is_empty();
+    let would_wait = !unaware(ctx.obs, nodes).is_empty() || !barring_marks(ctx.obs).is_empty();
+    let is_needed = would_wait && is_dead_time_high(ctx.obs);
     if !is_needed || !ctx.state.ledger.plan.lowers_dead_time() || work.has_tried_lowering {
         return None;
     }
@@ -241,6 +245,23 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
 
     gone::repair_without_mark(ctx, &mut work.removal, nodes);
     describe_last_unaware_member(ctx, nodes).map(Verdict::Wait)
+}
+
+/// Waits until KWDB counts each node that died during its upgrade as dead.
+fn await_end_of_bar(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let (node, until) = barring_marks(ctx.obs).pop()?;
+    let name = name(&ctx.state.ledger, node);
+
+    if is_dead_time_high(ctx.obs) {
+        let text = format!(
+            "{name} died during its upgrade, and bars every mark for {TIME_UNTIL_DEAD}; run SET CLUSTER SETTING \
+             {TIME_UNTIL_DEAD} = '{LOW_TIME_UNTIL_DEAD_TEXT}'; and set it back after the repair"
+        );
+        ctx.warn(Warning::new(WarningKind::SlowRepair, text).with_setting(TIME_UNTIL_DEAD));
+    }
+
+    let until = until.map(|until| until.strftime("%H:%M:%S UTC"));
+    Some(Verdict::Wait(format!("KWDB to count {name}, which died during its upgrade, as dead ({until})")))
 }
 
 /// Returns a verdict unless this poll shows healthy members, and a live majority for every range.

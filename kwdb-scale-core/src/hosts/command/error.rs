@@ -85,7 +85,8 @@ const RULES: &[Rule] = &[
     rule(
         &["cluster has node upgrading"],
         PortErrorKind::Upgrading,
-        "a node is being upgraded: wait until it is done",
+        "a node is being upgraded: wait until it is done or, if it has died, until \
+         server.time_until_store_dead has passed",
     ),
     rule(
         &["enterprise license"],

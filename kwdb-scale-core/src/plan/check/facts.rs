@@ -192,8 +192,9 @@ fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report:
     if case.plan.steps.is_empty() {
         return;
     }
-    // Skip dead nodes, because gossip drops their descriptors.
-    for node in unremoved_nodes(observation).filter(|n| n.class != NodeClass::Dead) {
+    // Skip nodes that are down, because gossip drops their descriptors.
+    let is_down = |node: &&Node| node.class == NodeClass::Dead || has_expired(node, observation);
+    for node in unremoved_nodes(observation).filter(|node| !is_down(node)) {
         if node.start_mode.known() != Some(&case.plan.start_mode) {
             report.in_plan(format!(
                 "node {} runs with {}, the plan says {}",
