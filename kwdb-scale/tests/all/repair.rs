@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kwdb_scale::core::execute::{Act, Progress};
 use kwdb_scale::core::plan::Step;
-use kwdb_scale::core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
+use kwdb_scale::core::policy::{READ_ONLY, TIME_UNTIL_DEAD, TS_REBALANCE};
 use kwdb_scale::core::ports::{
     Enqueued, FactSource, Gateway, PortError, PortErrorKind, Ports, ReplicateQueue,
 };
@@ -96,6 +96,26 @@ async fn live_members_on_two_releases_only_warn_a_repair() {
     let plan = cluster.plan(replace_n3()).await.unwrap();
     assert!(plan.findings.iter().any(|finding| finding.check == "version-uniform"));
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+async fn has_finding(cluster: &Cluster, check: &str) -> bool {
+    cluster.plan(replace_n3()).await.unwrap().findings.iter().any(|finding| finding.check == check)
+}
+
+#[tokio::test]
+async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
+    let world = lose_n3(settled(4));
+    let cluster = Cluster::simulated(&world);
+
+    world.cluster().set_setting(TIME_UNTIL_DEAD, "2m").unwrap();
+    assert!(has_finding(&cluster, "dead-time-low").await);
+    world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
+    assert!(!has_finding(&cluster, "dead-time-low").await);
+
+    world.cluster().set_setting(READ_ONLY, "true").unwrap();
+    assert!(has_finding(&cluster, "dead-time-fixed").await);
+    world.cluster().set_setting(READ_ONLY, "false").unwrap();
+    assert!(!has_finding(&cluster, "dead-time-fixed").await);
 }
 
 async fn with_failing_queries(world: &World, kind: PortErrorKind) -> Cluster {

@@ -1,11 +1,12 @@
 //! Checks on jobs and on the cluster settings of time-series data.
 
 use super::{Problem, known_or, truncated_list};
-use crate::assess::{Context, Remedy, Retry};
+use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
 use crate::fact::Fact;
 use crate::observation::{Means, Observation};
 use crate::policy::{
-    BALANCING_OFF, READ_ONLY, REBALANCE_THRESHOLD, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE,
+    BALANCING_OFF, LOW_TIME_UNTIL_DEAD_TEXT, READ_ONLY, REBALANCE_THRESHOLD, RECOVERY_RATE, TIME_UNTIL_DEAD,
+    TS_DEAD_REBALANCE, TS_REBALANCE,
 };
 use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
@@ -94,6 +95,37 @@ pub(super) fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
             .cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))
             .retry(Retry::WhenFactChanges(format!("setting {READ_ONLY}"))),
     ]
+}
+
+/// Warns that a repair has to wait, because a read-only cluster rejects the lower time.
+pub(super) fn warn_dead_time_is_fixed(cx: &Context<'_>) -> Vec<Problem> {
+    let is_read_only = cx.obs.setting(READ_ONLY) == Fact::Known(Some("true"));
+    if !is_read_only || !cx.is_repair() || !lowers_dead_time(cx.obs, cx.change) {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "the repair cannot lower {TIME_UNTIL_DEAD} while {READ_ONLY} is true, so it is slower, and a member that \
+         started after the death may drop live replicas"
+    );
+    vec![Problem::new(message).cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))]
+}
+
+/// Warns of the value that a repair leaves if its journal is lost.
+pub(super) fn warn_dead_time_is_low(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.obs.setting(TIME_UNTIL_DEAD) != Fact::Known(Some(LOW_TIME_UNTIL_DEAD_TEXT)) {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "{TIME_UNTIL_DEAD} is {LOW_TIME_UNTIL_DEAD_TEXT}, as a repair sets it, so every member that is down for one \
+         to two minutes is rebuilt"
+    );
+    let cure = format!(
+        "finish the repair that has lowered it; if its journal is lost, run RESET CLUSTER SETTING \
+         {TIME_UNTIL_DEAD}; once no node is dead"
+    );
+    vec![Problem::new(message).cure(cure)]
 }
 
 /// Returns the settings that have the values with which a pause switches balancing off. Empty unless the
