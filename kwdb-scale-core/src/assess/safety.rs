@@ -80,14 +80,25 @@ impl Answer {
         self
     }
 
-    /// Adds objections if a process or another node now uses the directories of the nodes' host, or if they
-    /// hold exports. The members cannot know this.
+    /// Adds objections if a process or another node now uses the directories of the nodes' host, if they
+    /// hold exports, or if a node would start there by itself. The members cannot know this.
     #[must_use]
     pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
         let mut answer = self.with_users(observation, host);
         for (path, why_unknown) in host.exports() {
             let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
             answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
+        }
+
+        if let Some(start) = host.certain_autostart() {
+            let name = &host.host;
+            let message =
+                format!("on host {name}, {}: with an empty disk, it would join as a new member", start.cause);
+            answer.add_objection(
+                message,
+                &start.cure,
+                Retry::WhenFactChanges(format!("owner of host {name}")),
+            );
         }
         answer
     }

@@ -7,6 +7,7 @@
 //! No secret is read. For a key, only its name, mode, owner and size are reported, and whether it matches its
 //! certificate. For a CA's key, its digest is too.
 
+mod autostart;
 mod certificates;
 mod machine;
 pub(crate) mod network;

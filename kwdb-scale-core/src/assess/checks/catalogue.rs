@@ -1335,6 +1335,17 @@ static CATALOGUE: &[Check] = &[
         run: processes::find_restarting_services,
     },
     Check {
+        name: "process-dependents",
+        what: "no other unit is stopped together with a leaving node's",
+        source: "Requires=, BindsTo= and PartOf= (systemd.unit)",
+        severities: Severities { scale_out: NO, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Skipped,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: processes::find_dependent_units,
+    },
+    Check {
         name: "process-unseen",
         what: "the process of a live leaving node is found on its host, and uses the configured stores",
         source: "unknown is never a pass",

@@ -3,7 +3,7 @@
 use super::Problem;
 use crate::assess::Context;
 use crate::fact::Fact;
-use crate::host_facts::{HostFacts, NodeProcess};
+use crate::host_facts::{HostFacts, NodeProcess, Owner};
 use crate::observation::Node;
 use crate::request::Finish;
 
@@ -69,4 +69,24 @@ pub(super) fn find_restarting_services(cx: &Context<'_>) -> Vec<Problem> {
         Some(Problem::new(message).cure(service.cure()))
     });
     problems.collect()
+}
+
+/// Finds the units that the stop of a leaving node's unit would end too.
+pub(super) fn find_dependent_units(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.request.options.finish != Finish::Stop {
+        return Vec::new();
+    }
+
+    let mut problems = Vec::new();
+    for (node, facts, _) in leaving_processes(cx) {
+        let has_unit =
+            facts.machine.as_deref().is_some_and(|machine| matches!(machine.owner, Owner::Systemd { .. }));
+        if has_unit && !facts.setup.stopped_with.is_empty() {
+            let units = facts.setup.stopped_with.join(", ");
+            let message = format!("the stop of {} also ends {units} on host {}", node.id, facts.host);
+            let cure = "move their work elsewhere first, or remove their dependency on the node's unit";
+            problems.push(Problem::new(message).cure(cure));
+        }
+    }
+    problems
 }

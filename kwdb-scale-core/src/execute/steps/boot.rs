@@ -5,7 +5,6 @@ use super::verdict::{Ctx, Verdict};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::fact::Fact;
-use crate::host_facts::{HostFacts, Owner, RC_LOCAL_CURE, is_rc_local};
 use crate::topology::{HostName, NodeId};
 use crate::warning::{Warning, WarningKind};
 
@@ -22,10 +21,13 @@ pub(super) fn check_unit(ctx: &mut Ctx<'_>, node: NodeId, host: HostName) -> Opt
 
     let name = name(&ctx.state.ledger, node);
     let warning = match ctx.looked.hosts.get(&host)? {
-        Fact::Known(facts) => Warning::new(
-            WarningKind::StartAtBoot,
-            format!("{name} will start again: {}", describe_start(facts)?),
-        ),
+        Fact::Known(facts) => {
+            let start = facts.autostart()?;
+            Warning::new(
+                WarningKind::StartAtBoot,
+                format!("{name} will start again: {}; {}", start.cause, start.cure),
+            )
+        }
         Fact::Unknown(why) => {
             Warning::new(WarningKind::Untested, format!("whether {name} starts at boot is unknown: {why}"))
         }
@@ -33,11 +35,4 @@ pub(super) fn check_unit(ctx: &mut Ctx<'_>, node: NodeId, host: HostName) -> Opt
     ctx.state.run.closing_lines.push(warning.to_string());
     ctx.warn(warning.with_node(node));
     None
-}
-
-fn describe_start(facts: &HostFacts) -> Option<String> {
-    let Owner::Systemd { unit } = &facts.machine.as_deref()?.owner else { return None };
-    let starter = facts.setup.started_by.first()?;
-    let cure = if is_rc_local(unit) { RC_LOCAL_CURE } else { "remove that dependency, or the unit" };
-    Some(format!("{starter} still starts the unit {unit}; {cure}"))
 }

@@ -201,7 +201,9 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     };
     let before_start = facts.all("unit").iter().filter_map(|line| line.strip_prefix("ExecStartPre="));
     let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
-    let starters = ["WantedBy", "RequiredBy", "TriggeredBy"].into_iter().filter_map(|key| facts.unit(key));
+    let units = |keys: &[&str]| {
+        keys.iter().filter_map(|key| facts.unit(key)).flat_map(str::split_whitespace).map(text).collect()
+    };
 
     Setup {
         name: facts.one("name").map(text).filter(|name| !name.is_empty()),
@@ -212,7 +214,9 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         locked_memory: limit("LimitMEMLOCK"),
         sets_map_count: !map_count.is_empty(),
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
-        started_by: starters.flat_map(str::split_whitespace).map(text).collect(),
+        started_by: units(&["WantedBy", "RequiredBy", "BoundBy", "TriggeredBy"]),
+        stopped_with: units(&["RequiredBy", "BoundBy", "ConsistsOf"]),
+        is_container_always_started: facts.one("container-always").is_some(),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
         mapping: file.as_ref().map(Compose::mapping),
         settings: setting_digests(facts, command, file.as_ref()),

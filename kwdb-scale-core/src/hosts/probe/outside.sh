@@ -36,7 +36,7 @@ emit 'Kdeploy-looked yes'
 if ! command -v systemctl >/dev/null 2>&1; then emit 'Kunit-state absent'
 elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart \
   -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -p ExecStartPre -p LimitNOFILE -p LimitMEMLOCK \
-  -p WantedBy -p RequiredBy -p TriggeredBy \
+  -p WantedBy -p RequiredBy -p TriggeredBy -p BoundBy -p ConsistsOf \
   -p FragmentPath -p DropInPaths -p WorkingDirectory -p CPUQuotaPerSecUSec -p MemoryMax -- "$service" 2>/dev/null </dev/null) &&
   [ -n "$unit" ]; then
   emit 'Kunit-state there'
@@ -80,8 +80,9 @@ for name in $engines; do
   fi
   if seen "$name"; then
     emit "Kcontainer $name $(printf '%s\n' "$state" | tail -n 1)"
-    again=
+    again= policy=
     [ "$engines" != "$name" ] || returns "$container" bound $via "$name"
+    [ "$policy" != always ] || [ -n "$kept" ] || emit 'Kcontainer-always yes'
     [ -z "$again" ] || emit "Kcontainer-returns $again"
     break
   fi

@@ -1,0 +1,69 @@
+//! Finds what starts the node of a host without being asked.
+
+use super::{HostFacts, Owner, RC_LOCAL_CURE, Unit, is_rc_local};
+
+/// A mechanism that starts a node.
+pub(crate) struct Autostart {
+    pub(crate) cause: String,
+    pub(crate) cure: String,
+}
+
+impl HostFacts {
+    /// Like [`autostart`](Self::autostart), but leaves out `/etc/rc.local`. Its unit starts at boot whether or not the
+    /// script still starts a node.
+    pub(crate) fn certain_autostart(&self) -> Option<Autostart> {
+        match &self.machine.as_deref()?.owner {
+            Owner::Systemd { unit } if is_rc_local(unit) => None,
+            _ => self.autostart(),
+        }
+    }
+
+    /// Returns what starts the configured unit or container, at boot or after it has failed.
+    pub(crate) fn autostart(&self) -> Option<Autostart> {
+        let machine = self.machine.as_deref()?;
+        match &machine.owner {
+            Owner::Systemd { unit } => self.autostart_of_unit(unit, machine.unit.known()?.as_ref()?),
+            Owner::Container { .. } => self.autostart_of_container(),
+            Owner::Quit | Owner::Pid => None,
+        }
+    }
+
+    fn autostart_of_unit(&self, name: &str, unit: &Unit) -> Option<Autostart> {
+        let disable = format!("run systemctl disable --now {name} there");
+        if unit.enabled == "enabled" && !is_rc_local(name) {
+            return Some(Autostart { cause: format!("the unit {name} is enabled"), cure: disable });
+        }
+        if unit.active == "activating" {
+            return Some(Autostart {
+                cause: format!("systemd keeps starting the unit {name}"),
+                cure: disable,
+            });
+        }
+
+        let starter = self.setup.started_by.first()?;
+        let cure = if is_rc_local(name) {
+            RC_LOCAL_CURE.to_owned()
+        } else {
+            format!("remove {name} from the dependencies of {starter}, and run systemctl daemon-reload there")
+        };
+        Some(Autostart { cause: format!("{starter} still starts the unit {name}"), cure })
+    }
+
+    fn autostart_of_container(&self) -> Option<Autostart> {
+        let machine = self.machine.as_deref()?;
+        let Owner::Container { name, .. } = &machine.owner else { return None };
+        let container = machine.container.known()?.as_ref()?;
+
+        let cause = match &container.returns {
+            Some(mechanism) => format!("something starts the container {name}: {mechanism}"),
+            None if container.state == "restarting" || self.setup.is_container_always_started => {
+                format!("the container {name} has a restart policy")
+            }
+            None => return None,
+        };
+        Some(Autostart {
+            cause,
+            cure: format!("remove it there with {} rm --force {name}", container.engine),
+        })
+    }
+}
