@@ -23,7 +23,7 @@ const MAX_PATHS: usize = 64;
 /// The number of ranges with each replication factor.
 pub(crate) type Factors = BTreeMap<u32, u64>;
 
-type Tier = (String, String);
+pub(crate) type Tier = (String, String);
 
 /// A node, or a host on which a node will join.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]

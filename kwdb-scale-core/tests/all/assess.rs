@@ -584,3 +584,20 @@ case!(warns_if_settings_are_unreadable, 4, |c| { c.failing.push(("Settings", "ti
     refuse [], warn ["settings-known"]);
 case!(warns_about_a_scale_out_while_time_series_rebalancing_is_off, 4, |c| { c.set("kv.allocator.ts_consider_rebalance.enabled", "false"); scale_out(&[5]) },
     refuse [], warn ["ts-rebalance-off"]);
+
+#[test]
+fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
+    let is_warned = |host: &str, locality: Option<&str>| {
+        let mut cluster = Cluster::new(5);
+        for node in [2, 3] {
+            let row = cluster.node_row(node);
+            row.address = Some(Address::new(format!("{host}:2625{node}")));
+            row.locality = locality.map(Into::into).or(row.locality.take());
+        }
+        cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
+    };
+
+    assert!(is_warned("10.9.9.9", None));
+    assert!(!is_warned("10.9.9.9", Some("machine=a")));
+    assert!(!is_warned("127.0.0.1", None));
+}

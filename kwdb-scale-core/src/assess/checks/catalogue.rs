@@ -459,6 +459,17 @@ static CATALOGUE: &[Check] = &[
         run: localities::check_zone_failure_tolerance,
     },
     Check {
+        name: "locality-machine",
+        what: "nodes that share a machine have a locality that says so",
+        source: "the default locality differs by node, and the installer of V3.3.0 can put several on a machine",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: localities::find_shared_machines,
+    },
+    Check {
         name: "locality-moves",
         what: "replicas that move for diversity, which a pause does not stop",
         source: "diversity ranks above balance (allocator_scorer.go)",

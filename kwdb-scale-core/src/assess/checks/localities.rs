@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Problem, truncated_list};
-use crate::assess::layout::{common_tiers, majority_tiers};
+use crate::assess::layout::{Tier, common_tiers, majority_tiers};
 use crate::assess::{Context, Layout, Member};
 use crate::fact::Fact;
 use crate::health::needed;
@@ -99,10 +99,11 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
 /// Maps replication factors to the number of leading tiers that most replicas of a range share after the
 /// change. Omits a factor if all members share that many already.
 fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
-    let members: Vec<&Locality> = cx.members_before().filter_map(|node| node.locality.known()).collect();
-    let Some(first) = members.first() else { return BTreeMap::new() };
-    let shared_by_all =
-        members.iter().map(|other| common_tiers(first.tiers(), other.tiers())).min().unwrap_or(0);
+    let members = Vec::from_iter(cx.members_before().filter_map(|node| Some(node.locality.known()?.tiers())));
+    if members.is_empty() {
+        return BTreeMap::new();
+    }
+    let shared_by_all = tiers_shared_by_all(&members);
 
     let layout = cx.layout_after();
     let counted = cx.counted_after();
@@ -144,4 +145,47 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     };
     vec![Problem::new(message)]
+}
+
+/// Finds machines with several nodes whose localities do not set them apart from the other machines. KWDB may then
+/// put most replicas of a range on one machine.
+///
+/// Nodes on loopback addresses are ignored, because such a cluster has only one machine anyway.
+pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.single_replica() {
+        return Vec::new();
+    }
+
+    let mut machines: BTreeMap<&str, Vec<&[Tier]>> = BTreeMap::new();
+    for (member, locality) in Member::list(cx.obs, cx.staying.iter().copied(), &cx.change.add) {
+        let address = match &member {
+            Member::Node(id) => cx.obs.nodes.get(id).and_then(|node| node.address.known()),
+            Member::Host(host) => cx.request.inventory.hosts.get(host).map(|entry| &entry.address),
+        };
+        if let Some(address) = address.filter(|address| !address.is_loopback()) {
+            machines.entry(address.host()).or_default().push(locality.map_or(&[], Locality::tiers));
+        }
+    }
+
+    let mut problems = Vec::new();
+    for (machine, own) in machines.iter().filter(|(_, own)| own.len() > 1) {
+        let elsewhere = machines.iter().filter(|(other, _)| *other != machine).flat_map(|(_, tiers)| tiers);
+        let everywhere = Vec::from_iter(own.iter().chain(elsewhere).copied());
+        if tiers_shared_by_all(own) <= tiers_shared_by_all(&everywhere) {
+            let message = format!(
+                "{} nodes share the machine {machine}, and their localities do not say so: a range can have its \
+                 majority there",
+                own.len()
+            );
+            let cure =
+                "start the nodes of each machine with the same --locality, and another one on each machine";
+            problems.push(Problem::new(message).cure(cure));
+        }
+    }
+    problems
+}
+
+fn tiers_shared_by_all(localities: &[&[Tier]]) -> usize {
+    let Some(first) = localities.first() else { return 0 };
+    localities.iter().map(|other| common_tiers(first, other)).min().unwrap_or(0)
 }
