@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
-use crate::rows::{Query, Rows, SizeRow, StartFlagsRow, StreamRow};
+use crate::rows::{ConnectionsRow, Query, Rows, SizeRow, StartFlagsRow, StreamRow};
 use crate::topology::{Address, HostName, Locality, NodeId};
 use crate::util::port_error::PortErrorKind;
 use crate::version::Version;
@@ -29,6 +29,8 @@ pub struct Details {
     pub streams: Option<Fact<Vec<StreamRow>>>,
     /// The uncompressed size of every store.
     pub sizes: Option<Fact<Vec<SizeRow>>>,
+    /// The open SQL connections of every node.
+    pub connections: Option<Fact<Vec<ConnectionsRow>>>,
     /// Nodes that an operation emptied and then stopped: the
     /// [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's journals. The cluster does not
     /// record this, so `observe_details` leaves it empty.
@@ -86,7 +88,8 @@ pub struct ConfiguredHost {
 }
 
 impl Details {
-    pub(crate) const QUERIES: [Query; 3] = [Query::StartFlags, Query::Streams, Query::Sizes];
+    pub(crate) const QUERIES: [Query; 4] =
+        [Query::StartFlags, Query::Streams, Query::Sizes, Query::Connections];
 
     /// Collects the replies of the observation's gateway.
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
@@ -108,7 +111,11 @@ impl Details {
             Rows::Sizes(rows) => Some(rows.clone()),
             _ => None,
         });
-        Self { streams, start_flags, sizes, ..Self::default() }
+        let connections = find_answer(&replies, &Query::Connections, |rows| match rows {
+            Rows::Connections(rows) => Some(rows.clone()),
+            _ => None,
+        });
+        Self { streams, start_flags, sizes, connections, ..Self::default() }
     }
 }
 

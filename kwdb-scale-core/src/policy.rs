@@ -30,6 +30,8 @@ pub(crate) const DEDUP_RULE: &str = "ts.dedup.rule";
 pub(crate) const SERIES_SPEED: u64 = 16 << 20;
 /// Name of the setting that makes the cluster reject all writes and all changes to other settings.
 pub const READ_ONLY: &str = "default_transaction_read_only.enabled";
+/// Name of the setting that limits the SQL connections of each node.
+pub const CONNECTION_LIMIT: &str = "server.sql_connections.max_limit";
 /// Name of the setting for the threshold within which the allocator considers stores balanced.
 pub const REBALANCE_THRESHOLD: &str = "kv.allocator.range_rebalance_threshold";
 /// Name of the setting that limits the rate of snapshots that replace replicas.

@@ -105,6 +105,8 @@ pub enum Query {
         /// Maximum number of ranges.
         limit: u32,
     },
+    /// The open SQL connections of every node that ever joined, from `kwdb_internal.kv_node_status`, and their limit.
+    Connections,
 }
 
 impl Query {
@@ -121,6 +123,7 @@ impl Query {
                 | Self::Statements
                 | Self::StoredSettings(_)
                 | Self::Touch { .. }
+                | Self::Connections
         )
     }
 }
@@ -164,6 +167,8 @@ pub enum Rows {
     Statements(Vec<StatementsRow>),
     /// Answer to [`Query::Blocks`].
     Blocks(Vec<BlocksRow>),
+    /// Answer to [`Query::Connections`].
+    Connections(Vec<ConnectionsRow>),
 }
 
 impl Rows {
@@ -498,6 +503,25 @@ impl StatementsRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, runs_export: Option<bool>) -> Self {
         Self { node_id, runs_export, runs_vacuum: None }
+    }
+}
+
+/// See [`Query::Connections`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ConnectionsRow {
+    /// The node.
+    pub node_id: NodeId,
+    /// Its open SQL connections when it last wrote its status.
+    pub open: Option<u64>,
+    /// The value of `server.sql_connections.max_limit`, which applies to each node.
+    pub limit: Option<u64>,
+}
+
+impl ConnectionsRow {
+    /// Creates a row.
+    pub fn new(node_id: NodeId, open: Option<u64>, limit: Option<u64>) -> Self {
+        Self { node_id, open, limit }
     }
 }
 

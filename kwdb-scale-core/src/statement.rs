@@ -117,6 +117,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Sizes => "sizes of stores",
         Query::Abandoned => "abandoned copies",
         Query::Statements => "statements",
+        Query::Connections => "connections",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
     }
@@ -188,6 +189,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         ],
         Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
         Query::Moves { .. } => MOVE_COLUMNS,
+        Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
         Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
@@ -265,6 +267,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Touch { stores, ranges, limit } => (select_touch(stores, ranges, *limit), "r.range_id"),
         Query::Abandoned => (SELECT_ABANDONED.to_owned(), "r.range_id"),
         Query::Statements => (SELECT_STATEMENTS.to_owned(), "r.node_id"),
+        Query::Connections => (SELECT_CONNECTIONS.to_owned(), "r.node_id"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
         Query::Zones => (SELECT_ZONES.to_owned(), "r.zone_id, r.subzone_id"),
@@ -322,6 +325,13 @@ const SELECT_STATEMENTS: &str = "\
     bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export, \
     bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'VACUUM TS %' END) AS runs_vacuum \
     FROM kwdb_internal.cluster_queries GROUP BY node_id";
+
+// Unlike `cluster_sessions`, this calls no other node, and so cannot hang on one that is down.
+const SELECT_CONNECTIONS: &str = "\
+    SELECT true AS present, node_id, (metrics->>'sql.conns')::DECIMAL::INT8 AS open_connections, \
+    (SELECT value FROM kwdb_internal.cluster_settings WHERE variable = 'server.sql_connections.max_limit') \
+    AS max_connections \
+    FROM kwdb_internal.kv_node_status";
 
 const SELECT_SIZES: &str = "\
     SELECT true AS present, store_id, logical_bytes, \
@@ -457,6 +467,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Sizes,
         Query::Abandoned,
         Query::Statements,
+        Query::Connections,
     ];
     candidates.extend(guess_queries_with_arguments(text));
 
@@ -550,6 +561,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
+        Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
         Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
@@ -614,6 +626,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),
         (Query::Streams, Rows::Streams(rows)) => rows.iter().map(row::stream_cells).collect(),
         (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::move_cells).collect(),
+        (Query::Connections, Rows::Connections(rows)) => rows.iter().map(row::connections_cells).collect(),
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),

@@ -59,6 +59,7 @@ fn is_quick(query: &Query) -> bool {
             | Query::Nodes
             | Query::Stores
             | Query::Sizes
+            | Query::Connections
             | Query::Abandoned
             | Query::Settings(_)
             | Query::StoredSettings(_)

@@ -5,9 +5,9 @@ use super::StatementError;
 use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
-    AbandonedRow, BlocksRow, ClusterRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow, RangeKind,
-    RangeRow, ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow, StreamRow,
-    ZoneRow,
+    AbandonedRow, BlocksRow, ClusterRow, ConnectionsRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow,
+    RangeKind, RangeRow, ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow,
+    StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -217,6 +217,15 @@ pub(super) fn size_cells(row: &SizeRow) -> Vec<Option<String>> {
     [Some(row.store_id.0.into()), row.logical_bytes, row.largest_replica]
         .map(|n| n.map(|n| n.to_string()))
         .into()
+}
+
+pub(super) fn parse_connections(cells: &Cells<'_>) -> Result<ConnectionsRow, StatementError> {
+    let node = NodeId(cells.required_number("node_id")?);
+    Ok(ConnectionsRow::new(node, cells.count("open_connections")?, cells.count("max_connections")?))
+}
+
+pub(super) fn connections_cells(row: &ConnectionsRow) -> Vec<Option<String>> {
+    [Some(row.node_id.0.into()), row.open, row.limit].map(|n| n.map(|n| n.to_string())).into()
 }
 
 pub(super) fn parse_blocks(cells: &Cells<'_>) -> Result<BlocksRow, StatementError> {

@@ -87,6 +87,7 @@ pub struct Cluster {
     pub(crate) series_compression: u64,
     /// The time until which `VACUUM TS DATABASES` runs.
     pub(crate) vacuum_until: Nanos,
+    pub(crate) connections_per_node: u64,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Attributes of all stores of the node at each RPC address.
@@ -131,6 +132,7 @@ impl Cluster {
             streams: BTreeMap::new(),
             series_compression: 1,
             vacuum_until: 0,
+            connections_per_node: 0,
             start_flags: BTreeMap::new(),
             attributes: BTreeMap::new(),
             counted_nodes: 0,

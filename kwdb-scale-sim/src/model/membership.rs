@@ -150,6 +150,20 @@ impl Cluster {
         }
     }
 
+    /// Returns `true` if an upgrading node bars every mark and recommission. It does so even while it is down, until it
+    /// counts as dead (`LivenessStatus`, store_pool.go).
+    pub fn bars_marks(&self) -> bool {
+        let dead = nanos(self.time_until_store_dead());
+        self.members
+            .iter()
+            .any(|m| m.liveness.upgrading && m.liveness.expiration.saturating_add(dead) >= self.now)
+    }
+
+    /// Sets the number of open SQL connections that each node reports. No connection is refused.
+    pub fn set_connections_per_node(&mut self, open: u64) {
+        self.connections_per_node = open;
+    }
+
     /// Sets the release that a node reports, as if it had always run that one. Its behaviour does not change.
     pub fn set_build(&mut self, node: NodeId, build: &str) {
         if let Some(member) = self.member_mut(node) {
@@ -181,14 +195,7 @@ impl Cluster {
         if self.is_mpp() {
             return Err(RpcError::SingleReplica);
         }
-        // An upgrading node blocks the call even while it is down, until it counts as dead (`LivenessStatus`,
-        // store_pool.go).
-        let dead = nanos(self.time_until_store_dead());
-        if self
-            .members
-            .iter()
-            .any(|m| m.liveness.upgrading && m.liveness.expiration.saturating_add(dead) >= self.now)
-        {
+        if self.bars_marks() {
             return Err(RpcError::Upgrading);
         }
         let own: Vec<NodeId> = self.processes.get(process).and_then(|p| p.node).into_iter().collect();

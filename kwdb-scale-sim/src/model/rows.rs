@@ -1,9 +1,10 @@
 //! Answers queries. Each gateway answers from its own view of gossip.
 
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::policy::CONNECTION_LIMIT;
 use kwdb_scale_core::rows::{
-    AbandonedRow, Answer, ClusterRow, LeaseRow, LivenessRow, MoveRow, NodeRow, Query, RangeRow,
-    ReplicaCountRow, Rows, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow,
+    AbandonedRow, Answer, ClusterRow, ConnectionsRow, LeaseRow, LivenessRow, MoveRow, NodeRow, Query,
+    RangeRow, ReplicaCountRow, Rows, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow,
 };
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
@@ -90,6 +91,12 @@ impl Cluster {
                 let over = ["succeeded", "failed", "canceled"];
                 let open = self.jobs.iter().filter(|j| !over.contains(&j.status.as_str()));
                 Rows::Jobs(open.cloned().collect())
+            }
+            Query::Connections => {
+                let limit = self.setting(CONNECTION_LIMIT).and_then(|limit| limit.parse().ok());
+                let row =
+                    |member: &Member| ConnectionsRow::new(member.id, Some(self.connections_per_node), limit);
+                Rows::Connections(self.members.iter().map(row).collect())
             }
             Query::Statements => Rows::Statements(self.statement_rows(own)),
             Query::StoredSettings(names) => {

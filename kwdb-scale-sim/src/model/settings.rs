@@ -31,6 +31,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         ("server.failed_reservation_timeout", "5s"),
         ("server.shutdown.drain_wait", "0s"),
         ("server.shutdown.query_wait", "10s"),
+        ("server.sql_connections.max_limit", "200"),
         ("server.time_until_store_dead", "30m0s"),
         ("sql.ts_create.leaseholder_auto_relocated.enabled", "false"),
         ("ts.dedup.rule", "override"),

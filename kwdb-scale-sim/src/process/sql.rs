@@ -286,7 +286,7 @@ fn admin_table(query: &Query) -> Option<&'static str> {
         | Query::Moves { .. }
         | Query::LeasesOf(_)
         | Query::ReplicaCounts(_) => Some("ranges_no_leases"),
-        Query::StartFlags => Some("kv_node_status"),
+        Query::StartFlags | Query::Connections => Some("kv_node_status"),
         Query::Settings(_) => Some("cluster_settings"),
         _ => None,
     }

@@ -151,3 +151,19 @@ async fn resume_options_set_the_initiator_and_ignore_streams() {
     assert_eq!(operation.snapshot().by.as_deref(), Some("autoscaler"));
     operation.wait().await.unwrap();
 }
+
+#[tokio::test]
+async fn scale_in_warns_if_the_remaining_members_cannot_take_the_clients() {
+    let world = World::started(4);
+    world.cluster().set_connections_per_node(160);
+    let cluster = Cluster::simulated(&world);
+    let warning = async || {
+        let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
+        plan.findings.iter().find(|finding| finding.check == "connections-fit").cloned()
+    };
+
+    let cure = warning().await.unwrap().cure.unwrap();
+    assert!(cure.contains("SET CLUSTER SETTING server.sql_connections.max_limit = 214;"), "{cure}");
+    world.cluster().set_setting("server.sql_connections.max_limit", "214").unwrap();
+    assert_eq!(warning().await, None);
+}

@@ -404,6 +404,17 @@ static CATALOGUE: &[Check] = &[
         run: zones::check_enough_members,
     },
     Check {
+        name: "connections-fit",
+        what: "the remaining members accept as many SQL connections as are open",
+        source: "checkConnectionLimit (sql/pgwire/conn.go)",
+        severities: Severities { scale_out: NO, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Skipped,
+        inputs: &[Cluster, Queries],
+        when: &[Plan, Start],
+        subject: None,
+        run: cluster::check_connections_fit,
+    },
+    Check {
         name: "batch-too-large",
         what: "the nodes that leave together cannot hold all replicas of a range that will have fewer",
         source: "removeDecommissioning (replicate_queue.go)",

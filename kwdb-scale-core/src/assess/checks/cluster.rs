@@ -6,6 +6,7 @@ use super::{Problem, known_or};
 use crate::assess::{Context, Remedy};
 use crate::fact::Fact;
 use crate::observation::View;
+use crate::policy::CONNECTION_LIMIT;
 use crate::topology::{NodeClass, NodeId};
 
 pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
@@ -177,4 +178,29 @@ pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
             .cure("compare the hosts' clocks and their time service (NTP)")
         })
         .collect()
+}
+
+/// Warns if the members that remain cannot take the clients of those that leave.
+pub(super) fn check_connections_fit(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(rows) = cx.details.and_then(|details| details.connections.as_ref()) else { return Vec::new() };
+
+    known_or(rows, "the number of SQL connections", |rows| {
+        let of_members = rows.iter().filter(|row| cx.running_nodes().any(|node| node.id == row.node_id));
+        let open: u64 = of_members.filter_map(|row| row.open).sum();
+        let Some(limit) = rows.iter().find_map(|row| row.limit) else { return Vec::new() };
+
+        let members = cx.live_after() as u64;
+        let slots = limit.saturating_mul(members);
+        if open <= slots || members == 0 {
+            return Vec::new();
+        }
+
+        let message =
+            format!("{open} SQL connections are open, but the {members} members that remain accept {slots}");
+        let cure = format!(
+            "make the clients' pools smaller, or allow at least this many: SET CLUSTER SETTING {CONNECTION_LIMIT} = {};",
+            open.div_ceil(members)
+        );
+        vec![Problem::new(message).cure(cure)]
+    })
 }

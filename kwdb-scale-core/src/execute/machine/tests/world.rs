@@ -299,6 +299,7 @@ impl World {
                     .collect(),
             ),
             Query::Abandoned => Rows::Abandoned(Vec::new()),
+            Query::Connections => Rows::Connections(Vec::new()),
             Query::Sizes => Rows::Sizes(Vec::new()),
             Query::LeasesOf(ranges) => Rows::Leases(
                 self.ranges
