@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 
+use kwdb_scale_core::policy::CONNECTION_LIMIT;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::Address;
 use tokio_postgres::error::DbError;
@@ -17,6 +18,11 @@ pub(crate) struct Peer<'a> {
 
 const CLOSED: &str =
     "the node closed the connection during log-in (with --sql-addr, this may be its RPC port)";
+
+/// KWDB's words for root and for other users (sql/pgwire/conn.go).
+const NODE_IS_FULL: [&str; 2] = ["too many clients already", "remaining connection slots are reserved"];
+/// KWDB's words if `system.users` does not answer (sql/user.go).
+const USER_LOOKUP_FAILED: [&str; 2] = ["get-user-timeout", "error looking up user"];
 
 impl Peer<'_> {
     pub(crate) fn error(&self, kind: PortErrorKind, what: impl AsRef<str>) -> PortError {
@@ -48,12 +54,24 @@ impl Peer<'_> {
             return (PortErrorKind::Tls, text.to_owned());
         }
 
-        // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised").
+        // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised") for every cause.
+        let message = db.message();
+        if db.code().code() == "53300" || NODE_IS_FULL.iter().any(|words| message.contains(words)) {
+            let text = format!(
+                "the node has no free connection: {message} (close connections, or raise the cluster setting \
+                 {CONNECTION_LIMIT})"
+            );
+            return (PortErrorKind::Unreachable, text);
+        }
+        if USER_LOOKUP_FAILED.iter().any(|words| message.contains(words)) {
+            let text = format!("the node could not look up the user: {message} (are all ranges available?)");
+            return (PortErrorKind::Unreachable, text);
+        }
+
         if matches!(db.code().code(), "XXUUU" | "28000" | "28P01") {
             let text = format!(
-                "the log-in as '{}' was refused: {} (check the user, its password or its client certificate)",
-                self.user,
-                db.message()
+                "the log-in as '{}' was refused: {message} (check the user, its password or its client certificate)",
+                self.user
             );
             return (PortErrorKind::Authentication, text);
         }

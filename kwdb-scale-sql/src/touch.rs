@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::rows::LeaseRow;
 use kwdb_scale_core::statement::touch::lease_holder_sql;
 use kwdb_scale_core::topology::{Address, RangeId, StoreId};
 
-use crate::connection::{Connector, TextRows};
+use crate::connection::{Connection, Connector, TextRows};
+use crate::error::Peer;
 
 /// The time after which the server ends a statement. It must suffice for the request to reach a replica.
 const STATEMENT_TIMEOUT: Duration = Duration::from_millis(100);
@@ -27,19 +28,46 @@ pub(crate) async fn touch_ranges(
     let keys = keys.ok_or_else(|| {
         connector.peer(gateway).error(PortErrorKind::Malformed, "a range has no id or no start key")
     })?;
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
 
-    let per_connection = keys.len().div_ceil(MOST_CONNECTIONS).max(FEWEST_PER_CONNECTION);
-    let touches = keys.chunks(per_connection).map(|keys| touch_in_turn(connector, gateway, keys));
+    let wanted = keys.len().div_ceil(FEWEST_PER_CONNECTION).min(MOST_CONNECTIONS);
+    let connections = connect_up_to(wanted, connector, gateway).await?;
+    let shares = keys.chunks(keys.len().div_ceil(connections.len()));
+
+    let peer = connector.peer(gateway);
+    let touches =
+        connections.into_iter().zip(shares).map(|(connection, keys)| touch_in_turn(connection, peer, keys));
     Ok(try_join_all(touches).await?.concat())
 }
 
-async fn touch_in_turn(
+/// Fails only if no connection can be opened, because the node may have few to spare.
+async fn connect_up_to(
+    wanted: usize,
     connector: &Connector,
     gateway: &Address,
+) -> Result<Vec<Connection>, PortError> {
+    let mut connections = Vec::new();
+    let mut last_error = None;
+    for attempt in join_all((0..wanted).map(|_| connector.connect(gateway))).await {
+        match attempt {
+            Ok(connection) => connections.push(connection),
+            Err(error) => last_error = Some(error),
+        }
+    }
+
+    match last_error {
+        Some(error) if connections.is_empty() => Err(error),
+        _ => Ok(connections),
+    }
+}
+
+async fn touch_in_turn(
+    mut connection: Connection,
+    peer: Peer<'_>,
     keys: &[(RangeId, &str)],
 ) -> Result<Vec<LeaseRow>, PortError> {
-    let peer = connector.peer(gateway);
-    let mut connection = connector.connect(gateway).await?;
     connection.set_statement_timeout(STATEMENT_TIMEOUT).await.map_err(|e| peer.statement_error(e))?;
 
     let mut rows = Vec::new();

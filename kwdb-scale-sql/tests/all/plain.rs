@@ -163,7 +163,14 @@ async fn login_errors_map_to_the_right_error_kind() {
         ("57P01", "server is not accepting clients", PortErrorKind::ShuttingDown),
         ("08P01", "node is running secure mode, SSL connection required", PortErrorKind::Tls),
         ("XXUUU", "node is running secure mode, SSL connection required", PortErrorKind::Tls),
-        ("53300", "sorry, too many clients already", PortErrorKind::Other),
+        ("53300", "sorry, too many clients already", PortErrorKind::Unreachable),
+        ("XXUUU", "too many clients already", PortErrorKind::Unreachable),
+        (
+            "XXUUU",
+            "remaining connection slots are reserved for superuser connections",
+            PortErrorKind::Unreachable,
+        ),
+        ("XXUUU", "operation \"get-user-timeout\" timed out after 10s", PortErrorKind::Unreachable),
     ] {
         let node = Fake::start(move |_, stream, heard| async move {
             let mut talk = Talk::new(stream, heard);
@@ -174,6 +181,42 @@ async fn login_errors_map_to_the_right_error_kind() {
         let e = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
         assert_eq!(e.kind(), kind, "{e}");
     }
+}
+
+#[tokio::test]
+async fn touches_make_do_with_the_connections_that_a_node_accepts() {
+    const RANGES: u32 = 32;
+    const FREE_CONNECTIONS: usize = 3;
+
+    let node = Fake::start(|number, stream, heard| async move {
+        let mut talk = Talk::new(stream, heard);
+        if number > FREE_CONNECTIONS {
+            talk.startup().await?;
+            return talk.send(&error("XXUUU", "too many clients already")).await;
+        }
+
+        talk.log_in().await?;
+        while let Some(('Q', text)) = talk.message().await? {
+            if text.starts_with("SET ") {
+                talk.send(&fake::done("SET")).await?;
+            } else if text.contains("AS start_key FROM") {
+                let keys = (1..=RANGES).map(|range| vec![Some(range.to_string()), Some("00".to_owned())]);
+                talk.send(&cells(&["range_id", "start_key"], &Vec::from_iter(keys))).await?;
+            } else if text.contains("lease_holder(") {
+                talk.send(&cells(&["lease_holder"], &[vec![Some("1".to_owned())]])).await?;
+            } else {
+                talk.answer(&text, &rows).await?;
+            }
+        }
+        Ok(())
+    })
+    .await;
+
+    let touch = Query::Touch { stores: vec![StoreId(4)], ranges: Vec::new(), limit: RANGES };
+    let answer = source(&node.address).fetch(&node.address, &touch).await.unwrap();
+    let Rows::Leases(leases) = answer.rows else { panic!("{answer:?}") };
+    assert_eq!(leases.len(), RANGES as usize);
+    assert!(node.connections() > FREE_CONNECTIONS);
 }
 
 #[tokio::test]
