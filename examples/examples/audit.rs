@@ -19,12 +19,8 @@ struct Audited(Arc<dyn HostTransport>);
 
 #[async_trait]
 impl HostTransport for Audited {
-    async fn connect(&self, host: &HostName) -> Result<(), PortError> {
-        self.0.connect(host).await
-    }
-
-    async fn wait_idle(&self) -> Result<(), PortError> {
-        self.0.wait_idle().await
+    fn wrapped(&self) -> Option<Arc<dyn HostTransport>> {
+        Some(self.0.clone())
     }
 
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {

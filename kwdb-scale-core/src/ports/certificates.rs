@@ -1,6 +1,7 @@
 //! Certificates of a host that joins a secure cluster.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -81,9 +82,17 @@ pub struct CertificateFacts {
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait CertificateControl: Debug + Send + Sync {
+    /// Returns the implementation that this one wraps. The default returns `None`.
+    ///
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
+    /// and the required methods therefore loses nothing, even when a later release adds methods.
+    fn wrapped(&self) -> Option<Arc<dyn CertificateControl>> {
+        None
+    }
+
     /// Returns `true` if a certificate issuer is configured. Without one, [`authority`](Self::authority) fails. The default returns `true`.
     fn issues(&self) -> bool {
-        true
+        self.wrapped().is_none_or(|inner| inner.issues())
     }
 
     /// Inspects the CA and the certificates that the members on these hosts trust. Read-only. A member that cannot be queried is reported

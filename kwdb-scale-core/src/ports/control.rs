@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -61,10 +62,18 @@ pub struct BegunMark {
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait DecommissionControl: Debug + Send + Sync {
+    /// Returns the implementation that this one wraps. The default returns `None`.
+    ///
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
+    /// and the required methods therefore loses nothing, even when a later release adds methods.
+    fn wrapped(&self) -> Option<Arc<dyn DecommissionControl>> {
+        None
+    }
+
     /// Returns the method used to decommission nodes, for checks and for display. The default returns `None` (unspecified), in which case
     /// the checks require a host with `kwbase`.
     fn means(&self) -> Option<Means> {
-        None
+        self.wrapped()?.means()
     }
 
     /// Marks all `nodes` as decommissioning in one call, without waiting for replicas to move.
@@ -82,13 +91,17 @@ pub trait DecommissionControl: Debug + Send + Sync {
     /// Marks dead nodes whose machines will not return, in one call through a member that knows all of them. Does not contact their hosts.
     /// May be repeated. After an error the caller reads the state first, because the bit may have been set anyway.
     ///
-    /// The default calls [`mark`](Self::mark). Override it if `mark` runs commands on the nodes' hosts.
+    /// The default calls [`mark`](Self::mark). Override it if `mark` runs commands on the nodes' hosts. A [wrapper](Self::wrapped)
+    /// that must see every mark overrides it too.
     async fn mark_gone(
         &self,
         via: &Gateway,
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.mark_gone(via, nodes, deadline).await;
+        }
         self.mark(via, nodes, deadline).await
     }
 
@@ -104,10 +117,13 @@ pub trait DecommissionControl: Debug + Send + Sync {
     /// read it. The command line, for example, has no such command, and repeating its decommission command would mark the nodes again.
     async fn status(
         &self,
-        _via: &Gateway,
-        _nodes: &[NodeId],
-        _deadline: Duration,
+        via: &Gateway,
+        nodes: &[NodeId],
+        deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.status(via, nodes, deadline).await;
+        }
         Ok(None)
     }
 
@@ -115,14 +131,16 @@ pub trait DecommissionControl: Debug + Send + Sync {
     ///
     /// The server's reply has over a kilobyte for each range, so ask for at most a few thousand at once. Fails with `Denied` or
     /// `Authentication` only if the server rejects the credentials. The default returns `Ok(None)`, which means that the implementation
-    /// cannot ask. A wrapper must forward this call.
+    /// cannot ask.
     async fn raft_progress(
         &self,
         node: &Address,
         ranges: &[RangeId],
         deadline: Duration,
     ) -> Result<Option<Vec<RaftProgress>>, PortError> {
-        let _ = (node, ranges, deadline);
+        if let Some(inner) = self.wrapped() {
+            return inner.raft_progress(node, ranges, deadline).await;
+        }
         Ok(None)
     }
 
@@ -130,7 +148,10 @@ pub trait DecommissionControl: Debug + Send + Sync {
     /// regardless of which process waits for it. Read-only.
     ///
     /// Fails if this cannot be determined. The default always fails with `Unsupported`.
-    async fn mark_under_way(&self, _begun: &BegunMark) -> Result<Option<String>, PortError> {
+    async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.mark_under_way(begun).await;
+        }
         let message = "whether a mark still goes on cannot be told by this implementation";
         Err(PortError::new(super::PortErrorKind::Unsupported, message))
     }
@@ -171,6 +192,14 @@ pub trait ReplicateQueue: Debug + Send + Sync {
 /// Reads and sets cluster settings.
 #[async_trait]
 pub trait SettingsControl: Debug + Send + Sync {
+    /// Returns the implementation that this one wraps. The default returns `None`.
+    ///
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
+    /// and the required methods therefore loses nothing, even when a later release adds methods.
+    fn wrapped(&self) -> Option<Arc<dyn SettingsControl>> {
+        None
+    }
+
     /// Returns the current value, or `None` if the server does not know the setting. Read-only.
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError>;
 
@@ -181,7 +210,10 @@ pub trait SettingsControl: Debug + Send + Sync {
     /// be repeated.
     ///
     /// The default fails with `Unsupported`. An operation then sets the former value instead.
-    async fn reset(&self, _gateway: &Address, _name: &str) -> Result<(), PortError> {
+    async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.reset(gateway, name).await;
+        }
         Err(PortError::new(super::PortErrorKind::Unsupported, "this implementation cannot reset a setting"))
     }
 }

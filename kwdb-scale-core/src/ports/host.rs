@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{PortError, PortState};
@@ -117,11 +118,22 @@ pub enum Spawned {
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait HostTransport: Debug + Send + Sync {
+    /// Returns the implementation that this one wraps. The default returns `None`.
+    ///
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
+    /// and the required methods therefore loses nothing, even when a later release adds methods.
+    fn wrapped(&self) -> Option<Arc<dyn HostTransport>> {
+        None
+    }
+
     /// Prepares for commands, for example by connecting, so that the next command has no setup delay. May be repeated. The default does
-    /// nothing. Wrappers must forward the call.
+    /// nothing.
     ///
     /// Fails with the errors that [`run`](Self::run) returns before it starts a command.
-    async fn connect(&self, _host: &HostName) -> Result<(), PortError> {
+    async fn connect(&self, host: &HostName) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.connect(host).await;
+        }
         Ok(())
     }
 
@@ -153,10 +165,13 @@ pub trait HostTransport: Debug + Send + Sync {
     ) -> Result<PortState, PortError>;
 
     /// Waits until every command started by [`run`](Self::run) has exited. Call this before the program exits, because the command of a
-    /// dropped call is terminated in the background. May be repeated. The default returns immediately. Wrappers must forward the call.
+    /// dropped call is terminated in the background. May be repeated. The default returns immediately.
     ///
     /// Fails if the command of a dropped call may still be running. The error names the hosts, and reports each such command once.
     async fn wait_idle(&self) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.wait_idle().await;
+        }
         Ok(())
     }
 }

@@ -33,3 +33,4 @@ mod send;
 mod support;
 #[path = "support/machine.rs"]
 mod support_machine;
+mod wrappers;

@@ -198,8 +198,13 @@ impl<T: FactSource + ?Sized> FactSource for Faulty<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
+    fn wrapped(&self) -> Option<Arc<dyn SettingsControl>> {
+        None
+    }
+
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
         through!(self, GetSetting, self.inner.get(gateway, name).await)
     }
@@ -213,8 +218,13 @@ impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
+    fn wrapped(&self) -> Option<Arc<dyn DecommissionControl>> {
+        None
+    }
+
     fn means(&self) -> Option<Means> {
         self.inner.means()
     }
@@ -226,6 +236,15 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         through!(self, Mark, self.inner.mark(via, nodes, deadline).await)
+    }
+
+    async fn mark_gone(
+        &self,
+        via: &Gateway,
+        nodes: &[NodeId],
+        deadline: Duration,
+    ) -> Result<Vec<DecommissionStatus>, PortError> {
+        through!(self, Mark, self.inner.mark_gone(via, nodes, deadline).await)
     }
 
     async fn recommission(
@@ -356,8 +375,13 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: CertificateControl + ?Sized> CertificateControl for Faulty<T> {
+    fn wrapped(&self) -> Option<Arc<dyn CertificateControl>> {
+        None
+    }
+
     fn issues(&self) -> bool {
         self.inner.issues()
     }
@@ -383,8 +407,17 @@ impl<T: CertificateControl + ?Sized> CertificateControl for Faulty<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: HostTransport + ?Sized> HostTransport for Faulty<T> {
+    fn wrapped(&self) -> Option<Arc<dyn HostTransport>> {
+        None
+    }
+
+    async fn connect(&self, host: &HostName) -> Result<(), PortError> {
+        self.inner.connect(host).await
+    }
+
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
         through!(self, Run, self.inner.run(host, command).await)
     }

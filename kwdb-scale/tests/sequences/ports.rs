@@ -9,9 +9,9 @@ use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
 use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::ports::{
-    BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, FactSource, Gateway, HostFacts,
-    Journal, Journals, LockGuard, NodeLifecycle, OperationLock, PortError, PortErrorKind, ProcessState,
-    RaftProgress, ReplicateQueue, SettingsControl, StartNode, StartOutcome, StopNode,
+    ClearData, DecommissionControl, DecommissionStatus, Enqueued, FactSource, Gateway, HostFacts, Journal,
+    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, PortErrorKind, ProcessState,
+    ReplicateQueue, SettingsControl, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::RangeId;
@@ -190,6 +190,15 @@ type Statuses = Result<Vec<DecommissionStatus>, PortError>;
 
 #[async_trait]
 impl DecommissionControl for Watched {
+    fn wrapped(&self) -> Option<Arc<dyn DecommissionControl>> {
+        Some(self.inner.control.clone())
+    }
+
+    async fn mark_gone(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
+        self.probe.before_mark(nodes);
+        self.inner.control.mark_gone(via, nodes, deadline).await
+    }
+
     async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_mark(nodes);
         self.inner.control.mark(via, nodes, deadline).await
@@ -198,28 +207,6 @@ impl DecommissionControl for Watched {
     async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_recommission(nodes, via.node);
         self.inner.control.recommission(via, nodes, deadline).await
-    }
-
-    async fn status(
-        &self,
-        via: &Gateway,
-        nodes: &[NodeId],
-        deadline: Duration,
-    ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
-        self.inner.control.status(via, nodes, deadline).await
-    }
-
-    async fn raft_progress(
-        &self,
-        node: &Address,
-        ranges: &[RangeId],
-        deadline: Duration,
-    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
-        self.inner.control.raft_progress(node, ranges, deadline).await
-    }
-
-    async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
-        self.inner.control.mark_under_way(begun).await
     }
 }
 
