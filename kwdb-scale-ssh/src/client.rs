@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use russh::client::{self, ChannelOpenHandle, DisconnectReason, Msg};
 use russh::keys::PublicKeyOrCertificate;
-use russh::{Channel, ChannelId, ChannelOpenFailure, Preferred};
+use russh::{Channel, ChannelId, ChannelOpenFailure, Preferred, kex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -45,6 +45,7 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
     let certificates = if check.has_known_ca() { keys.clone() } else { Vec::new() };
     client::Config {
         preferred: Preferred {
+            kex: key_exchanges(),
             key: Cow::Owned(keys),
             host_key_certificates: Cow::Owned(certificates),
             cipher: ciphers(aes_in_hardware()),
@@ -57,6 +58,13 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
         keepalive_max: MAX_UNANSWERED_KEEPALIVES,
         ..client::Config::default()
     }
+}
+
+/// Returns the default key exchanges of russh, followed by those on NIST curves, which are all that some hardened
+/// servers offer.
+fn key_exchanges() -> Cow<'static, [kex::Name]> {
+    let nist = [kex::ECDH_SHA2_NISTP256, kex::ECDH_SHA2_NISTP384, kex::ECDH_SHA2_NISTP521];
+    Cow::Owned([&Preferred::DEFAULT.kex[..], &nist].concat())
 }
 
 /// Returns the default ciphers of russh, which start with the authenticated modes. With hardware AES, moves

@@ -289,6 +289,16 @@ async fn host_keys_are_verified_under_each_policy() {
     assert_eq!(sshd.logins(), 5, "nobody logs in to a host that is not known: {}", sshd.log());
 }
 
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn a_server_with_only_nist_curves_is_reached() {
+    let Some(program) = installed() else { return };
+    for curve in ["nistp256", "nistp384", "nistp521"] {
+        let sshd = Sshd::start(&program, &format!("KexAlgorithms ecdh-sha2-{curve}"));
+        reach(sshd.host()).await.unwrap();
+    }
+}
+
 /// The client must not fall back to an outdated algorithm.
 #[tokio::test]
 #[ignore = "needs sshd"]
