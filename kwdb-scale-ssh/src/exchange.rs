@@ -28,6 +28,8 @@ const MAX_QUOTED_CHARS: usize = 200;
 /// OpenSSH prints this when the password has expired. It then runs `passwd` on the terminal instead of the
 /// command.
 const PASSWORD_EXPIRED: &[u8] = b"You must change your password now and login again!";
+/// Without a terminal, OpenSSH prints this instead, and runs nothing.
+const PASSWORD_EXPIRED_WITHOUT_TERMINAL: &[u8] = b"Password change required but no TTY available";
 /// Bytes of recent terminal output that are searched for a prompt.
 const PROMPT_TAIL: usize = 4 << 10;
 
@@ -324,16 +326,16 @@ impl Exchange {
         let (kind, why) = if self.server_refused {
             let why = "the server refuses to run commands, or to give a terminal";
             (PortErrorKind::Denied, why.to_owned())
-        } else if self.password_expired {
+        } else if self.password_expired
+            || position_of(PASSWORD_EXPIRED_WITHOUT_TERMINAL, &self.err.noise).is_some()
+        {
             let why = "the password of the login has expired, and has to be changed first: log in by hand \
                        and change it";
             (PortErrorKind::Denied, why.to_owned())
         } else if self.sudo_refused {
             (PortErrorKind::Authentication, "sudo did not accept the password: correct it".to_owned())
         } else if privilege.is_sudo() {
-            let why = printed.as_deref().unwrap_or("it may be missing, require a password, or not allow it");
-            let advice = sudo_advice(why, privilege);
-            (PortErrorKind::Denied, format!("sudo did not run it{end}: {why}{advice}"))
+            (PortErrorKind::Denied, explain_failure_with_sudo(printed.as_deref(), &end, privilege))
         } else {
             let printed = printed.map(|line| format!("; it printed '{line}'")).unwrap_or_default();
             let why = "it may be restricted, or not a POSIX shell";
@@ -354,15 +356,31 @@ impl Drop for Exchange {
     }
 }
 
-/// Returns the advice to append to `why`, the reason for which sudo ran nothing.
-fn sudo_advice(why: &str, privilege: &Privilege) -> &'static str {
-    if why.contains("must have a tty") {
+/// Explains why a command with sudo did not start. `printed` is the host's own explanation, and may be the login shell's.
+fn explain_failure_with_sudo(printed: Option<&str>, end: &str, privilege: &Privilege) -> String {
+    let Some(line) = printed else {
+        return format!("the login shell or sudo did not run it{end}, and the host gave no reason");
+    };
+    if !is_from_sudo(line) {
+        return format!("the login shell or sudo did not run it{end}; the host printed '{line}'");
+    }
+
+    let advice = if line.contains("must have a tty") {
         "; add `Defaults:USER !requiretty` for the login to sudoers"
-    } else if privilege.password().is_none() {
-        "; if sudo needs a password, configure one (sudo_password_file in [ssh] of cluster.toml)"
+    } else if line.contains("password is required") && privilege.password().is_none() {
+        "; configure its password (sudo_password_file in [ssh] of cluster.toml)"
+    } else if line.contains("is not allowed to execute") {
+        "; let sudoers allow the login to run sh, or switch sudo off for the host"
     } else {
         ""
-    }
+    };
+    format!("sudo did not run it{end}: {line}{advice}")
+}
+
+fn is_from_sudo(line: &str) -> bool {
+    // sudo always prints this warning on a host that cannot resolve its own name.
+    let is_warning = line.contains("unable to resolve host");
+    (line.contains("sudo") || line.starts_with("Sorry, user ")) && !is_warning
 }
 
 fn position_of(needle: &[u8], haystack: &[u8]) -> Option<usize> {
@@ -462,17 +480,15 @@ impl Capture {
 fn explanation_line(noise: &[u8], prompt: &str, password: Option<&Secret>) -> Option<String> {
     let text = String::from_utf8_lossy(noise);
     let text = text.rsplit(prompt).next().unwrap_or_default();
-    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
 
-    // Skip the warning that sudo always prints on a host that cannot resolve its own name.
-    let is_from_sudo = |line: &&&str| line.contains("sudo") && !line.contains("unable to resolve host");
-    let line = lines.iter().find(is_from_sudo).or(lines.first())?;
-
-    // sudo quotes a command that it forbids. Cut it off, along with the shell's path.
-    let line = match line.split_once("sh -c ") {
+    // sudo quotes a command that it forbids, with all its lines. Cut it off, along with the shell's path.
+    let text = match text.split_once("sh -c ") {
         Some((before, _)) => before.rsplit_once(' ').map_or("", |(before, _)| before),
-        None => line,
+        None => text,
     };
+
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let line = lines.iter().find(|line| is_from_sudo(line)).or(lines.first())?;
     if password.is_some_and(|password| line.contains(password.expose())) {
         return None;
     }
@@ -515,6 +531,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_password_is_advised_only_if_sudo_has_asked_for_one() {
+        let explain = |line| explain_failure_with_sudo(line, "", &Privilege::Sudo { user: None });
+        assert!(explain(Some("sudo: a password is required")).contains("sudo_password_file"));
+
+        for line in ["Unmatched '''.", "Sorry, user ops is not allowed to execute", "sh: 1: sudo: not found"]
+        {
+            let text = explain(Some(line));
+            assert!(text.contains(line) && !text.contains("password"), "{text}");
+        }
+        assert!(!explain(None).contains("password"));
+    }
+
+    #[test]
     fn a_sudo_error_is_reduced_to_one_line_without_password_or_command() {
         let words =
             |noise: &str| explanation_line(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
@@ -526,8 +555,7 @@ mod tests {
         );
         let prompt_count = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
         assert_eq!(words(prompt_count), said("ops is not in the sudoers file."));
-        let server_refused =
-            "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret' as root on db1.\n";
+        let server_refused = "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret\nsudo -n true' as root on db1.\n";
         assert_eq!(words(server_refused), said("Sorry, user ops is not allowed to execute"));
         let host = "sudo: unable to resolve host db1: Name or service not known\n";
         assert_eq!(words(&format!("{host}sudo: unknown user: x\n")), said("sudo: unknown user: x"));

@@ -378,7 +378,7 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
-    assert!(error.chain().contains("(exit code 1): sudo: not allowed to run;"), "{}", error.chain());
+    assert!(error.to_string().ends_with("(exit code 1): sudo: not allowed to run"), "{}", error.chain());
     let spawned = ssh.spawn(&n1(), &detached("true", &sshd.path("log"), PATIENCE)).await.unwrap_err();
     assert_eq!(spawned.kind(), PortErrorKind::Denied);
 }
