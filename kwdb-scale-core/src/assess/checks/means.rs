@@ -81,6 +81,12 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
         return None;
     }
 
+    if facts.build.known().is_some()
+        && let Some((why, _)) = unreadable_credentials(facts)
+    {
+        return Some(why);
+    }
+
     match (&facts.build, &facts.can_authenticate) {
         (Fact::Unknown(why), _) => Some(format!("no kwbase: {why}")),
         (_, Fact::Unknown(why)) => Some(why.clone()),
@@ -90,6 +96,28 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
             Some(format!("root's client certificate and key cannot be used{}", why.unwrap_or_default()))
         }
     }
+}
+
+/// Returns the reason and the cure if the user who runs commands on a host may not read root's credentials.
+fn unreadable_credentials(facts: &HostFacts) -> Option<(String, String)> {
+    let machine = facts.machine.as_deref()?;
+    let dir = facts.certificates().filter(|dir| dir.damage(&["ca", "client.root"]).is_empty())?;
+    let key = dir.file("client.root.key")?;
+
+    let has_certificates = dir.file("client.root.crt").is_some() && dir.file("ca.crt").is_some();
+    if !has_certificates || facts.can_authenticate != Fact::Known(false) {
+        return None;
+    }
+
+    let why = format!(
+        "the user {} cannot read root's certificate or key in {}; the key belongs to {}",
+        machine.user, dir.path, key.owner
+    );
+    let cure = format!(
+        "let commands run as root on host {} (sudo = true, which needs a rule in sudoers for sh)",
+        facts.host
+    );
+    Some((why, cure))
 }
 
 /// Checks that the host of each node in [`owned`] can query the cluster, because its stop command does that
@@ -103,11 +131,8 @@ pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
     for (node, host) in stopped_by_service(cx) {
         match cx.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => {
-                let cure =
-                    "install kwbase there, and on a secure cluster also client.root.crt and client.root.key";
-                found.extend(
-                    why_cannot_run_kwbase(cx, facts).map(|why| stop_problem(node.id, host, &why, cure)),
-                );
+                let Some(why) = why_cannot_run_kwbase(cx, facts) else { continue };
+                found.push(stop_problem(node.id, host, &why, &cure_for_kwbase(facts)));
             }
             // A node that is down does not need to be stopped, and its host may be lost.
             _ if node.is_live == Fact::Known(false) => {}
@@ -116,6 +141,19 @@ pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
+}
+
+fn cure_for_kwbase(facts: &HostFacts) -> String {
+    if facts.build.known().is_none() {
+        return "install kwbase there, and on a secure cluster also client.root.crt and client.root.key"
+            .to_owned();
+    }
+    match unreadable_credentials(facts) {
+        Some((_, cure)) => cure,
+        None => {
+            "provide a valid client.root.crt and client.root.key there that the login can read".to_owned()
+        }
+    }
 }
 
 fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem {
