@@ -84,6 +84,13 @@ pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<O
         let path = quote::quote(value);
         Some(match key {
             "closed" => obstacle(format!("{user} cannot enter {path}"), format!("run chmod o+x {path}")),
+            "no-chroot" => obstacle(
+                format!(
+                    "chroot --userspec, which tests the rights of {user}, fails: {}",
+                    value.escape_debug()
+                ),
+                "install GNU coreutils, because the chroot of BusyBox lacks that option",
+            ),
             "unusable" => obstacle(
                 format!("{user} cannot use {path} or its files"),
                 format!("run {} && chmod u+rwx {path}", give(value)),

@@ -81,6 +81,8 @@ access)
   when=$1
   [ -n "$group" ] || group=$(systemctl show -p Group -- "$unit" | sed -n 's/^Group=//p' | grep . || id -g -- "$user")
   getent passwd "$user" >/dev/null || emit 'Kno-user'
+  # Otherwise every test below would fail, and blame a directory.
+  said=$(timeout 20 chroot --userspec=0:0 / true 2>&1 </dev/null) || { emit "Kno-chroot $(printf '%s' "$said" | line)"; emit E; exit 0; }
   while read -r kind path; do
     if [ "$kind" = program ] && in_image "$path"; then
       [ "$(image_id "$(image_tag)" 2>/dev/null)" = "$(sed -n 's/^runs //p' "$record")" ] || emit "Kother-image $(image_tag)"
