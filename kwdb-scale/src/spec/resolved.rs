@@ -225,13 +225,25 @@ impl Resolved {
     }
 }
 
+/// Returns the first part of a path that a shell would expand.
+fn shell_word_in(path: &Path) -> Option<&str> {
+    let mut parts = path.iter().filter_map(|part| part.to_str()).enumerate();
+    parts
+        .find(|(index, part)| part.contains('$') || (*index == 0 && part.starts_with('~')))
+        .map(|(_, part)| part)
+}
+
 fn find_doubts(spec: &ClusterSpec, base: &Path) -> Vec<(String, String)> {
     let mut doubts = Vec::new();
 
     // With their home directories, two users would get two locks.
-    if let Some(journal) = spec.cluster.journal.as_ref().filter(|journal| journal.starts_with("~")) {
-        let message =
-            format!("~ is not expanded in journal, so the journals are in {}", base.join(journal).display());
+    if let Some(journal) = &spec.cluster.journal
+        && let Some(word) = shell_word_in(journal)
+    {
+        let message = format!(
+            "{word} is not expanded in journal, so the journals are in {}",
+            base.join(journal).display()
+        );
         let cure = "write an absolute path, and move any journals there while no operation runs";
         doubts.push((message, cure.to_owned()));
     }

@@ -119,4 +119,6 @@ pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
 
     lab.rewrite(|text| text.replace("kwscale-journal", "~/j"));
     lab.kwscale(&["status"]).exit(0).says(&["~ is not expanded in journal"]);
+    lab.rewrite(|text| text.replace("~/j", "$HOME/j"));
+    lab.kwscale(&["status"]).exit(0).says(&["$HOME is not expanded in journal"]);
 }
