@@ -7,22 +7,22 @@ use jiff::SignedDuration;
 use kwdb_scale::core::execute::{End, Operation, Ports, Progress};
 use kwdb_scale::core::plan::{Plan, Step};
 use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
-use kwdb_scale::core::ports::{Enqueued, Gateway, PortReplicateQueue, async_trait};
+use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, ReplicateQueue, async_trait};
 use kwdb_scale::core::request::{Options, Pace};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, Error, Event, ReviewRequest};
+use kwdb_scale::{Change, Cluster, Event, ReviewRequest};
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Returns a settled cluster with a table of `ranges` ranges of `mib` MiB each.
 pub(crate) fn world(seed: u64, nodes: u16, kind: RangeKind, ranges: u32, mib: u64) -> World {
-    let world = World::started_with(
-        Config { seed, store_capacity: 1 << 44, ..Config::default() },
-        StartMode::MultiReplica,
-        nodes,
-    );
+    world_with(Config { seed, store_capacity: 1 << 44, ..Config::default() }, nodes, kind, ranges, mib)
+}
+
+pub(crate) fn world_with(config: Config, nodes: u16, kind: RangeKind, ranges: u32, mib: u64) -> World {
+    let world = World::started_with(config, StartMode::MultiReplica, nodes);
     world
         .cluster()
         .create_table(TableSpec {

@@ -8,7 +8,7 @@ use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::ports::{FactSource, PortError, PortErrorKind, async_trait};
 use kwdb_scale::core::rows::{Answer, MoveRow, Query, RangeKind, Rows};
 use kwdb_scale::core::topology::{Address, StoreId};
-use kwdb_scale::sim::{SimHost, TableSpec, World};
+use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Event, Forecast, NodeId, Pace};
 
 use crate::large;
@@ -200,19 +200,24 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
 }
 
 #[tokio::test]
-async fn shares_are_weighed_by_bytes_and_a_large_one_gets_the_recipe() {
-    let world = sensors(3, 20);
-    let table = TableSpec::new("plant", "huge", 1);
-    let bytes_per_range = (100 * RANGE_MIB) << 20;
-    world
-        .cluster()
-        .create_table(TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..table })
-        .unwrap();
-    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_the_recipe() {
+    for (disk_gib, is_advised) in [(20, true), (2000, false)] {
+        let config =
+            Config { seed: 1, store_capacity: disk_gib << 30, store_foreign: 0, ..Config::default() };
+        let world = large::world_with(config, 3, RangeKind::TimeSeries, 20, RANGE_MIB);
+        world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
+        world.add_host(SimHost::numbered(4));
 
-    // The large range has five sixths of the bytes.
-    assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
-    assert!(ending.contains("Even out bytes by hand"), "{ending}");
+        let table = TableSpec::new("plant", "huge", 1);
+        let bytes_per_range = (100 * RANGE_MIB) << 20;
+        let table = TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..table };
+        world.cluster().create_table(table).unwrap();
+        let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+
+        // The large range has five sixths of the bytes.
+        assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
+        assert_eq!(ending.contains("Even out bytes by hand"), is_advised, "{ending}");
+    }
 }
 
 #[tokio::test]

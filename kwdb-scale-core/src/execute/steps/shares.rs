@@ -5,6 +5,7 @@
 use super::names::short_name;
 use super::verdict::Ctx;
 use crate::execute::moves::nudge::listed_moves;
+use crate::observation::Node;
 use crate::observation::volume::sample_query;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::NodeClass;
@@ -12,6 +13,8 @@ use crate::words::SERIES_SPACE_RETURNS;
 
 /// The factor by which a node must exceed an even share before it is worth moving ranges by hand.
 const FAR_ABOVE_EVEN: f64 = 1.2;
+/// The part of a node's disk that its excess must fill for the same.
+const NOTICEABLE_PART_OF_DISK: f64 = 0.05;
 
 /// Returns the query that [`describe`] needs, if the operation has grown a cluster that has time-series data.
 pub(super) fn query(ctx: &Ctx<'_>) -> Option<Query> {
@@ -61,19 +64,26 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
         let led = percent(led.filter_map(|row| row.bytes).sum(), all_bytes);
 
         shares.push(format!("{} {held:.0} % / {led:.0} %", short_name(ledger, node.id)));
-        held_by.push((node.id, held));
+        held_by.push((node, held));
     }
 
     let mut text = format!("time-series bytes held / led: {}", shares.join(", "));
     let even = held_by.iter().map(|(_, held)| held).sum::<f64>() / held_by.len() as f64;
-    held_by.retain(|(node, _)| !ledger.joined.values().any(|new| new == node));
+    held_by.retain(|(node, _)| !ledger.joined.values().any(|new| *new == node.id));
+    held_by.retain(|(node, held)| is_noticeable_on_disk((held - even) / 100.0 * all_bytes as f64, node));
     if let Some((node, _)) = held_by.iter().find(|(_, held)| *held > even * FAR_ABOVE_EVEN) {
         text.push_str(&format!(
             "; {} holds far more than an even {even:.0} %: see \"Even out bytes by hand\" in docs/time-series.md",
-            short_name(ledger, *node)
+            short_name(ledger, node.id)
         ));
     }
     Some(text)
+}
+
+/// Returns `true` if `bytes` fill a noticeable part of a node's stores, or if their size is unknown.
+fn is_noticeable_on_disk(bytes: f64, node: &Node) -> bool {
+    let capacity: Option<u64> = node.stores.values().map(|store| store.status.capacity).sum();
+    capacity.is_none_or(|capacity| bytes >= capacity as f64 * NOTICEABLE_PART_OF_DISK)
 }
 
 /// Returns `true` if a new node has received a time-series range.
