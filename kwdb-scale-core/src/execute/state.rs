@@ -13,6 +13,7 @@ use super::roll_call::RollCall;
 use super::roster::Roster;
 use super::work::{Undoing, Work};
 use crate::assess::Assessment;
+use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Act, End, Ledger, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -56,7 +57,7 @@ pub(super) enum Stage {
     Suspend,
     /// Ends a suspension.
     Continue,
-    /// Interrupts a step of a resumed operation before it sets a mark.
+    /// Interrupts a step to repeat the checks before it sets a mark.
     Recheck,
 }
 
@@ -120,6 +121,8 @@ pub(super) struct Run {
     pub is_resumed: bool,
     /// The checks for the next mark have passed.
     pub is_rechecked: bool,
+    /// The members with which the checks have last passed in this run, and those that it has added since.
+    pub checked_members: Option<BTreeSet<NodeId>>,
     /// The hooks that were started in this run and have not ended. They run one after another.
     pub hooks: Vec<(Hook, NodeId)>,
     /// The hooks of a repair that an earlier run did not finish, and that have not been started again.
@@ -281,6 +284,13 @@ impl State {
             && !self.ledger.attempted
             && self.ledger.saved.is_empty()
             && self.run.displaced.is_empty()
+    }
+
+    /// Returns the nodes that are members, or would be without this operation's marks.
+    pub(super) fn unmarked_by_others(&self, obs: &Observation) -> BTreeSet<NodeId> {
+        let unmarked = obs.nodes.values().filter(|node| node.decommissioning != Fact::Known(true));
+        let taken_over = self.ledger.plan.change.remove.iter().filter(|node| self.ledger.plan.adopts(**node));
+        unmarked.map(|node| node.id).chain(self.ledger.marked.iter().chain(taken_over).copied()).collect()
     }
 
     pub(super) fn current_step(&self) -> Option<&Step> {

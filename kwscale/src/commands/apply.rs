@@ -86,9 +86,11 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     let gone = describe_gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
     let exit =
-        run_and_report(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
+        run_and_report(ui, global, &survey.journals, operation.clone(), args.journal.as_deref(), args.run)
+            .await?;
 
-    if exit == Exit::Refused {
+    // The cure for a new plan would be to recommission the node of the operation that this one has yielded to.
+    if exit == Exit::Refused && operation.ledger().yielded_to.is_empty() {
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
     warn_never_start_again(ui, exit, &gone);

@@ -133,7 +133,7 @@ pub(crate) enum When {
     Start,
     /// KWDB was installed on a host, and its node has not been started yet.
     Installed,
-    /// A resumed operation is about to mark more nodes as decommissioning.
+    /// An operation is about to mark nodes, after a resume or a change of the members.
     Mark,
     /// The status of the cluster is read, without a request.
     Status,
@@ -167,7 +167,7 @@ impl Check {
     #[doc(hidden)]
     pub fn describe_repair(&self) -> &'static str {
         match self.repair {
-            InRepair::Same => "the same",
+            InRepair::Same => "as usual",
             InRepair::Skipped => "not checked",
             InRepair::Warns => "warning",
             InRepair::Refuses(Cause::DataLoss) => "refused: it could lose data",

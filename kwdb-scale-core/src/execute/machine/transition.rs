@@ -22,7 +22,6 @@ use crate::execute::steps::{self, emergency, guard, hook, limits};
 use crate::execute::summary;
 use crate::execute::text::describe_action;
 use crate::execute::warnings;
-use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -327,7 +326,7 @@ impl Transition<'_> {
             }
             Verdict::Moving(reason) => self.wait_for_moves(reason),
             Verdict::Unfit(problems) => self.return_to_preflight(problems),
-            Verdict::Act(Act::Mark { nodes }) if self.needs_recheck(obs, &nodes) => {
+            Verdict::Act(Act::Mark { nodes }) if steps::recheck::is_due(self.state, obs, &nodes) => {
                 self.begin(Stage::Recheck)
             }
             Verdict::Act(act) => self.queue_action(act),
@@ -337,13 +336,6 @@ impl Transition<'_> {
             Verdict::Stop(stopped) => self.stop(stopped),
             Verdict::Done(note) => self.finish_stage(note),
         }
-    }
-
-    fn needs_recheck(&self, obs: &Observation, to_mark: &[NodeId]) -> bool {
-        let are_marked = to_mark
-            .iter()
-            .all(|id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true)));
-        self.state.run.is_resumed && !self.state.run.is_rechecked && !are_marked
     }
 
     fn wait_for_moves(&mut self, reason: WaitReason) {

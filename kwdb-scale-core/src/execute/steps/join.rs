@@ -330,6 +330,10 @@ fn prove_membership(
     let startable = ensure_restartable(ctx, work, host, address, mode, id)?;
 
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
+    if let Some(checked) = &mut ctx.state.run.checked_members {
+        checked.insert(id);
+    }
+
     let cluster = &ctx.state.ledger.plan.cluster_id;
     let proof = format!(
         "{agreeing} members of cluster {cluster} see {name} live at {address}{ready}; {}",

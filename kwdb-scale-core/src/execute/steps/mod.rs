@@ -23,7 +23,7 @@ pub(super) mod limits;
 mod mark_gone;
 pub(super) mod names;
 mod preflight;
-mod recheck;
+pub(super) mod recheck;
 mod rivals;
 mod setting;
 mod shares;

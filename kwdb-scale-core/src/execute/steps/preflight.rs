@@ -87,6 +87,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         refusing.iter().map(ToString::to_string).chain(changes_in_old_data(&plan, ctx.obs)).collect();
     if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
         super::streams::record_gaps(ctx);
+        ctx.state.run.checked_members = Some(ctx.state.unmarked_by_others(ctx.obs));
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
 
@@ -123,7 +124,7 @@ fn polls_before_refusal(ctx: &Ctx<'_>) -> u32 {
 fn advice_after_refusal(plan: &Plan, obs: &Observation) -> &'static str {
     // While another removal is in progress a new plan would be refused too, so do not advise one.
     if is_marked_since(plan, obs) && obs.of_class(NodeClass::Leaving).next().is_some() {
-        "resume the operation that marked a node, or recommission that node"
+        "let the operation that marked a node finish, or resume it; then make a new plan"
     } else {
         "fix the listed problems, then make a new plan"
     }

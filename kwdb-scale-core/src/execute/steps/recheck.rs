@@ -1,4 +1,5 @@
-//! Checks that the remaining members can still take over, before a resumed operation sets a new mark.
+//! Checks that the remaining members can still take over, before a new mark if the operation was resumed or
+//! the members have changed.
 //!
 //! Other operations may have removed members, and disks may have filled, since the preflight.
 
@@ -8,11 +9,26 @@ use super::verdict::{Ctx, Verdict};
 use crate::assess::When;
 use crate::execute::event::Checks;
 use crate::execute::state::State;
+use crate::fact::Fact;
 use crate::journal::StopReason;
+use crate::observation::Observation;
+use crate::topology::NodeId;
 
 /// Number of polls in which the checks must fail before the operation stops. They span the time by which the
 /// nodes' gauges lag.
 pub(super) const POLLS: u32 = 8;
+
+/// Returns `true` if the checks must run again before `to_mark` are marked.
+pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[NodeId]) -> bool {
+    let is_marked = |id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true));
+    if to_mark.iter().all(is_marked) {
+        return false;
+    }
+
+    let have_members_changed =
+        state.run.checked_members.as_ref().is_some_and(|checked| *checked != state.unmarked_by_others(obs));
+    have_members_changed || (state.run.is_resumed && !state.run.is_rechecked)
+}
 
 pub(super) fn checks(state: &State) -> Checks {
     let mut nodes = state.ledger.leaving_next();
@@ -30,6 +46,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let assessment = ctx.assess(&checks(ctx.state));
     let refusals = Vec::from_iter(assessment.refusals());
     let Some(first) = refusals.first() else {
+        ctx.state.run.checked_members = Some(ctx.state.unmarked_by_others(obs));
         return Verdict::Done("the remaining members can still take over the data".to_owned());
     };
 

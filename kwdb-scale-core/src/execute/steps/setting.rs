@@ -7,8 +7,9 @@ use super::view::{gateway_views, poll_gateways};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::journal::{Act, ActResult, Record, StopReason};
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
+use crate::policy::{RATE_SETTINGS, REBALANCE_RATE, RECOVERY_RATE, is_default};
 use crate::rows::Query;
+use crate::version::Version;
 use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, at: Timestamp, name: &str) -> Look {
@@ -41,6 +42,7 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
     {
         return Verdict::Wait(format!("{name} to be {value}"));
     }
+    warn_of_rate_raised_since_plan(ctx, name, &now);
 
     let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
     let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
@@ -50,6 +52,25 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
         ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
     }
     verdict
+}
+
+/// Warns if the value to restore may be the temporary one of another operation, which no plan has shown.
+fn warn_of_rate_raised_since_plan(ctx: &mut Ctx<'_>, name: &str, found: &str) {
+    let plan = ctx.plan();
+    let was_default = plan.findings.iter().all(|finding| finding.check != "rate-not-default");
+    let mut releases = plan.fingerprint.nodes.values().map(|node| Version::parse(node.build.known()?).ok());
+    if !RATE_SETTINGS.contains(&name)
+        || !was_default
+        || releases.any(|release| is_default(name, found, release))
+    {
+        return;
+    }
+
+    let text = format!(
+        "someone has set {name} to {found} since the plan was made, and this operation restores that value; if it \
+         is another operation's, run RESET CLUSTER SETTING {name}; when both have ended"
+    );
+    ctx.warn(Warning::new(WarningKind::OtherOperation, text).with_setting(name));
 }
 
 pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
