@@ -108,6 +108,9 @@ pub struct Ledger {
     pub(crate) hooks: Vec<HookRun>,
     /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
+    /// Nodes that are known to have had our mark since we last recommissioned them. If one has none, someone else has
+    /// cleared it.
+    pub(crate) confirmed_marks: BTreeSet<NodeId>,
     /// A mark has had no answer, so it may still arrive.
     pub(crate) has_unanswered_mark: bool,
     /// A recommission since the last mark may have had no answer.
@@ -160,6 +163,7 @@ impl Ledger {
             not_enabled: BTreeSet::new(),
             hooks: Vec::new(),
             adopted: BTreeSet::new(),
+            confirmed_marks: BTreeSet::new(),
             has_unanswered_mark: false,
             has_unanswered_recommission: false,
             is_outdated: false,
@@ -267,16 +271,7 @@ impl Ledger {
                     run.ok_or_else(|| OutOfOrder(format!("the {hook} hook ends without having started")))?;
                 run.result = Some(error.clone().map_or(Ok(()), Err));
             }
-            Record::Ended { end } => {
-                // After these two stops, only a person resumes the operation.
-                if let End::Stopped(Stopped {
-                    reason: StopReason::Suspended | StopReason::Cancelled, ..
-                }) = end
-                {
-                    self.suspension_due = false;
-                }
-                self.ended = Some(end.clone());
-            }
+            Record::Ended { end } => self.end(end),
         }
         Ok(())
     }
@@ -428,6 +423,32 @@ impl Ledger {
         }
     }
 
+    fn end(&mut self, end: &End) {
+        self.ended = Some(end.clone());
+        let End::Stopped(stopped) = end else { return };
+
+        match stopped.reason {
+            // After these two stops, only a person resumes the operation.
+            StopReason::Suspended | StopReason::Cancelled => self.suspension_due = false,
+            // This may be the only record that a mark without an outcome had been set.
+            StopReason::Recommissioned => {
+                self.confirmed_marks.extend(self.unanswered_marks());
+                self.withdrawn.retain(|node| !self.confirmed_marks.contains(node));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the nodes whose mark was sent, and may or may not have been set.
+    #[doc(hidden)]
+    pub fn unanswered_marks(&self) -> BTreeSet<NodeId> {
+        let marks = self.begun.iter().flat_map(|act| match act {
+            Act::Mark { nodes } | Act::MarkGone { nodes } => nodes.as_slice(),
+            _ => &[],
+        });
+        marks.copied().collect()
+    }
+
     fn note_unanswered(&mut self, act: &Act) {
         self.has_unanswered_mark |= act.marks();
         self.has_unanswered_recommission |= matches!(act, Act::Recommission { .. });
@@ -459,6 +480,12 @@ impl Ledger {
         let is_by_guard = matches!(act, Act::Recommission { .. }) && self.suspended.is_none();
         if is_by_guard || matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late()) {
             self.note_unanswered(&act);
+        }
+
+        if let Act::Mark { nodes } | Act::MarkGone { nodes } = &act
+            && !matches!(result, ActResult::Failed { .. })
+        {
+            self.confirmed_marks.extend(nodes);
         }
 
         match (&act, result) {
@@ -543,8 +570,13 @@ impl Ledger {
             Act::Install { host, .. } => {
                 self.installed.insert(host.clone(), None);
             }
-            // A recommission is temporary, except in an undo.
-            Act::Recommission { nodes } if self.cancel != Some(Cancel::Undo) => self.withdrawn.extend(nodes),
+            Act::Recommission { nodes } => {
+                self.confirmed_marks.retain(|node| !nodes.contains(node));
+                // A recommission is temporary, except in an undo.
+                if self.cancel != Some(Cancel::Undo) {
+                    self.withdrawn.extend(nodes);
+                }
+            }
             Act::RestoreSetting { .. }
             | Act::ClearData { .. }
             | Act::RestoreCertificates { .. }
@@ -552,7 +584,6 @@ impl Ledger {
             | Act::WriteStartMode { .. }
             | Act::Enable { .. }
             | Act::Confirm { .. }
-            | Act::Recommission { .. }
             | Act::Drain { .. } => {}
         }
 

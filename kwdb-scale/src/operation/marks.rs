@@ -1,13 +1,14 @@
 //! Clears the marks of nodes outside an operation.
 
 use jiff::Timestamp;
-use kwdb_scale_core::execute::{Owed, hook_node};
+use kwdb_scale_core::execute::{End, JournalRecord, Ledger, Owed, Record, StopReason, Stopped, hook_node};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
-use kwdb_scale_core::ports::{Clock, Gateway, HookRunner, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{Clock, Gateway, HookRunner, Journal, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_local::operator;
 
 use crate::access::no_journal;
 use crate::change::Change;
@@ -18,10 +19,11 @@ use crate::error::{Error, ErrorReason};
 impl Cluster {
     /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
     ///
-    /// If an operation decommissioned the nodes, it keeps its changed settings and cannot be resumed.
+    /// If an operation decommissioned the nodes, it keeps its changed settings. A resume does not mark them again, but stops with
+    /// [`StopReason::Recommissioned`].
     /// [`Recommission`](crate::Recommission) also undoes that operation, as `kwscale recommission` does.
     ///
-    /// This is not journalled. If the future is dropped, some marks may be cleared and some hooks not run. It is safe to call again.
+    /// If the future is dropped, some marks may be cleared and some hooks not run. It is safe to call again.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
@@ -30,7 +32,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for a removed node, which would become a dead member.
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for an emptied node that is down, which would become a
+    /// dead member. To find that out, the call waits for the next heartbeat of an emptied node, for up to 15 s.
     /// Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
     /// policy's deadline for actions. It also returns that if the hook fails or cannot be run, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
@@ -45,22 +48,26 @@ impl Cluster {
             Ok(lock) => Some(lock),
         };
 
-        let result = self.clear_marks(nodes).await;
+        let result = self.clear_marks(nodes, lock.is_some()).await;
         if let Some(lock) = lock {
             lock.unlock().await;
         }
         result
     }
 
-    async fn clear_marks(&self, nodes: &[NodeId]) -> Result<(), Error> {
+    async fn clear_marks(&self, nodes: &[NodeId], has_lock: bool) -> Result<(), Error> {
         let ports = self.ports();
-        let observation = self.observe().await?;
-        check_recommission(&observation, &self.inventory(), nodes)?;
+        let observation = self.check_recommission(self.observe().await?, nodes).await?;
 
         let Some(gateway) = choose_gateway(&observation, &self.inventory(), nodes) else {
             let why = "no other live member is known";
             return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
         };
+
+        // Like the lock, the journals must not prevent a recommission.
+        if has_lock && let Err(error) = self.stop_unanswered_marks(&observation, nodes).await {
+            tracing::warn!(%error, "recommissioning without a record, so a resume may mark the nodes again");
+        }
 
         let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
         let deadline = self.policy().act_deadline.unsigned_abs();
@@ -78,6 +85,56 @@ impl Cluster {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Refuses nodes that would become dead members. Returns the last observation.
+    ///
+    /// A node that has just died still counts as live, so an emptied one must first renew its liveness record.
+    pub(super) async fn check_recommission(
+        &self,
+        first: Observation,
+        nodes: &[NodeId],
+    ) -> Result<Observation, Error> {
+        let clock = self.ports().clock;
+        let policy = self.policy();
+        let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);
+
+        let named = nodes.iter().filter_map(|id| first.nodes.get(id));
+        let mut unproven = Vec::from_iter(named.filter(|node| node.is_drained()).cloned());
+        let mut observation = first;
+        loop {
+            refuse_removed_or_unknown(&observation, &self.inventory(), nodes)?;
+            unproven.retain(|before| !has_renewed_liveness(before, &observation));
+
+            let Some(node) = unproven.first() else { return Ok(observation) };
+            if clock.now() >= until {
+                return Err(refuse_as_unknown(&format!(
+                    "whether the emptied {} still runs is unknown",
+                    node.id
+                )));
+            }
+            clock.sleep_until(clock.now().checked_add(policy.poll).unwrap_or(until)).await;
+            observation = self.observe().await?;
+        }
+    }
+
+    /// Stops each unfinished operation that has no outcome for its mark of one of `nodes`. Once the mark is cleared, a
+    /// resume could not tell that it had been set.
+    async fn stop_unanswered_marks(&self, observation: &Observation, nodes: &[NodeId]) -> Result<(), Error> {
+        let Some(cluster) = observation.cluster_id.known() else { return Ok(()) };
+        let history = self.read_recent_history().await?.only(cluster);
+
+        for past in history.unfinished() {
+            let mut marks = past.ledger().unanswered_marks();
+            marks.retain(|id| nodes.contains(id) && is_marked(observation, id) == Some(true));
+            if let Some(node) = marks.first() {
+                let journal = self.open_journal(past.id()).await?;
+                let recorded =
+                    record_recommission(&*journal, past.ledger(), *node, self.ports().clock.now()).await;
+                recorded.map_err(|error| Error::port(format!("the journal {}", past.id()), error))?;
+            }
+        }
+        Ok(())
     }
 
     /// Polls until an observation shows no mark on the nodes, because the flag spreads by gossip.
@@ -126,8 +183,42 @@ impl Cluster {
     }
 }
 
-/// Refuses to recommission a node that is removed, or whose state is unknown.
-pub(super) fn check_recommission(
+/// Ends the last run of an operation as if it had seen that `node` was recommissioned.
+async fn record_recommission(
+    journal: &dyn Journal,
+    ledger: &Ledger,
+    node: NodeId,
+    at: Timestamp,
+) -> Result<(), PortError> {
+    let stopped = Stopped {
+        reason: StopReason::Recommissioned,
+        message: format!("{} was recommissioned by {}", ledger.plan.name_of(node), operator()),
+        evidence: ledger.standing(StopReason::Recommissioned),
+        next: vec!["undo this operation, then make a new plan if the node should still leave".to_owned()],
+    };
+
+    // Only a resume can follow an end.
+    let resume = ledger.ended.is_some().then_some(Record::Resumed);
+    let records = resume.into_iter().chain([Record::Ended { end: End::Stopped(stopped) }]);
+
+    let next = journal.records().await?.len() as u64 + 1;
+    for (seq, record) in (next..).zip(records) {
+        journal.append(&JournalRecord { seq, at, record }).await?;
+    }
+    Ok(())
+}
+
+fn has_renewed_liveness(before: &Node, observation: &Observation) -> bool {
+    let now = observation.nodes.get(&before.id).and_then(|node| node.expiration.known());
+    now > before.expiration.known()
+}
+
+fn refuse_as_unknown(message: &str) -> Error {
+    let advice = "try again when its liveness can be read";
+    Error::refused("recommission", message, advice, vec![Cure::Person(advice.to_owned())])
+}
+
+fn refuse_removed_or_unknown(
     observation: &Observation,
     inventory: &Inventory,
     nodes: &[NodeId],
@@ -148,14 +239,7 @@ pub(super) fn check_recommission(
         }
 
         if let Fact::Unknown(why) = &node.decommissioning {
-            let message = format!("whether {} is marked is unknown: {why}", node.id);
-            let advice = "try again when its liveness can be read";
-            return Err(Error::refused(
-                "recommission",
-                &message,
-                advice,
-                vec![Cure::Person(advice.to_owned())],
-            ));
+            return Err(refuse_as_unknown(&format!("whether {} is marked is unknown: {why}", node.id)));
         }
     }
     Ok(())

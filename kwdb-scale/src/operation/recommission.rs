@@ -12,7 +12,7 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::Serialize;
 
 use super::handle::Operation;
-use super::marks::{check_recommission, is_marked, list_ids};
+use super::marks::{is_marked, list_ids};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past};
@@ -64,7 +64,7 @@ impl Recommission {
     /// Works out how to keep the nodes. Changes nothing.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] for a removed node, and [`Error::Port`] for an unknown node or host. Journals that
+    /// Returns [`Error::Refused`] for an emptied node that is down, and [`Error::Port`] for an unknown node or host. Journals that
     /// cannot be read only cause a warning.
     pub async fn plan<N: Into<NodeRef>>(
         cluster: &Cluster,
@@ -78,7 +78,7 @@ impl Recommission {
             names.iter().map(|name| find_node(&observation, &inventory, name)).collect();
         let named = named
             .map_err(|why| Error::port("recommission", PortError::new(PortErrorKind::UnknownNode, why)))?;
-        check_recommission(&observation, &inventory, &named)?;
+        let observation = cluster.check_recommission(observation, &named).await?;
 
         let (marked, not_marked): (BTreeSet<NodeId>, _) =
             named.into_iter().partition(|id| is_marked(&observation, id) == Some(true));

@@ -19,6 +19,7 @@ mod network;
 mod ok_to_stop;
 mod outage;
 mod preflight;
+mod recommission;
 mod repair;
 mod replicas;
 mod review;

@@ -96,7 +96,7 @@ impl Scene {
                 } else {
                     self.recommission(self.operator, &[node]).await;
                 }
-                if before.is_removed() && !before.has_fresh_fault && self.node(node).is_dead() {
+                if before.is_removed() && self.node(node).is_dead() {
                     return Err(format!("14: the removed {node} was recommissioned"));
                 }
             }

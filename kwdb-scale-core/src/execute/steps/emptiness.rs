@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::names::{name, names, verb};
-use super::verdict::{self, Ctx, Verdict};
+use super::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
 use super::view::{self, MarkState, gateway_views, mark_state};
 use crate::execute::event::{Look, Progress};
 use crate::execute::moves::nudge::{self, MAX_LISTED};
@@ -91,6 +91,22 @@ pub(super) fn block_unless_marked(
     work.samples.reset();
     let name = name(&ctx.state.ledger, id);
     Some(verdict::wait_or_time_out(ctx, format!("{needed} members to confirm that {name} is still marked")))
+}
+
+/// Returns a verdict if one of `nodes` had our mark in an earlier run, and has none now. It must not be marked again.
+pub(super) fn block_if_recommissioned(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+    let needed = ctx.state.views_needed();
+    let mut marked = nodes.iter().copied().filter(|node| ctx.state.ledger.confirmed_marks.contains(node));
+    let node = marked.find(|node| mark_state(ctx.looked, *node, needed) == MarkState::Clear)?;
+
+    // The earlier run may have ended a moment ago.
+    if ctx.at.duration_since(ctx.entered()) < ACT_SHOWS_WITHIN {
+        return Some(Verdict::Wait(format!(
+            "{needed} members to see the mark of {}",
+            name(&ctx.state.ledger, node)
+        )));
+    }
+    Some(stop_for_recommission(ctx, node))
 }
 
 pub(super) fn stop_for_recommission(ctx: &Ctx<'_>, node: NodeId) -> Verdict {

@@ -64,6 +64,9 @@ pub(super) fn decide_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) 
         return Verdict::Wait(format!("{needed} members to see the mark of {names}"));
     }
 
+    if let Some(verdict) = emptiness::block_if_recommissioned(ctx, nodes) {
+        return verdict;
+    }
     if let Some(why) = changed_identity(ctx, nodes) {
         return Verdict::stop(StopReason::GateClosed, why);
     }

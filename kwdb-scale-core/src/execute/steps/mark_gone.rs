@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use super::emptiness::block_if_recommissioned;
 use super::gone::{self, describe_last_unaware_member, majority_problems};
 use super::leave::changed_identity;
 use super::names::{name, names, verb};
@@ -108,7 +109,7 @@ fn confirm_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
                 "the mark of {list} to appear, in case the failed command has set it"
             )))
         }
-        _ => None,
+        _ => block_if_recommissioned(ctx, nodes),
     }
 }
 

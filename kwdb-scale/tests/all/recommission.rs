@@ -1,0 +1,53 @@
+//! A person keeps a node that an operation has marked.
+
+use kwdb_scale::sim::World;
+use kwdb_scale::{Change, Cluster, Error, Finish, NodeClass, NodeId, Recommission};
+
+async fn class_of_n4(cluster: &Cluster) -> NodeClass {
+    cluster.status().await.unwrap().nodes.into_iter().find(|node| node.id == NodeId(4)).unwrap().class
+}
+
+#[tokio::test]
+async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
+    let mut kept = 0;
+    for events_before_crash in 2..12 {
+        let cluster = Cluster::simulated(&World::started(4));
+        let mut events =
+            cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().events();
+        for _ in 0..events_before_crash {
+            events.next().await;
+        }
+        cluster.simulate_crash().await;
+        if class_of_n4(&cluster).await != NodeClass::Leaving {
+            continue;
+        }
+
+        cluster.recommission(&[NodeId(4)]).await.unwrap();
+        let resumed = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
+        assert!(resumed.wait().await.is_err(), "{events_before_crash}");
+        cluster.unfinished().await.unwrap().remove(0).undo().await.unwrap().wait().await.unwrap();
+
+        assert_eq!(class_of_n4(&cluster).await, NodeClass::Member, "{events_before_crash}");
+        kept += 1;
+    }
+    assert!(kept > 2, "{kept}");
+}
+
+#[tokio::test]
+async fn emptied_node_that_has_just_died_is_not_recommissioned() {
+    for undoes in [false, true] {
+        let world = World::started(4);
+        let cluster = Cluster::simulated(&world);
+        let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        world.kill("n4");
+
+        let result = if undoes {
+            Recommission::plan(&cluster, ["n4"]).await.map(drop)
+        } else {
+            cluster.recommission(&[NodeId(4)]).await
+        };
+        assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
+        assert_eq!(class_of_n4(&cluster).await, NodeClass::Removed);
+    }
+}
