@@ -74,7 +74,7 @@ pub enum WarningKind {
     NotLocked,
     /// Another operation is left unfinished, or its journal cannot be read.
     OtherOperation,
-    /// An older operation has left private keys on a host.
+    /// An operation has left private keys or other files on a host.
     KeysLeft,
     /// A kind from a newer release.
     #[serde(other)]

@@ -33,6 +33,14 @@ pub enum Cure {
     Wait(Duration),
     /// Ask a person to do this.
     Person(String),
+    /// Resume this operation with [`ResumeOptions::gone`](crate::ResumeOptions::gone), but only if a person confirms that
+    /// these machines will never come back.
+    ResumeIfGone {
+        /// The id of the operation.
+        id: String,
+        /// The machines that the operation waits for.
+        machines: Vec<NodeRef>,
+    },
 }
 
 impl Cure {

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use kwdb_scale::{Cure, Outlook};
+use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::request::NodeRef;
 
 use crate::advice::{command_in, recommission};
 use crate::cli::Global;
@@ -47,6 +49,12 @@ impl Actions {
                         .advice
                         .push(format!("repair the network of a node that is down but still runs; if a machine is lost for good: replace {nodes} with --gone"));
                 }
+                Cure::ResumeIfGone { machines, .. } => {
+                    let names = Vec::from_iter(machines.iter().map(as_argument)).join(",");
+                    let command =
+                        command_in(global, journal, format_args!("resume --gone {}", quote(&names)));
+                    actions.advice.push(format!("if {names} is gone for good, continue with {command}"));
+                }
                 _ => {}
             }
         }
@@ -62,5 +70,12 @@ impl Actions {
         let resume = self.resume.iter().map(|command| format!("continue with {command}"));
         let undo = self.undo.iter().map(|command| format!("undo with {command}"));
         self.advice.iter().cloned().chain(resume).chain(undo).map(|line| format!("\n  {line}")).collect()
+    }
+}
+
+fn as_argument(machine: &NodeRef) -> String {
+    match machine {
+        NodeRef::Id(id) => id.0.to_string(),
+        NodeRef::Host(host) => host.to_string(),
     }
 }

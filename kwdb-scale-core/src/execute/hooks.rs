@@ -75,5 +75,5 @@ fn node_for_hook(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
     let address = names::address(ledger, id)?;
     let host = names::host(ledger, id);
     let node = hook_node(id, address, host, &ledger.plan.request.inventory);
-    Some(HookNode { is_gone: ledger.plan.gone().contains(&id), ..node })
+    Some(HookNode { is_gone: ledger.plan.gone().contains(&id) || ledger.lost.contains(&id), ..node })
 }

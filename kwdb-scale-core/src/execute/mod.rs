@@ -13,6 +13,7 @@ mod hooks;
 mod inputs;
 mod late_calls;
 mod leftovers;
+mod lost;
 mod machine;
 mod moves;
 mod observe;

@@ -20,6 +20,7 @@ use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, Ports};
+use crate::request::NodeRef;
 use crate::topology::HostName;
 
 /// Plan rules that [`Operation::begin`] does not enforce, because programs may adjust a plan's policy, which
@@ -232,6 +233,14 @@ impl Operation {
     /// The journal records this, so it also holds after later interruptions.
     pub fn ignore_streams(&mut self) {
         self.driver.machine.ignore_streams();
+    }
+
+    /// States that these machines will never come back, so that the operation no longer waits for them.
+    ///
+    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be marked, empty
+    /// and down. For a new host, an undo no longer removes certificates or an installation there.
+    pub fn state_gone(&mut self, machines: Vec<NodeRef>) {
+        self.driver.machine.state_gone(machines);
     }
 
     /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](super::Cancel::Undo), this leaves nodes marked that are down.

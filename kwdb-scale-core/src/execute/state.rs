@@ -20,6 +20,7 @@ use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
+use crate::request::NodeRef;
 use crate::topology::{Address, HostName, NodeId};
 use crate::util::time::later;
 
@@ -102,6 +103,8 @@ pub(super) struct Run {
     /// The action that waits for a new roll call, because its facts are old.
     pub held_order: Option<Box<Order>>,
     pub late_calls: LateCalls,
+    /// The machines that the caller has stated to be [gone](super::lost).
+    pub gone: BTreeSet<NodeRef>,
     /// The gone nodes whose host has failed to answer, each with the time of the last attempt.
     pub silent_hosts: BTreeMap<NodeId, Timestamp>,
     /// Start of the period in which there have been too few witnesses.

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::StreamGap;
-use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason, Stopped};
+use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason};
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
@@ -108,6 +108,8 @@ pub struct Ledger {
     pub(crate) hooks: Vec<HookRun>,
     /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
+    /// Emptied nodes whose machines the caller has stated to be gone, in place of a proof that they have exited.
+    pub(crate) lost: BTreeSet<NodeId>,
     /// Nodes that are known to have had our mark since we last recommissioned them. If one has none, someone else has
     /// cleared it.
     pub(crate) confirmed_marks: BTreeSet<NodeId>,
@@ -163,6 +165,7 @@ impl Ledger {
             not_enabled: BTreeSet::new(),
             hooks: Vec::new(),
             adopted: BTreeSet::new(),
+            lost: BTreeSet::new(),
             confirmed_marks: BTreeSet::new(),
             has_unanswered_mark: false,
             has_unanswered_recommission: false,
@@ -550,6 +553,7 @@ impl Ledger {
     fn apply_intent(&mut self, act: &Act) {
         match act {
             Act::SetSetting { name, value, old } => self.save_setting(name, value, old.as_ref()),
+            Act::MarkGone { nodes } if !self.plan.request.operation.is_repair() => self.lost.extend(nodes),
             Act::Mark { nodes } | Act::MarkGone { nodes } => {
                 self.marked.extend(nodes);
                 self.has_unanswered_recommission = false;

@@ -93,7 +93,8 @@ pub enum Act {
         /// The node.
         node: NodeId,
     },
-    /// Set the decommissioning bit of dead nodes whose machines will not come back.
+    /// Set the decommissioning bit of dead nodes whose machines will not come back. Outside a repair the bit is set
+    /// already, and this only records the caller's statement.
     MarkGone {
         /// The nodes.
         nodes: Vec<NodeId>,

@@ -54,7 +54,7 @@ impl Plan {
         self.member_at(address).is_some() || self.steps.iter().any(joins_there)
     }
 
-    fn warning_against_restart(leaving: &Leaving) -> String {
+    pub(crate) fn warning_against_restart(leaving: &Leaving) -> String {
         let stores: Vec<String> = leaving.stores.iter().map(ToString::to_string).collect();
         let place = match &leaving.host {
             Some(host) => format!("host {host}"),

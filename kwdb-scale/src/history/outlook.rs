@@ -160,6 +160,12 @@ fn list_cures(
         cures.push(Cure::Undo(id.to_owned()));
     }
 
+    // A run that was interrupted may never have looked for the machines.
+    let machines = ledger.awaited_machines(&nodes_of_class(observation, NodeClass::Removed));
+    if can_resume && why != Why::Interrupted && !machines.is_empty() {
+        cures.push(Cure::ResumeIfGone { id: id.to_owned(), machines });
+    }
+
     if can_resume
         && !other_dead.is_empty()
         && let Some(observation) = observation

@@ -4,25 +4,29 @@ use std::sync::Arc;
 
 use kwdb_scale_core::execute::Operation as CoreOperation;
 use kwdb_scale_core::execute::{Cancel, Ledger, Purpose};
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::gateways;
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::plan::{Plan, gateways};
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
+use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_local::operator;
 
 use super::handle::{Operation, Run};
 use super::lock::HeldLock;
 use crate::cluster::Cluster;
+use crate::cure::Cure;
 use crate::error::{Error, ErrorReason};
 use crate::history;
 use crate::history::{Past, Why};
 use crate::review::CheckInputs;
 
-/// The options of [`Cluster::resume_with`]. The default resumes the operation as it was planned.
+/// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as it was planned.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct ResumeOptions {
     by: Option<String>,
     ignore_streams: bool,
+    gone: Vec<NodeRef>,
     /// The caller has decided from the state in which it listed the operation.
     pub(super) needs_listed_state: bool,
 }
@@ -36,6 +40,18 @@ impl ResumeOptions {
     /// Lets the operation continue while streams are enabled. Their targets will miss rows.
     pub fn ignore_streams(self) -> Self {
         Self { ignore_streams: true, ..self }
+    }
+
+    /// States that these machines will never come back, so that the operation no longer waits for them. Name leaving nodes
+    /// or new hosts of the operation, as [`Cure::ResumeIfGone`] does.
+    ///
+    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be marked, empty
+    /// and down, and its [`removed`](crate::Hooks::removed) hook gets `is_gone`. On a new host, an undo leaves the
+    /// certificates and the installation.
+    ///
+    /// The resume is refused if the operation does not have one of the machines, or if its node is live.
+    pub fn gone<N: Into<NodeRef>>(self, machines: impl IntoIterator<Item = N>) -> Self {
+        Self { gone: machines.into_iter().map(Into::into).collect(), ..self }
     }
 }
 
@@ -99,8 +115,25 @@ impl Cluster {
     /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] with [`ErrorReason::UndoRefused`] if the undo would
     /// revert changes of a newer operation, or with [`ErrorReason::JournalDamaged`] if those are unknown.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
+        self.undo_with(past, ResumeOptions::default()).await
+    }
+
+    /// Like [`undo`](Self::undo), with options.
+    ///
+    /// Dropping the future has the same effect as for `undo`.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
+    /// // The new machine n5 was lost while it was being installed.
+    /// cluster.undo_with(&past, kwdb_scale::ResumeOptions::default().gone(["n5"])).await?.wait().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`undo`](Self::undo).
+    pub async fn undo_with(&self, past: &Past, options: ResumeOptions) -> Result<Operation, Error> {
         self.must_not_revert_newer(past).await?;
-        self.run_again(past, Some(Purpose::Undo), ResumeOptions::default()).await
+        self.run_again(past, Some(Purpose::Undo), options).await
     }
 
     /// Runs a stopped operation as a task. With a `purpose`, it is undone or suspended instead of continued.
@@ -113,6 +146,10 @@ impl Cluster {
         let by = options.by.unwrap_or_else(operator);
         let ledger = past.ledger();
         self.must_be_cluster(&ledger.plan.cluster_id).await?;
+        if !options.gone.is_empty() {
+            must_be_lost(&options.gone, &ledger.plan, &self.observe().await?)?;
+        }
+
         let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
         if ends_pause && let Some(request) = ledger.next_removal() {
             self.check_again(&request, &[], true).await?;
@@ -147,6 +184,7 @@ impl Cluster {
         if options.ignore_streams {
             operation.ignore_streams();
         }
+        operation.state_gone(options.gone);
 
         let run = Run {
             id: past.id().to_owned(),
@@ -232,6 +270,40 @@ impl Cluster {
         }
         Ok(Reopened { operation, ports, observation })
     }
+}
+
+/// Refuses the statement that `machines` are gone if the plan does not have one of them, or if its node is live.
+fn must_be_lost(machines: &[NodeRef], plan: &Plan, observation: &Observation) -> Result<(), Error> {
+    for machine in machines {
+        let leaving = plan.leaving.iter().find(|leaving| match machine {
+            NodeRef::Id(id) => leaving.node == *id,
+            NodeRef::Host(host) => leaving.host.as_ref() == Some(host),
+        });
+        let nodes = match (leaving, machine) {
+            (Some(leaving), _) => Vec::from_iter(observation.nodes.get(&leaving.node)),
+            (None, NodeRef::Host(host)) if plan.change.add.contains(host) => {
+                HostMap::new(observation, &plan.request.inventory).nodes_on(host)
+            }
+            (None, _) => {
+                let message = format!("{machine} neither leaves nor joins in this operation");
+                let cure = "name a leaving node or a new host; replace any other lost machine with --gone";
+                return Err(Error::refused(
+                    "targets-known",
+                    &message,
+                    cure,
+                    vec![Cure::Person(cure.to_owned())],
+                ));
+            }
+        };
+
+        if nodes.iter().any(|node| node.is_available == Fact::Known(true)) {
+            let message = format!("{machine} is stated to be gone, but its node is live");
+            let cure =
+                "if it has just died, try again in 15 s; if it is running, do not state that it is gone";
+            return Err(Error::refused("gone-down", &message, cure, vec![Cure::Person(cure.to_owned())]));
+        }
+    }
+    Ok(())
 }
 
 fn cannot_undo(past: &Past, reason: ErrorReason, why: String) -> Error {

@@ -15,6 +15,7 @@ mod joins;
 mod large;
 mod lock;
 mod long_history;
+mod lost_machines;
 mod network;
 mod ok_to_stop;
 mod outage;

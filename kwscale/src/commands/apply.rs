@@ -360,12 +360,14 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         return resume_detached(ui, global, &cluster, args).await;
     }
 
+    let mut options = ResumeOptions::default().gone(&args.gone);
+    if args.streams.is_some() && !args.undo {
+        options = options.ignore_streams();
+    }
     let operation = if args.undo {
-        cluster.undo(&past).await?
-    } else if args.streams.is_some() {
-        cluster.resume_with(&past, ResumeOptions::default().ignore_streams()).await?
+        cluster.undo_with(&past, options).await?
     } else {
-        cluster.resume(&past).await?
+        cluster.resume_with(&past, options).await?
     };
     let exit =
         run_and_report(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
@@ -459,6 +461,7 @@ async fn resume_detached(
     if let Some(how) = &args.streams {
         words.push(format!("--streams={how}").into());
     }
+    words.extend(args.gone.iter().map(|machine| format!("--gone={machine}").into()));
     if let Some(until) = args.run.until {
         words.push(format!("--until={until}").into());
     }

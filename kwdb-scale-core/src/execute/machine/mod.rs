@@ -31,6 +31,7 @@ use super::steps::{emergency, guard};
 use crate::journal::{Act, Ledger, Record};
 use crate::observation::{Observation, Reply};
 use crate::plan::{Plan, Step};
+use crate::request::NodeRef;
 use crate::topology::{Gateway, RangeId};
 pub use adapter::step;
 use fence::{Fence, Urgency};
@@ -128,6 +129,10 @@ impl Machine {
 
     pub(super) fn cede_settings(&mut self, names: Vec<String>) {
         self.state.run.ceded_settings.extend(names);
+    }
+
+    pub(super) fn state_gone(&mut self, machines: Vec<NodeRef>) {
+        self.state.run.gone.extend(machines);
     }
 
     pub(super) fn ignore_streams(&mut self) {

@@ -28,7 +28,10 @@ pub(super) fn limit_searches(state: &State, at: Timestamp, look: &mut Look) {
 }
 
 pub(super) fn record_answers(state: &mut State, at: Timestamp, looked: &Looked) {
-    for node in state.ledger.plan.gone() {
+    let mut gone = state.ledger.plan.change.remove.clone();
+    gone.retain(|node| state.is_repair() || state.is_node_gone(*node));
+
+    for node in gone {
         let inspection = host(&state.ledger, node).and_then(|host| looked.hosts.get(host));
         let is_silent = match (looked.processes.get(&node), inspection) {
             (Some(process), _) => *process == ProcessState::Unknown,

@@ -25,6 +25,7 @@ use crate::execute::warnings;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
+use crate::plan::Plan;
 use crate::ports::PortErrorKind;
 use crate::rows::Query;
 use crate::topology::NodeId;
@@ -563,6 +564,8 @@ impl Transition<'_> {
         notes.append(&mut self.state.run.closing_lines);
         notes.extend(ledger.failed_hooks());
         notes.extend(ledger.plan.never_again());
+        let lost = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));
+        notes.extend(lost.map(Plan::warning_against_restart));
         notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));
         self.end(End::Done(notes));
     }

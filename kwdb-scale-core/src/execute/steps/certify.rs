@@ -260,12 +260,13 @@ fn await_join_cleanup(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<Stri
 
 /// Returns the certificates to inspect in an undo.
 pub(super) fn inspections_for_undo(state: &State, at: Timestamp) -> Vec<CertifyHost> {
-    state
-        .ledger
-        .restorable_certificates()
-        .chain(state.ledger.joined_by_archive().filter(|c| state.ledger.started.contains(&c.host)))
-        .map(|c| job(state, at, c))
-        .collect()
+    certifications_to_undo(state).map(|certification| job(state, at, certification)).collect()
+}
+
+fn certifications_to_undo(state: &State) -> impl Iterator<Item = &Certification> {
+    let ledger = &state.ledger;
+    let joined = ledger.joined_by_archive().filter(|c| ledger.started.contains(&c.host));
+    ledger.restorable_certificates().chain(joined).filter(|c| !state.is_host_gone(&c.host))
 }
 
 /// Returns `true` if the node that was started on `host` did not join, and is confirmed to have exited.
@@ -279,10 +280,7 @@ pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
 /// Restores the old certificates on hosts where no node runs with the new ones. Returns `None` if nothing is
 /// left to do.
 pub(super) fn restore_certificates(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let ledger = &ctx.state.ledger;
-    let joined = ledger.joined_by_archive().filter(|c| ledger.started.contains(&c.host));
-    let mut begun = ledger.restorable_certificates().chain(joined);
-    begun.find_map(|certification| restore_on_host(ctx, certification))
+    certifications_to_undo(ctx.state).find_map(|certification| restore_on_host(ctx, certification))
 }
 
 /// Undoes one installation. Returns `None` if nothing is left to do on its host.
@@ -292,7 +290,10 @@ fn restore_on_host(ctx: &Ctx<'_>, certification: &Certification) -> Option<Verdi
     let facts = match ctx.looked.certificates.get(host) {
         Some(Fact::Known(facts)) => facts,
         Some(Fact::Unknown(why)) => {
-            return Some(Verdict::Wait(format!("an inspection of the certificates of host {host} ({why})")));
+            return Some(Verdict::Wait(format!(
+                "an inspection of the certificates of host {host} ({why}); if that machine is gone for good, \
+                 resume with --gone {host}"
+            )));
         }
         None => return Some(Verdict::Again),
     };

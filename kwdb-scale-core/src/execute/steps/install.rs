@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
 use crate::execute::event::{Checks, Progress};
+use crate::execute::state::State;
 use crate::installation::{InstallAction, Installation};
 use crate::journal::{Act, ActResult, Ledger, StopReason};
 use crate::request::{Goal, Options, Request};
@@ -77,17 +78,14 @@ pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verd
 
 /// Removes an installation whose node was never started. Returns `None` if there is none left.
 pub(super) fn remove_unused(ctx: &Ctx<'_>) -> Option<Verdict> {
-    let ledger = &ctx.state.ledger;
-    let (host, _) = ledger
-        .installed
-        .iter()
-        .find(|(host, removal)| removal.is_none() && !ledger.started.contains(*host))?;
+    let host = ctx.state.ledger.unused_installations().find(|host| !ctx.state.is_host_gone(host))?;
     Some(attempt(ctx, host, InstallAction::Remove))
 }
 
 /// Reports for each installation whether the undo removed or kept it.
-pub(super) fn summary(ledger: &Ledger) -> impl Iterator<Item = String> {
-    ledger.installed.iter().map(|(host, removal)| {
+pub(super) fn summary(state: &State) -> impl Iterator<Item = String> {
+    let ledger = &state.ledger;
+    ledger.installed.iter().filter(|(host, _)| !state.is_host_gone(host)).map(|(host, removal)| {
         removal.clone().unwrap_or_else(|| {
             let listing = ledger.plan.installation(host).map(Installation::listing).unwrap_or_default();
             format!(

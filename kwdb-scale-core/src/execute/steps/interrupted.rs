@@ -44,7 +44,16 @@ fn possibly_running_acts(state: &State) -> Vec<Act> {
     }
 
     acts.retain(|act| !state.run.over.iter().any(|(over, _)| over == act));
+    acts.retain(|act| !is_on_gone_machine(state, act));
     acts
+}
+
+fn is_on_gone_machine(state: &State, act: &Act) -> bool {
+    match act {
+        Act::Drain { node } | Act::Stop { node } => state.is_node_gone(*node),
+        Act::Start { host, .. } | Act::ClearData { host, .. } => state.is_host_gone(host),
+        _ => false,
+    }
 }
 
 /// Returns the request that asks a port whether `act` is still running. Returns `None` for actions that end

@@ -18,12 +18,14 @@ use super::view::{
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::work::Gate;
-use crate::journal::{Act, ActResult, StopReason};
+use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::plan::Step;
 use crate::ports::ProcessState;
+use crate::request::NodeRef;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId, StoreId};
 use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
 
 /// Maximum age of the final replica count. An older one is repeated before the stop.
 const CONFIRMATION_LASTS: SignedDuration = SignedDuration::from_secs(60);
@@ -175,7 +177,11 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         return verdict::wait_or_time_out(ctx, waiting);
     }
     if expired >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
-        return await_proof_of_exit(ctx, node);
+        return if ctx.state.is_node_gone(node) {
+            accept_loss(ctx, node)
+        } else {
+            await_proof_of_exit(ctx, node)
+        };
     }
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
@@ -287,6 +293,16 @@ fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
         "proof that the process of {name} has ended: {host} does not answer, and a timeout at {address} is \
          no proof"
     );
+    let machine = match ctx.state.ledger.machine_of(node) {
+        NodeRef::Host(host) => host.to_string(),
+        NodeRef::Id(node) => node.0.to_string(),
+    };
+    let text = format!(
+        "{name} is empty and down, but {host} does not answer; if that machine is gone for good, stop this \
+         operation, and resume it with --gone {machine}"
+    );
+    ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node));
+
     let verdict = verdict::wait_or_time_out(ctx, waiting);
     let Verdict::Stop(mut stopped) = verdict else { return verdict };
 
@@ -295,15 +311,25 @@ fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
          with the network"
     );
     stopped.evidence.insert(0, doubt);
-
-    let advice =
-        format!("make {host} reachable, or stop the process there yourself; then resume the operation");
-    stopped.next.insert(0, advice);
-    stopped.next.push(format!(
-        "if {host} is gone for good, do nothing: the cluster has already removed {name}. Never start that \
-         machine again with its old store"
-    ));
+    stopped.next.insert(0, format!("make {host} reachable, then resume the operation"));
     Verdict::Stop(stopped)
+}
+
+/// Ends the step on the caller's statement that the machine of an empty, expired node is gone.
+fn accept_loss(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
+    let name = name(&ctx.state.ledger, node);
+    let statement = "its machine is stated to be gone";
+
+    if !ctx.state.ledger.lost.contains(&node) {
+        let step = ctx.state.ledger.cursor;
+        ctx.records.push(Record::Intent { step, act: Act::MarkGone { nodes: vec![node] } });
+        ctx.records.push(Record::Outcome { step, result: ActResult::Done(statement.to_owned()) });
+    }
+
+    let needed = ctx.state.views_needed();
+    Verdict::Done(format!(
+        "{name} is removed: {statement}, {needed} members confirm that its liveness has expired, and it holds no data"
+    ))
 }
 
 fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {

@@ -63,11 +63,12 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         Err(waiting) => return waiting,
     };
 
+    // The settings come before the hosts, which may never answer.
     let unfinished = recommission(ctx, &returning)
         .or_else(|| record_unnoticed_join(ctx))
+        .or_else(|| restore_settings(ctx, work))
         .or_else(|| certify::restore_certificates(ctx))
         .or_else(|| install::remove_unused(ctx))
-        .or_else(|| restore_settings(ctx, work))
         .or_else(|| await_late_mark(ctx, &Vec::from_iter(returning.iter().copied())))
         .or_else(|| stop_if_drained(ctx, &returning))
         .or_else(|| hook::start_undo_hook(ctx, &removed));
@@ -302,7 +303,7 @@ fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
     for node in gone.iter().copied() {
         let is_told = ctx.state.ledger.ended_there.contains(&node) || work.stop_failed.contains_key(&node);
-        if is_told || stop::owner_host(ctx, node).is_none() {
+        if is_told || ctx.state.is_node_gone(node) || stop::owner_host(ctx, node).is_none() {
             continue;
         }
         if !gateway_views(ctx.looked).iter().any(|view| view.nodes().is_some()) {
@@ -402,6 +403,14 @@ pub(in crate::execute) fn final_warnings(state: &State) -> Vec<Warning> {
         }
     }
 
+    for host in ledger.hosts_to_clean().into_iter().filter(|host| state.is_host_gone(host)) {
+        let text = format!(
+            "host {host} is gone, so its certificates, private keys and installation were not removed: wipe it \
+             if it ever comes back"
+        );
+        warnings.push(Warning::new(WarningKind::KeysLeft, text));
+    }
+
     if ledger.goal.extra_options().hooks.contains(&Hook::Removed) {
         for node in ledger.stopped.iter().filter(|node| state.roster.is_leaving(**node)) {
             let name = name(ledger, *node);
@@ -420,7 +429,7 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     report_marked_nodes(state, &mut lines);
     report_unfinished_start(state, &mut lines);
     report_certificates(state, &mut lines);
-    lines.extend(install::summary(&state.ledger));
+    lines.extend(install::summary(state));
     lines.extend(state.ledger.failed_hooks());
     report_settings(state, &mut lines);
     report_joined_nodes(state, &mut lines);
@@ -439,7 +448,10 @@ fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
 
 fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
     let Some(Step::Join { host, .. }) = state.current_step() else { return };
-    if !state.ledger.started.contains(host) || state.ledger.joined.contains_key(host) {
+    if !state.ledger.started.contains(host)
+        || state.ledger.joined.contains_key(host)
+        || state.is_host_gone(host)
+    {
         return;
     }
 
@@ -461,7 +473,8 @@ fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
 
 fn report_certificates(state: &State, lines: &mut Vec<String>) {
     let archives: BTreeSet<&HostName> = state.ledger.left_archives().map(|c| &c.host).collect();
-    for Certification { host, .. } in state.ledger.restorable_certificates() {
+    let is_reachable = |job: &&Certification| !state.is_host_gone(&job.host);
+    for Certification { host, .. } in state.ledger.restorable_certificates().filter(is_reachable) {
         if !state.ledger.started.contains(host) || certify::start_failed(state, host) {
             lines.push(format!("the certificates of host {host} are as they were before"));
         } else if !archives.contains(host) {
@@ -472,7 +485,7 @@ fn report_certificates(state: &State, lines: &mut Vec<String>) {
         }
     }
 
-    for certification in state.ledger.left_archives() {
+    for certification in state.ledger.left_archives().filter(is_reachable) {
         lines.push(format!(
             "no archive with the CA's private key is left on host {}, and no temporary file of its join",
             certification.host

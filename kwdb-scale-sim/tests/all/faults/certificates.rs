@@ -121,6 +121,21 @@ async fn failed_undo_lists_the_temporary_files_left_behind() {
     assert!(names_what_is_left(&stopped), "{stopped:?}");
 }
 
+#[tokio::test]
+async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
+    let scene = Scene::out_with_certificates(true).await;
+    let mut stage = scene.stage();
+    let book = Book::cancelling(&[(Moment::Record(4), Cancel::Undo)]);
+    let lost = [(Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Unreachable))];
+    let end = stage.run(&book, &lost).await.unwrap();
+    assert!(matches!(end, End::Stopped(_)), "{end:?}");
+
+    stage.gone = vec!["n5".into()];
+    let end = stage.run(&book.reopened(), &lost).await.unwrap();
+    let End::Undone(told) = end else { panic!("{end:?}") };
+    assert!(told.iter().any(|line| line.contains("host n5") && line.contains("gone")), "{told:?}");
+}
+
 /// Once a start was attempted, the node may be running, so an undo keeps its certificates and reports that.
 #[tokio::test]
 async fn undo_after_a_failed_start_reports_that_certificates_remain() {

@@ -400,6 +400,8 @@ pub(crate) struct Stage {
     wrong: Arc<Mutex<Vec<String>>>,
     pub(crate) calls: BTreeMap<Call, u32>,
     pub(crate) stop_hangs: bool,
+    /// The machines that the operator states to be gone.
+    pub(crate) gone: Vec<NodeRef>,
 }
 
 pub(crate) fn policy() -> Policy {
@@ -527,6 +529,7 @@ impl Scene {
             wrong: Arc::default(),
             calls: BTreeMap::new(),
             stop_hangs: false,
+            gone: Vec::new(),
         }
     }
 }
@@ -607,6 +610,7 @@ impl Stage {
         } else {
             Operation::resume(ports).await?
         };
+        operation.state_gone(self.gone.clone());
         book.trigger.lock().unwrap().canceller = Some(operation.canceller());
         let end = operation.run().await;
         for call in CALLS.into_iter().chain(CERTIFICATE_CALLS) {

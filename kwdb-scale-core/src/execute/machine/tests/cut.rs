@@ -26,10 +26,7 @@ fn a_partitioned_node_is_not_reported_as_removed() {
     assert!(stopped.message.contains("proof that the process of h4 (node 4) has ended"), "{stopped:?}");
     assert!(stopped.evidence[0].contains("may only be disconnected"), "{stopped:?}");
     let next = stopped.next.join("\n");
-    assert!(
-        next.contains("make host h4 reachable") && next.contains("if host h4 is gone for good, do nothing"),
-        "{next}"
-    );
+    assert!(next.contains("make host h4 reachable") && !next.contains("do nothing"), "{next}");
 }
 
 #[test]

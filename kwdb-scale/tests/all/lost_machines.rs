@@ -1,0 +1,68 @@
+//! Operations whose leaving or new machine is lost, and drops packets.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::policy::RECOVERY_RATE;
+use kwdb_scale::sim::{Link, SimHost, TableSpec, World};
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, Cure, Error, HookNode, HookResult, Hooks, NodeRef, Pace, ResumeOptions,
+    WarningKind, async_trait,
+};
+
+use crate::large::until;
+
+/// Records `is_gone` of each `removed` hook.
+#[derive(Debug, Default)]
+struct Removals(Mutex<Vec<bool>>);
+
+#[async_trait]
+impl Hooks for Removals {
+    async fn removed(&self, node: &HookNode) -> HookResult {
+        self.0.lock().unwrap().push(node.is_gone);
+        Ok(())
+    }
+}
+
+fn lose(world: &World, host: u16) {
+    world.kill(&format!("n{host}"));
+    world.cluster().cut(Link::Host(SimHost::numbered(host).address));
+}
+
+async fn resume_without(cluster: &Cluster, machine: &str) -> Result<kwdb_scale::Operation, Error> {
+    cluster.unfinished().await?.remove(0).resume_with(ResumeOptions::default().gone([machine])).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
+    let world = World::started(4);
+    world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
+    world.advance(Duration::from_secs(900));
+    let removals = Arc::new(Removals::default());
+    let cluster = ClusterBuilder::simulated(&world).hooks(removals.clone()).build().await.unwrap();
+
+    let change = Change::remove(["n4"]).pace(Pace::Server).rate("64MiB".parse().unwrap());
+    let operation = cluster.start(cluster.plan(change).await.unwrap()).await.unwrap();
+    until(&operation, |snapshot| snapshot.replicas.is_some()).await;
+    operation.stop().await.unwrap_err();
+
+    for live_or_staying in ["n4", "n3"] {
+        assert!(matches!(resume_without(&cluster, live_or_staying).await, Err(Error::Refused(_))));
+    }
+
+    // Silence alone never ends the operation.
+    lose(&world, 4);
+    let operation = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
+    let stopped = operation.wait().await.unwrap_err();
+    let warnings = operation.warnings();
+    assert!(
+        warnings.iter().any(|w| w.kind == WarningKind::NodeDown && w.text.contains("--gone n4")),
+        "{warnings:?}"
+    );
+    let cure = Cure::ResumeIfGone { id: operation.id(), machines: vec![NodeRef::from("n4")] };
+    assert!(stopped.outlook().cures.contains(&cure), "{:?}", stopped.outlook());
+
+    resume_without(&cluster, "n4").await.unwrap().wait().await.unwrap();
+    assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None);
+    assert_eq!(*removals.0.lock().unwrap(), [true]);
+}
