@@ -123,6 +123,12 @@ pub(crate) enum Fault {
     Dies(NodeId),
     /// The node dies, and never returns.
     IsLost(NodeId),
+    /// Like `IsLost`, and all other nodes have been upgraded since.
+    IsLostOnOldRelease(NodeId),
+    /// Like `IsLost`, just after KWDB's online upgrade has set the node's flag.
+    IsLostInUpgrade(NodeId),
+    /// A new machine stops answering for good, with its node if it has one.
+    HostIsLost(Host),
     Returns(NodeId),
     HookFails(Hook),
     HooksWork,
@@ -148,6 +154,8 @@ pub(crate) enum Cut {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Command {
     Resume,
+    /// Resumes, and states that the machines which the operation waits for are gone.
+    ResumeGone,
     Undo,
     Pause,
 }
@@ -178,6 +186,8 @@ pub(crate) enum Moment {
     AfterJoin(u64),
     /// After this many acts and hooks of the library, during the next one.
     AfterActs(u32),
+    /// After this many steps of the run, before the next one.
+    AfterSteps(u32),
     /// After this many records, while the next one is written. The write never returns, so only a crash can
     /// follow.
     InRecord {

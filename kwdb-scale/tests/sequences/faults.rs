@@ -1,8 +1,9 @@
 //! Performs what happens to the cluster without the library.
 
+use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::Link;
-use kwdb_scale::{Address, NodeId};
+use kwdb_scale::{Address, NodeId, NodeRef};
 
 use crate::action::{Fault, Feature, Host};
 use crate::nodes::{FEWEST_MEMBERS, Node};
@@ -18,7 +19,19 @@ impl Scene {
         match fault {
             Fault::HookFails(_) | Fault::HooksWork => true,
             _ if self.gateway().is_none() => false,
-            Fault::Dies(id) | Fault::IsLost(id) => is_whole && self.ids(|node| node.is_up).contains(&id),
+            Fault::Dies(id) | Fault::IsLost(id) | Fault::IsLostOnOldRelease(id) => {
+                is_whole && self.ids(|node| node.is_up).contains(&id)
+            }
+            Fault::IsLostInUpgrade(id) => is_whole && members.contains(&id) && self.may_be_upgraded(),
+            Fault::HostIsLost(host) => match self.running_node(host) {
+                Some(id) => self.is_possible(Fault::IsLost(id)),
+                None => host.0 < self.next_host().0,
+            },
+            Fault::DecommissionByHand(_) | Fault::RecommissionByHand(_)
+                if self.world.cluster().bars_marks() =>
+            {
+                false
+            }
             Fault::Returns(id) => dead.contains(&id) && !self.lost.contains(&id),
             Fault::DecommissionByHand(id) => {
                 is_whole && members.len() > FEWEST_MEMBERS && members.contains(&id)
@@ -30,20 +43,66 @@ impl Scene {
     pub(crate) fn inject(&mut self, fault: Fault) {
         match fault {
             Fault::Dies(id) => self.kill(id),
-            Fault::IsLost(id) => {
-                self.kill(id);
-                self.lost.insert(id);
-                if self.setup.has(Feature::LostMachinesDrop) {
-                    let address = self.node(id).host.address;
-                    self.world.cluster().cut(Link::Host(address));
-                }
+            Fault::IsLost(id) => self.lose(id),
+            Fault::IsLostOnOldRelease(id) => {
+                self.world.cluster().set_build(id, "V3.0.0");
+                self.lose(id);
             }
+            Fault::IsLostInUpgrade(id) => {
+                self.has_upgraded = true;
+                self.world.cluster().set_upgrading(id, true);
+                self.world.cluster().set_setting(TIME_UNTIL_DEAD, "3h").unwrap();
+                self.probe.record().settings.note_foreign_write(&self.world, TIME_UNTIL_DEAD);
+                self.lose(id);
+            }
+            Fault::HostIsLost(host) => self.lose_host(host),
             Fault::Returns(id) => self.restart(id),
             Fault::HookFails(hook) => self.probe.record().failing_hook = Some(hook),
             Fault::HooksWork => self.probe.record().failing_hook = None,
             Fault::DecommissionByHand(id) => self.decommission_by_hand(id),
             Fault::RecommissionByHand(id) => self.recommission_by_hand(id),
         }
+    }
+
+    /// KWDB starts an upgrade only while no node is leaving, and never again once a flag has remained.
+    fn may_be_upgraded(&self) -> bool {
+        let is_repairing = self.world.cluster().stored_setting(TIME_UNTIL_DEAD).is_some();
+        !self.has_upgraded && !is_repairing && self.ids(Node::is_leaving).is_empty()
+    }
+
+    fn running_node(&self, host: Host) -> Option<NodeId> {
+        self.ids(|node| node.is_up && node.machine() == host).pop()
+    }
+
+    fn lose(&mut self, id: NodeId) {
+        self.kill(id);
+        self.lost.insert(id);
+        if self.setup.has(Feature::LostMachinesDrop) {
+            let address = self.node(id).host.address;
+            self.world.cluster().cut(Link::Host(address));
+        }
+    }
+
+    fn lose_host(&mut self, host: Host) {
+        match self.running_node(host) {
+            Some(id) => self.lose(id),
+            None => drop(self.world.kill(host.name().as_str())),
+        }
+
+        let address = self.world.host(&host.name()).unwrap().address;
+        self.world.cluster().cut(Link::Host(address));
+    }
+
+    /// Returns `true` if each of the machines is lost.
+    pub(crate) fn are_lost(&self, machines: &[NodeRef]) -> bool {
+        machines.iter().all(|machine| match machine {
+            NodeRef::Id(id) => self.lost.contains(id),
+            NodeRef::Host(name) => {
+                let address = self.world.host(name).unwrap().address;
+                self.running_node(Host::from_name(name)).is_none()
+                    && self.world.cluster().cut_links().contains(&Link::Host(address))
+            }
+        })
     }
 
     pub(crate) fn kill(&self, id: NodeId) {

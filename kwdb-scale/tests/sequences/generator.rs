@@ -17,6 +17,8 @@ pub(crate) struct Generator {
     random: Random,
     /// Chooses the faults of the network, so that a seed has the same other actions without them.
     network: Random,
+    /// Likewise chooses lost machines, and marks between two steps.
+    fate: Random,
     turns_left: usize,
 }
 
@@ -24,7 +26,13 @@ impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let turns_left = 4 + random.below(8);
-        Self { seed, random, network: Random::new(!seed), turns_left }
+        Self {
+            seed,
+            random,
+            network: Random::new(!seed),
+            fate: Random::new(seed.rotate_left(32) ^ 1),
+            turns_left,
+        }
     }
 
     pub(crate) fn choose_setup(&mut self) -> Setup {
@@ -101,6 +109,9 @@ impl Generator {
         for cure in operation.cures() {
             match cure {
                 Cure::Resume(_) => commands.push(Command::Resume),
+                Cure::ResumeIfGone { machines, .. } if scene.are_lost(machines) => {
+                    commands.push(Command::ResumeGone)
+                }
                 Cure::Undo(_) => commands.push(Command::Undo),
                 _ => {}
             }
@@ -226,8 +237,27 @@ impl Generator {
         if self.network.one_in(2) {
             actions.extend(self.choose_cut(scene));
         }
-        actions.push(Action::Start(self.choose_course(scene, plan)));
+        let course = self.choose_course(scene, plan);
+        actions.push(Action::Start(self.choose_fate(scene, plan).unwrap_or(course)));
         actions
+    }
+
+    /// Sometimes loses a machine of the plan at any step, or lets someone else mark a node between two steps.
+    fn choose_fate(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
+        let fault = match self.fate.below(16) {
+            0 | 1 => Fault::IsLost(self.fate.pick(&plan.change.remove)?),
+            2 => Fault::HostIsLost(
+                self.fate.pick(&Vec::from_iter(plan.change.add.iter().map(Host::from_name)))?,
+            ),
+            3 | 4 => {
+                let staying = scene.ids(|node| node.is_member() && !plan.change.remove.contains(&node.id));
+                Fault::DecommissionByHand(self.fate.pick(&staying)?)
+            }
+            _ => return None,
+        };
+
+        let steps = self.fate.below(plan.steps.len().max(1)) as u32;
+        Some(Course::Interrupted(Moment::AfterSteps(steps), Interruption::By(fault)))
     }
 
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
@@ -309,7 +339,15 @@ impl Generator {
     fn choose_fault(&mut self, scene: &Scene) -> Option<Fault> {
         match self.random.below(10) {
             0 | 1 => self.choose_victim(scene, Fault::Dies),
-            2 | 3 => self.choose_victim(scene, Fault::IsLost),
+            2 | 3 => {
+                let loss = self.fate.one_of([
+                    Fault::IsLost,
+                    Fault::IsLost,
+                    Fault::IsLostOnOldRelease,
+                    Fault::IsLostInUpgrade,
+                ]);
+                self.choose_victim(scene, loss)
+            }
             4 | 5 => self.choose_victim(scene, Fault::Returns),
             6 => self.choose_victim(scene, Fault::DecommissionByHand),
             7 => self.choose_victim(scene, Fault::RecommissionByHand),

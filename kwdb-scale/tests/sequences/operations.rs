@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::{
-    Cluster, End, Error, ErrorReason, Hook, NodeId, Operation, Past, Plan, Recommission, Start, StopReason,
-    Unfinished, Why,
+    Cluster, Cure, End, Error, ErrorReason, Hook, NodeId, NodeRef, Operation, Past, Plan, Recommission,
+    ResumeOptions, Start, StopReason, Unfinished, Why,
 };
 use tokio::sync::Notify;
 
@@ -75,15 +75,16 @@ impl Scene {
     pub(crate) async fn tell(
         &mut self,
         operator: Operator,
-        past: &Past,
+        operation: &Unfinished,
         command: Command,
         course: Course,
     ) -> Checked {
+        let past = operation.past();
         let why = past.why().unwrap();
         self.probe.note(format_args!("{operator:?}: {command:?} of the {} ({why:?})", past.goal()));
 
         // A service resumes an interrupted operation by itself. Only a person's resume ends a pause.
-        if command == Command::Resume && why != Why::Interrupted {
+        if matches!(command, Command::Resume | Command::ResumeGone) && why != Why::Interrupted {
             self.holds.retain(|id, hold| id != past.id() || hold.is_undo);
         }
 
@@ -91,6 +92,11 @@ impl Scene {
         let call = async {
             match command {
                 Command::Resume => cluster.resume(past).await,
+                Command::ResumeGone => {
+                    cluster
+                        .resume_with(past, ResumeOptions::default().gone(awaited_machines(operation)))
+                        .await
+                }
                 Command::Undo => cluster.undo(past).await,
                 Command::Pause => cluster.suspend(past).await,
             }
@@ -337,4 +343,13 @@ impl Scene {
 
 fn is_refusal(end: &End) -> bool {
     matches!(end, End::Stopped(stopped) if stopped.reason == StopReason::Refused)
+}
+
+/// Returns the machines that the cures of an operation ask about.
+pub(crate) fn awaited_machines(operation: &Unfinished) -> Vec<NodeRef> {
+    let machines = operation.cures().iter().flat_map(|cure| match cure {
+        Cure::ResumeIfGone { machines, .. } => machines.as_slice(),
+        _ => &[],
+    });
+    machines.cloned().collect()
 }

@@ -280,6 +280,12 @@ impl WatchedJournal {
         self.inner.append(record).await?;
         self.probe.transcribe(format!("record {}", serde_json::to_string(record).unwrap()));
         self.probe.after_append(&self.id, &record.record);
+
+        // Simulated steps take no time, so the test must get its turn between two of them.
+        let awaits_step = matches!(self.probe.record().interruption, Some((Moment::AfterSteps(_), _)));
+        if awaits_step {
+            tokio::task::yield_now().await;
+        }
         Ok(())
     }
 }

@@ -362,7 +362,16 @@ impl Probe {
         match entry {
             journal::Record::Admitted => self.after_admission(),
             journal::Record::Joined { .. } => self.after_join(),
+            journal::Record::StepDone { .. } => self.count_step(),
             journal::Record::Ended { end } => self.after_ending(end),
+            _ => {}
+        }
+    }
+
+    fn count_step(&self) {
+        match &mut self.record().interruption {
+            Some((Moment::AfterSteps(0), due)) => due.notify_one(),
+            Some((Moment::AfterSteps(after), _)) => *after -= 1,
             _ => {}
         }
     }
@@ -375,6 +384,8 @@ impl Probe {
 
     /// Makes us responsible for a mark that we take over, although we do not set it.
     fn after_admission(&self) {
+        self.count_step();
+
         let operation = self.record().running().clone();
         if operation.promise.has(Flag::TakeOver) {
             self.record().excuses.end_for_marks(&operation.ledger.plan.change.remove);

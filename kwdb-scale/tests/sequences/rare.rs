@@ -17,6 +17,11 @@ pub(crate) fn all() -> Vec<Case> {
         store_fails_in_each_run,
         own_journal_and_lock_fail_in_each_run,
         late_repair_crashes_between_the_join_and_the_mark,
+        machine_is_lost_on_an_old_release,
+        machine_is_lost_during_its_upgrade,
+        leaving_machine_is_lost_with_a_raised_rate,
+        new_machine_is_lost_before_its_start,
+        someone_else_marks_a_node_before_our_mark,
     ]
 }
 
@@ -112,6 +117,55 @@ fn late_repair_crashes_between_the_join_and_the_mark() -> Sequence {
             Wait(80),
             Turn(Alice),
             Tell(0, Resume, Undisturbed),
+        ],
+    }
+}
+
+fn machine_is_lost_on_an_old_release() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 3, features: vec![Hooks] },
+        actions: vec![Inject(IsLostOnOldRelease(NodeId(2)))],
+    }
+}
+
+fn machine_is_lost_during_its_upgrade() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 4, features: vec![Hooks] },
+        actions: vec![Inject(IsLostInUpgrade(NodeId(2)))],
+    }
+}
+
+fn leaving_machine_is_lost_with_a_raised_rate() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 4, features: vec![Hooks, LostMachinesDrop] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(4)]), vec![RateMiB(64)]),
+            Start(Interrupted(AfterSteps(4), By(IsLost(NodeId(4))))),
+            Turn(Alice),
+            Tell(0, ResumeGone, Undisturbed),
+        ],
+    }
+}
+
+fn new_machine_is_lost_before_its_start() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 3, features: vec![Hooks] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Add(vec![Host(4)]), vec![RateMiB(64)]),
+            Start(Interrupted(AfterSteps(1), By(HostIsLost(Host(4))))),
+        ],
+    }
+}
+
+fn someone_else_marks_a_node_before_our_mark() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 4, features: vec![] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(4)]), vec![RateMiB(64)]),
+            Start(Interrupted(AfterSteps(1), By(DecommissionByHand(NodeId(3))))),
         ],
     }
 }

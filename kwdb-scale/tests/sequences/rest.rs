@@ -1,20 +1,23 @@
-//! The second phase: without new faults, the test follows the library's cures until no operation is
+//! The second phase: without new faults, the test follows only the library's cures until no operation is
 //! unfinished.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::{Cure, End, Error, Hook, Unfinished};
 
 use crate::Checked;
 use crate::action::{Command, Course, Fault, Feature, Flag, Goal, Operator};
 use crate::nodes::{FEWEST_MEMBERS, Node};
+use crate::operations::awaited_machines;
 use crate::scene::Scene;
 
 const MOST_ACTIONS: usize = 20;
 /// Number of plans within which a lost member must be replaced.
 const MOST_REPAIRS: usize = 4;
 const BETWEEN_ACTIONS: Duration = Duration::from_secs(30);
+const DEFAULT_DEAD_TIME: Duration = Duration::from_secs(1800);
 
 pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
     scene.probe.end_cuts();
@@ -35,7 +38,7 @@ pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
         }
 
         let Some((operator, operation)) = least_tried(scene, &tries).await else {
-            ask_a_person(scene);
+            restart_members(scene);
             scene.world.advance(BETWEEN_ACTIONS);
             return check_end_state(scene);
         };
@@ -58,20 +61,25 @@ async fn least_tried(scene: &Scene, tries: &BTreeMap<String, usize>) -> Option<(
 /// Follows the cures of an unfinished operation. Prefers resuming, unless that has failed before.
 async fn finish(scene: &mut Scene, operator: Operator, operation: &Unfinished, has_failed: bool) -> Checked {
     let cures = operation.cures();
-    if has_failed || cures.iter().any(|cure| matches!(cure, Cure::Person(_))) {
+    if cures.iter().any(|cure| matches!(cure, Cure::Person(_))) {
         ask_a_person(scene);
         scene.world.advance(BETWEEN_ACTIONS);
     }
 
-    let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
+    let awaited = awaited_machines(operation);
     let can_undo = cures.iter().any(|cure| matches!(cure, Cure::Undo(_)));
+    if !awaited.is_empty() && scene.are_lost(&awaited) && !(has_failed && can_undo) {
+        return scene.tell(operator, operation, Command::ResumeGone, Course::Undisturbed).await;
+    }
+
+    let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
     if !can_resume && !can_undo {
         scene.probe.note(format_args!("the {} offers only {cures:?}", operation.past()));
         return Ok(());
     }
 
     let command = if can_undo && (has_failed || !can_resume) { Command::Undo } else { Command::Resume };
-    scene.tell(operator, operation.past(), command, Course::Undisturbed).await
+    scene.tell(operator, operation, command, Course::Undisturbed).await
 }
 
 async fn replace(scene: &mut Scene, lost: &Node) -> Checked {
@@ -111,16 +119,19 @@ async fn cure_refusal(scene: &mut Scene, operator: Operator, refusal: &Error) {
     }
 }
 
-/// Repairs the hooks and the links to lost machines, and restarts the members that are down or drained.
+/// Repairs the hooks, ends what an upgrade has set, and restarts the members that are down or drained.
 fn ask_a_person(scene: &mut Scene) {
     scene.inject(Fault::HooksWork);
 
-    // A scale-in that has lost its node ends only with proof that the process is gone, such as a refused connection.
-    let links = scene.world.cluster().cut_links();
-    for link in links {
-        scene.world.cluster().heal(&link);
+    if scene.world.cluster().bars_marks() && scene.ids(Node::is_dead).is_empty() {
+        scene.world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
+        scene.probe.record().settings.note_foreign_write(&scene.world, TIME_UNTIL_DEAD);
+        scene.world.advance(DEFAULT_DEAD_TIME);
     }
+    restart_members(scene);
+}
 
+fn restart_members(scene: &Scene) {
     for node in scene.nodes(|node| !scene.lost.contains(&node.id)) {
         if node.is_dead() || node.is_member() && node.is_drained {
             scene.restart(node.id);

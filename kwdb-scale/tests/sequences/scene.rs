@@ -36,6 +36,7 @@ pub(crate) struct Scene {
     pub(crate) planned: Option<Planned>,
     /// The nodes whose machines never return.
     pub(crate) lost: BTreeSet<NodeId>,
+    pub(crate) has_upgraded: bool,
     /// The accepted undos and pauses, by the id of the operation.
     pub(crate) holds: BTreeMap<String, Hold>,
 }
@@ -60,6 +61,7 @@ impl Scene {
             listed: Vec::new(),
             planned: None,
             lost: BTreeSet::new(),
+            has_upgraded: false,
             holds: BTreeMap::new(),
         }
     }
@@ -87,7 +89,7 @@ impl Scene {
             }
             Action::Tell(index, command, course) => {
                 let operation = self.listed.get(index).ok_or("the operation to tell is not unfinished")?;
-                self.tell(self.operator, &operation.past().clone(), command, course).await?;
+                self.tell(self.operator, &operation.clone(), command, course).await?;
             }
             Action::Recommission(node) | Action::Keep(node) => {
                 let before = self.node(node);

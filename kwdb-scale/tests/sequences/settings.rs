@@ -52,6 +52,13 @@ impl Settings {
         }
     }
 
+    /// Notes a value that was not set by an operation, and that every later one must keep.
+    pub(crate) fn note_foreign_write(&mut self, world: &World, name: &str) {
+        let setting = self.0.get_mut(name).unwrap();
+        setting.at_start = stored_value(world, name);
+        setting.now = Value { stored: setting.at_start.clone(), is_excused: false };
+    }
+
     /// Excuses a setting that an operation says it has not restored.
     pub(crate) fn excuse(&mut self, name: &str) {
         let setting = self.0.get_mut(name).unwrap();
