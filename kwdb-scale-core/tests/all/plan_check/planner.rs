@@ -18,12 +18,13 @@ use super::fixture::{
 };
 use crate::support::plan;
 
-/// A fault or an unusual property of a cluster. A draining member is not included: for a scale-out, the
-/// planner still chooses it as a gateway, which the rule `observed-gateways` correctly rejects.
+/// A fault or an unusual property of a cluster.
 #[derive(Clone, Debug)]
 enum Oddity {
     Dead(u32),
     Upgrading(u32),
+    Draining(u32),
+    StaleStatus(u32),
     Marked(u32),
     /// A node with a NULL liveness column: 0 for decommissioning, 2 for upgrading, 3 for expiration.
     Null(u32, u8),
@@ -59,6 +60,8 @@ fn oddity() -> impl Strategy<Value = Oddity> {
     prop_oneof![
         n.clone().prop_map(Oddity::Dead),
         n.clone().prop_map(Oddity::Upgrading),
+        n.clone().prop_map(Oddity::Draining),
+        n.clone().prop_map(Oddity::StaleStatus),
         n.clone().prop_map(Oddity::Marked),
         (n.clone(), prop::sample::select(vec![0, 2, 3])).prop_map(|(n, what)| Oddity::Null(n, what)),
         n.clone().prop_map(Oddity::NoDescriptor),
@@ -92,6 +95,12 @@ fn bend(cluster: &mut Cluster, oddity: &Oddity) {
             cluster.nodes[at(*n)].is_live = Some(false);
         }
         Oddity::Upgrading(n) if fits(*n) => cluster.liveness[at(*n)].upgrading = Some(true),
+        Oddity::Draining(n) if fits(*n) => cluster.liveness[at(*n)].draining = Some(true),
+        Oddity::StaleStatus(n) => {
+            for row in cluster.stores.iter_mut().filter(|row| row.node_id == NodeId(*n)) {
+                row.updated_at = row.started_at;
+            }
+        }
         Oddity::Marked(n) if fits(*n) => cluster.liveness[at(*n)].decommissioning = Some(true),
         Oddity::Null(n, what) if fits(*n) => {
             let row = &mut cluster.liveness[at(*n)];
@@ -203,6 +212,21 @@ fn recipes(oddities: usize) -> impl Strategy<Value = Recipe> {
     )
 }
 
+/// Generates repairs of one dead node. The oddities often concern that node too.
+fn repairs() -> impl Strategy<Value = Recipe> {
+    (recipes(3), 2..5_u32, any::<bool>()).prop_map(|(mut recipe, dead, has_new_host)| {
+        let nodes = vec![NodeRef::Id(NodeId(dead))];
+        recipe.operation = if has_new_host {
+            Goal::ReplaceGone { nodes, hosts: vec![host(10)] }
+        } else {
+            Goal::ScaleInGone { nodes }
+        };
+        recipe.members = recipe.members.max(dead);
+        recipe.odd.insert(0, Oddity::Dead(dead));
+        recipe
+    })
+}
+
 fn names_of_hosts(request: &Request) -> BTreeSet<u32> {
     let goal = &request.operation;
     let hosts = goal.members().unwrap_or(goal.joining());
@@ -261,6 +285,15 @@ fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
     let seen = run(recipes(3), 3000);
     for kind in ["out", "in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn repairs_that_the_checks_accept_pass_the_checker() {
+    let seen = run(repairs(), 3000);
+    for kind in ["in", "replace", "refused"] {
+        assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
     }
 }
 
