@@ -196,6 +196,7 @@ const SLOW: &[Entry] = &[
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("systemd_removed_node_returns", fleet::units::removed_node_returns),
     both("systemd_node_started_by_rc_local", fleet::units::node_started_by_rc_local),
+    both("systemd_application_requires_the_unit", fleet::units::application_requires_the_unit),
     both("systemd_unit_with_defaults", fleet::units::unit_with_defaults),
     both("systemd_listen_address_without_a_host", fleet::network::listen_address_without_a_host),
     both("systemd_name_unknown_to_members", fleet::network::name_unknown_to_members),

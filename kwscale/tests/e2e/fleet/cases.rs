@@ -113,7 +113,7 @@ const INSTALLED: &str = "cat /proc/sys/vm/max_map_count; id -Gn kaiwudb; \
     sed -e 's/--join=[^ ]*//' -e \"s/$(getent hosts $(hostname) | cut -d ' ' -f 1)/OWN/g\" $path | cksum ;; esac; done";
 
 /// Runs the shell commands that `kwscale` has printed between `start` and `end`.
-fn follow(fleet: &Fleet<'_>, host: &str, out: &Out, start: &str, end: &str) {
+pub(super) fn follow(fleet: &Fleet<'_>, host: &str, out: &Out, start: &str, end: &str) {
     let text = Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
     let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
     fleet.root(host, &text[from..from + text[from..].find(end).unwrap() + end.len()]);
@@ -155,6 +155,13 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     follow(&fleet, "db4", &refusal, "chmod o+x", "/etc/kaiwudb");
     follow(&fleet, "db4", &refusal, "chown root:", "go-w /etc/kaiwudb/info");
     fleet.root("db4", "rm /etc/kaiwudb/info/NODE /etc/kaiwudb/script/kaiwudb_env; mv /zoneinfo /usr/share; chmod 755 /etc/kaiwudb");
+
+    // BusyBox has a chroot without options.
+    fleet.root("db4", "mv /usr/sbin/chroot /chroot; ln -s /bin/false /usr/sbin/chroot");
+    let refusal = check().exit(3).says(&["install GNU coreutils"]);
+    assert!(!(refusal.stdout + &refusal.stderr).contains("chmod o+x"));
+    fleet.root("db4", "mv /chroot /usr/sbin/chroot");
+
     let plan = || fleet.plan("scale-out db4 --install=db1 --certificates issue --no-await-balance");
     let shown = plan().says(&[
         "left alone: /etc/ld.so.conf.d/kaiwudb.conf, /usr/bin/kwbase",

@@ -1,5 +1,6 @@
 //! Leaving nodes whose units were written by hand.
 
+use super::cases::follow;
 use super::{Fleet, Layout};
 use crate::support::Case;
 
@@ -101,6 +102,58 @@ pub(crate) fn unit_with_defaults(case: &Case) {
         .says(&["its process is not found"]);
 
     stays_down_after_scale_in(&fleet);
+}
+
+pub(crate) fn application_requires_the_unit(case: &Case) {
+    let Some(fleet) = with_own_unit(case) else { return };
+    start_as_db(&fleet);
+    fleet.root(
+        "db4",
+        "printf '%s\\n' [Unit] Requires=db.service [Service] 'ExecStart=/bin/sleep infinity' [Install] WantedBy=multi-user.target \
+         >/etc/systemd/system/collector.service; systemctl enable --now collector",
+    );
+    init_finds(&fleet, &["unit = \"db.service\""]);
+
+    cures_for_a_restricted_login_work(&fleet);
+
+    fleet.plan("scale-in db4").says(&["process-dependents", "collector.service"]);
+    fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["will start again"]);
+    fleet.ops("kwscale safe-to-wipe db4").exit(3).says(&["from the dependencies of collector.service"]);
+    fleet.root("db4", "sed -i /^Requires/d /etc/systemd/system/collector.service; systemctl daemon-reload");
+    fleet.ops("kwscale safe-to-wipe db4").exit(0);
+
+    fleet.root("db4", "systemctl enable db");
+    let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(3);
+    follow(&fleet, "db4", &refusal, "systemctl disable", "db.service");
+    fleet.ops("kwscale safe-to-wipe db4").exit(0);
+}
+
+/// Restricts the login in three ways. None is cured by a password for sudo.
+fn cures_for_a_restricted_login_work(fleet: &Fleet<'_>) {
+    const SUDOERS: &str = "/etc/sudoers.d/ops";
+    let inspect = || fleet.ops("kwscale hosts db3");
+    let fails_with = |words: &str| {
+        let out = inspect().says(&[words]);
+        assert!(!(out.stdout + &out.stderr).contains("sudo_password_file"));
+    };
+
+    fleet.root("db3", "chage -d 0 ops");
+    fails_with("has expired");
+    fleet.root("db3", "echo ops:changed | chpasswd");
+    inspect().exit(0);
+
+    fleet.root("db3", &format!("echo 'ops ALL=(ALL) NOPASSWD: ALL, !/bin/bash, !/bin/sh' >{SUDOERS}"));
+    fails_with("let sudoers allow the login to run sh");
+    fleet.root("db3", &format!("sed -i 's|, !/bin/sh||' {SUDOERS}"));
+    inspect().exit(0);
+
+    // The login has sudo only for systemctl, so its commands run without.
+    fleet.ops("sed 's/^sudo = true/sudo = false/' cluster.toml >plain.toml").exit(0);
+    fleet
+        .ops("kwscale --cluster plain.toml check scale-in db4")
+        .exit(3)
+        .says(&["cannot read root's certificate or key", "sudo = true"]);
+    fleet.ops("kwscale check scale-in db4 --wait-healthy 5m").exit(0);
 }
 
 pub(crate) fn node_started_by_rc_local(case: &Case) {
