@@ -130,7 +130,7 @@ impl History {
     }
 }
 
-/// Lists the cures for an unfinished operation. What a person must do comes first.
+/// Lists the cures for an unfinished operation. What a person must do before a resume comes first.
 fn list_cures(
     choices: Choices,
     id: &str,
@@ -160,6 +160,13 @@ fn list_cures(
         cures.push(Cure::Undo(id.to_owned()));
     }
 
+    // A hook often works at the next attempt, so this comes after the resume.
+    if can_resume && why == Why::Stopped(StopReason::Hook) {
+        cures.push(Cure::Person(
+            "if the hook keeps failing, repair it or the service that it calls".to_owned(),
+        ));
+    }
+
     // A run that was interrupted may never have looked for the machines.
     let machines = ledger.awaited_machines(&nodes_of_class(observation, NodeClass::Removed));
     if can_resume && why != Why::Interrupted && !machines.is_empty() {
@@ -175,6 +182,12 @@ fn list_cures(
         let not_yet_removed = &gone - &nodes_of_class(Some(observation), NodeClass::Removed);
         let all_dead = Vec::from_iter(&other_dead | &not_yet_removed);
         cures.push(Cure::ReplaceIfGone(name_dead_nodes(&all_dead, observation, &ledger.plan.request)));
+    }
+
+    // Only a newer operation prevents both resuming and undoing.
+    if cures.is_empty() {
+        let advice = "undo the newer operation first, or repair its journal if that is damaged";
+        cures.push(Cure::Person(advice.to_owned()));
     }
     cures
 }
