@@ -133,7 +133,10 @@ impl Scene {
     }
 
     /// Makes a call that has no journal. If it fails while the operators are cut off, repeats it after the heal.
-    async fn repeat_after_a_cut<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) async fn repeat_after_a_cut<T>(
+        &self,
+        call: impl AsyncFn() -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let began = self.world.now();
         match Box::pin(call()).await {
             Err(error) if error.reason() == Some(ErrorReason::HookFailed) => Err(error),

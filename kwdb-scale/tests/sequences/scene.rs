@@ -115,7 +115,8 @@ impl Scene {
     pub(crate) async fn unfinished(&self, operator: Operator) -> Vec<Unfinished> {
         // The list is for one cluster, so it needs a member that answers.
         self.probe.await_reachable_cluster();
-        self.cluster(operator).unfinished().await.unwrap()
+        let cluster = self.cluster(operator);
+        self.repeat_after_a_cut(async || cluster.unfinished().await).await.unwrap()
     }
 
     /// Returns the nodes that meet a condition.
