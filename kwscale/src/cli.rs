@@ -192,7 +192,8 @@ pub(crate) struct ResumeArgs {
     /// Continue although a stream is enabled. Its target will miss rows.
     #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
     pub(crate) streams: Option<String>,
-    /// State that these leaving or new machines will never come back, so that the operation no longer waits for them.
+    /// State that these machines will never come back, so that the operation no longer waits for them. Name leaving
+    /// nodes or, with --undo, new hosts.
     #[arg(long, value_name = "NODE", value_delimiter = ',', num_args = 1..)]
     pub(crate) gone: Vec<String>,
     /// Do not ask for confirmation.

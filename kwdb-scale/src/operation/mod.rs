@@ -4,6 +4,7 @@ mod follow;
 mod handle;
 mod leftovers;
 mod lock;
+mod lost;
 mod marks;
 mod pause;
 mod pause_request;

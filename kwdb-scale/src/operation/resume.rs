@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use kwdb_scale_core::execute::Operation as CoreOperation;
 use kwdb_scale_core::execute::{Cancel, Ledger, Purpose};
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::plan::{Plan, gateways};
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_local::operator;
 
 use super::handle::{Operation, Run};
 use super::lock::HeldLock;
+use super::lost::check_gone;
 use crate::cluster::Cluster;
-use crate::cure::Cure;
 use crate::error::{Error, ErrorReason};
 use crate::history;
 use crate::history::{Past, Why};
@@ -43,13 +42,14 @@ impl ResumeOptions {
     }
 
     /// States that these machines will never come back, so that the operation no longer waits for them. Name leaving nodes
-    /// or new hosts of the operation, as [`Cure::ResumeIfGone`] does.
+    /// or new hosts of the operation, as [`Cure::ResumeIfGone`](crate::Cure::ResumeIfGone) does.
     ///
     /// For a leaving node, this replaces only the proof that its process has ended. The node must still be marked, empty
     /// and down, and its [`removed`](crate::Hooks::removed) hook gets `is_gone`. On a new host, an undo leaves the
     /// certificates and the installation.
     ///
-    /// The resume is refused if the operation does not have one of the machines, or if its node is live.
+    /// The resume is refused if the operation does not have one of the machines, or if its node is live. Only an undo
+    /// accepts a new host, or a leaving node that is not marked, because the plan cannot be finished without those.
     pub fn gone<N: Into<NodeRef>>(self, machines: impl IntoIterator<Item = N>) -> Self {
         Self { gone: machines.into_iter().map(Into::into).collect(), ..self }
     }
@@ -147,7 +147,8 @@ impl Cluster {
         let ledger = past.ledger();
         self.must_be_cluster(&ledger.plan.cluster_id).await?;
         if !options.gone.is_empty() {
-            must_be_lost(&options.gone, &ledger.plan, &self.observe().await?)?;
+            let is_undo = purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo);
+            check_gone(&options.gone, past, is_undo, &self.observe().await?)?;
         }
 
         let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
@@ -270,40 +271,6 @@ impl Cluster {
         }
         Ok(Reopened { operation, ports, observation })
     }
-}
-
-/// Refuses the statement that `machines` are gone if the plan does not have one of them, or if its node is live.
-fn must_be_lost(machines: &[NodeRef], plan: &Plan, observation: &Observation) -> Result<(), Error> {
-    for machine in machines {
-        let leaving = plan.leaving.iter().find(|leaving| match machine {
-            NodeRef::Id(id) => leaving.node == *id,
-            NodeRef::Host(host) => leaving.host.as_ref() == Some(host),
-        });
-        let nodes = match (leaving, machine) {
-            (Some(leaving), _) => Vec::from_iter(observation.nodes.get(&leaving.node)),
-            (None, NodeRef::Host(host)) if plan.change.add.contains(host) => {
-                HostMap::new(observation, &plan.request.inventory).nodes_on(host)
-            }
-            (None, _) => {
-                let message = format!("{machine} neither leaves nor joins in this operation");
-                let cure = "name a leaving node or a new host; replace any other lost machine with --gone";
-                return Err(Error::refused(
-                    "targets-known",
-                    &message,
-                    cure,
-                    vec![Cure::Person(cure.to_owned())],
-                ));
-            }
-        };
-
-        if nodes.iter().any(|node| node.is_available == Fact::Known(true)) {
-            let message = format!("{machine} is stated to be gone, but its node is live");
-            let cure =
-                "if it has just died, try again in 15 s; if it is running, do not state that it is gone";
-            return Err(Error::refused("gone-down", &message, cure, vec![Cure::Person(cure.to_owned())]));
-        }
-    }
-    Ok(())
 }
 
 fn cannot_undo(past: &Past, reason: ErrorReason, why: String) -> Error {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kwdb_scale::core::policy::RECOVERY_RATE;
 use kwdb_scale::sim::{Link, SimHost, TableSpec, World};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, Cure, Error, HookNode, HookResult, Hooks, NodeRef, Pace, ResumeOptions,
-    WarningKind, async_trait,
+    Change, Cluster, ClusterBuilder, Cure, Error, HookNode, HookResult, Hooks, NodeId, NodeRef, Pace,
+    ResumeOptions, WarningKind, async_trait,
 };
 
 use crate::large::until;
@@ -65,4 +65,28 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     resume_without(&cluster, "n4").await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None);
     assert_eq!(*removals.0.lock().unwrap(), [true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_undo_accepts_the_loss_of_a_new_machine() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
+    world.advance(Duration::from_secs(900));
+    let cluster = Cluster::simulated(&world);
+
+    let plan = cluster.plan(Change::add(["n4"]).pace(Pace::Server)).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |_| world.cluster().replica_count(NodeId(4)) > 0).await;
+    operation.stop().await.unwrap_err();
+    lose(&world, 4);
+    world.advance(Duration::from_secs(30));
+
+    let refusal = resume_without(&cluster, "n4").await.unwrap_err();
+    assert_eq!(refusal.cures(), [Cure::Undo(operation.id())]);
+
+    let unfinished = cluster.unfinished().await.unwrap().remove(0);
+    let undo = cluster.undo_with(unfinished.past(), ResumeOptions::default().gone(["n4"])).await.unwrap();
+    undo.wait().await.unwrap();
+    assert!(cluster.unfinished().await.unwrap().is_empty());
 }

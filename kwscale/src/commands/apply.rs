@@ -431,6 +431,10 @@ fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) 
     let ledger = past.ledger();
     let plan = &ledger.plan;
 
+    if !args.gone.is_empty() {
+        ui.say(format_args!("you state that these machines will never come back: {}", args.gone.join(", ")));
+    }
+
     let question = if is_being_undone(past) {
         "It is being undone. Continue recommissioning its nodes and restoring its settings?"
     } else if !args.undo {
