@@ -43,17 +43,11 @@ impl Actions {
                     actions.undo = Some(command_in(global, journal, recommission(&outlook.marked)));
                 }
                 Cure::Undo(_) => actions.undo = Some(command_in(global, journal, "resume --undo")),
-                Cure::ReplaceIfGone(nodes) => {
-                    let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                    actions
-                        .advice
-                        .push(format!("repair the network of a node that is down but still runs; if a machine is lost for good: replace {nodes} with --gone"));
-                }
+                Cure::ReplaceIfGone(nodes) => actions.advice.push(advise_repair(nodes)),
                 Cure::ResumeIfGone { machines, .. } => {
                     let names = Vec::from_iter(machines.iter().map(as_argument)).join(",");
-                    let command =
-                        command_in(global, journal, format_args!("resume --gone {}", quote(&names)));
-                    actions.advice.push(format!("if {names} is gone for good, continue with {command}"));
+                    let resume = command_in(global, journal, format_args!("resume --gone {}", quote(&names)));
+                    actions.advice.push(format!("if {names} is gone for good, continue with {resume}"));
                 }
                 _ => {}
             }
@@ -71,6 +65,15 @@ impl Actions {
         let undo = self.undo.iter().map(|command| format!("undo with {command}"));
         self.advice.iter().cloned().chain(resume).chain(undo).map(|line| format!("\n  {line}")).collect()
     }
+}
+
+/// Gives no whole command, because only the operator can choose the new host.
+fn advise_repair(dead: &[NodeRef]) -> String {
+    let names = Vec::from_iter(dead.iter().map(|node| quote(&as_argument(node)).to_string())).join(" ");
+    format!(
+        "repair the network of a node that is down but still runs; if its machine is lost for good, plan \
+         `replace {names} --with HOST --gone`, or `scale-in {names} --gone` if you have no new host"
+    )
 }
 
 fn as_argument(machine: &NodeRef) -> String {
