@@ -5,7 +5,8 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use kwdb_scale::{
-    Cluster, Error, History, HostName, Operation, Outlook, Past, Plan, ResumeOptions, WarningKind,
+    Cluster, Cure, Error, History, HostName, Obstacle, Operation, Outlook, Past, Plan, ResumeOptions,
+    WarningKind,
 };
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::host_facts::CONTAINER;
@@ -351,6 +352,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     say_steps_done(ui, &survey, &past);
     check_until_and_undo(ui, &survey, &past, args)?;
     prepare_journal_dir(&cluster, global, dir)?;
+    must_not_be_superseded(&survey, &past, args)?;
     warn_of_obstacles(ui, &survey, &past, args);
     if !args.yes && !confirm_resume(ui, &survey, &past, args)? {
         return Err(Failure::other("not confirmed: nothing was done"));
@@ -409,6 +411,19 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
         return Err(Failure::new(Exit::Refused, format!("plan {} is not undone: {why}", plan.id)));
     }
     Ok(())
+}
+
+/// Refuses to resume an operation that a newer one has superseded, because it would report a change that no longer holds.
+fn must_not_be_superseded(survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<(), Failure> {
+    let outlook = survey.outlook(past);
+    let is_superseded = outlook.obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Superseded));
+    let can_undo = outlook.cures.iter().any(|cure| matches!(cure, Cure::Undo(_)));
+
+    // Without an undo, only a resume can end it.
+    if args.undo || !is_superseded || !can_undo {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Refused, format!("nothing was done:{}", survey.explain(past))))
 }
 
 /// Warns if the operation cannot be resumed or, with `--undo`, if it cannot be undone completely.

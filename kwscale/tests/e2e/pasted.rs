@@ -82,9 +82,11 @@ pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
     let last = operator.lab.kwscale(&["history", "3", "--format", "json"]).exit(0).json();
     let (journal, id) = (last["journal"].as_str().unwrap(), last["id"].as_str().unwrap());
     let begun = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
-    fs::write(journal.replace(id, &format!("2020{}", &id[4..])), begun + "\n").unwrap();
+    let older = journal.replace(id, &format!("2020{}", &id[4..]));
+    fs::write(&older, begun + "\n").unwrap();
     let overtaken = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has superseded it"]);
     assert_eq!(forms(&overtaken), ["resume --journal --undo"]);
+    operator.lab.kwscale(&["resume", "--yes", "--journal", &older]).exit(3).says(&["has superseded it"]);
     operator.pastes(&overtaken, "resume --undo");
 
     let pipe = operator.lab.path("pipe");
