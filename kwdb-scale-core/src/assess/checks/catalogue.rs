@@ -202,8 +202,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "members-alive",
-        what: "every member is alive (`is_available` and `is_live`); with nothing to do, only `reach` is \
-               refused",
+        what: "every member that is not stated to be gone is alive (`is_available` and `is_live`); with \
+               nothing to do, only `reach` is refused",
         source: PAGE,
         severities: Severities { scale_out: WARN, scale_in: REFUSE, replace: REFUSE, nothing: REFUSE },
         repair: Refuses(DataLoss),
@@ -281,8 +281,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "none-upgrading",
-        what: "no live node is being upgraded; except in a repair, no removed one [bars \
-               marks](operations.md#a-machine-dies-during-an-upgrade)",
+        what: "no live node is being upgraded, and no node that [died during its \
+               upgrade](operations.md#a-machine-dies-during-an-upgrade) bars marks; a repair lifts that bar",
         source: "the server refuses to decommission then (server.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),
@@ -304,7 +304,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "none-leaving",
-        what: "no other decommission is in progress",
+        what: "no other decommission is in progress; a repair first undoes one that is in its own journals",
         source: "separate decommissions at once may not converge (cockroach#35156)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
         repair: Refuses(DataLoss),
@@ -628,7 +628,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "streams",
-        what: "no stream is enabled",
+        what: "no stream is enabled; a repair gets `streams-ignored` instead",
         source: "a stream pins the nodes that run when it is switched on (sql/stream_job.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Skipped,
