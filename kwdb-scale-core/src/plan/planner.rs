@@ -147,6 +147,9 @@ fn build_plan(
     let start_mode = require_known(&observation.start_mode(), "start mode")?;
     let removed: BTreeSet<NodeId> = change.remove.iter().copied().collect();
     let gateways = gateways(observation, request, &removed);
+    if request.operation.is_repair() && !removed.is_empty() && gateways.len() < 2 {
+        return Err("the addresses of two healthy members that stay".to_owned());
+    }
 
     let hosts = HostMap::new(observation, &request.inventory);
     let mut leaving = Vec::new();
@@ -401,7 +404,7 @@ fn plan_steps(
         members: members.filter(|id| !left.contains(id)).collect(),
         joined: change.add.clone(),
         left,
-        finish: if marks_dead_nodes { Finish::Stop } else { request.options.finish },
+        finish: if request.operation.is_repair() { Finish::Stop } else { request.options.finish },
     });
     Ok(steps)
 }

@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use kwdb_scale_core::assess::OperationKind;
 use kwdb_scale_core::plan::{Plan, check};
 use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::ports::Means;
 use kwdb_scale_core::request::{Finish, Goal, NodeRef, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::rows::SettingRow;
 use kwdb_scale_core::topology::{Locality, NodeId, StartMode, StoreId};
@@ -245,7 +246,12 @@ fn run(recipes: impl Strategy<Value = Recipe>, count: u32) -> BTreeMap<String, u
         let request =
             Request { operation: recipe.operation, inventory: inventory(1..=10), options: recipe.options };
         let looked_at = names_of_hosts(&request).into_iter().map(|n| (host(n), free_host(n))).collect();
-        let observation = cluster.observe(looked_at);
+        let mut observation = cluster.observe(looked_at);
+        if request.operation.is_repair() {
+            // No member's host is inspected, so only the RPC can mark a dead node.
+            observation.means = Some(Means::AdminRpc { why: "it answers".into(), marks_on_hosts: false });
+        }
+
         let made = plan(&observation, &request, &Policy::default());
         let outcome = made.as_ref().map_or_else(|_| "refused".to_owned(), |p: &Plan| kind(p).to_owned());
         *seen.borrow_mut().entry(outcome).or_default() += 1;
