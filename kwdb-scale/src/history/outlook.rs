@@ -167,9 +167,8 @@ fn list_cures(
         ));
     }
 
-    // A run that was interrupted may never have looked for the machines.
     let machines = ledger.awaited_machines(&nodes_of_class(observation, NodeClass::Removed));
-    if can_resume && why != Why::Interrupted && !machines.is_empty() {
+    if can_resume && has_looked_for_machines(ledger, why) && !machines.is_empty() {
         cures.push(Cure::ResumeIfGone { id: id.to_owned(), machines });
     }
 
@@ -190,6 +189,12 @@ fn list_cures(
         cures.push(Cure::Person(advice.to_owned()));
     }
     cures
+}
+
+/// Returns `true` if the last run has ended where it needs an answer from a machine. Otherwise a plain resume may well do.
+fn has_looked_for_machines(ledger: &Ledger, why: Why) -> bool {
+    let is_stopping = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Stop { .. }));
+    why != Why::Interrupted && (is_stopping || ledger.cancel == Some(Cancel::Undo))
 }
 
 /// Returns what a person must do before resuming, for a stop that recommends nothing itself.

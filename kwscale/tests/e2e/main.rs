@@ -325,6 +325,10 @@ const SLOW: &[Entry] = &[
         "netns_secure_scaling_with_sudo_never_prints_the_password",
         netns::secure_scaling_with_sudo_never_prints_the_password,
     ),
+    both(
+        "netns_scale_in_ends_once_its_machine_is_stated_to_be_gone",
+        netns::scale_in_ends_once_its_machine_is_stated_to_be_gone,
+    ),
     sim_only(
         "netns_deploy_scaling_resumes_after_kwscale_is_killed",
         netns_deploy::scaling_resumes_after_kwscale_is_killed,

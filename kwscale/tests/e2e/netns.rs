@@ -12,6 +12,8 @@ use std::time::Duration;
 use kwdb_scale_sim::lab;
 use rustix::process::Signal;
 
+use crate::pasted::AFTER_A_LOSS;
+use crate::printed::{commands, form};
 use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 20;
@@ -242,6 +244,27 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     lab.lab("heal", &["n4"]);
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 4) is removed"]);
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["node 4 is not running on host n4"]);
+}
+
+pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
+    if !possible("netns_scale_in_ends_once_its_machine_is_stated_to_be_gone") {
+        return;
+    }
+    let lab = up(case, &[]);
+    let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
+    let running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("node 4 is marked", 60, || running.stderr().contains("is marked"));
+    lab.lab("cut", &["n4"]);
+    lab.lab("kill", &["n4"]);
+
+    case.until("it says how to go on", 300, || running.stderr().contains("resume it with --gone n4"));
+    running.signal(Signal::INT);
+    let stopped = running.end(case).exit(4);
+
+    let cure = commands(&stopped).into_iter().find(|command| form(command) == AFTER_A_LOSS).unwrap();
+    case.paste_and_confirm(&lab.path(""), cure).exit(0).says(&["never come back: n4", "done in"]);
+    assert_eq!(lab.status().members(), [1, 2, 3]);
+    down(lab);
 }
 
 pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {

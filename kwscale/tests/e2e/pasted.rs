@@ -28,6 +28,8 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
     INIT,
     INIT_SECURE,
 ];
+/// The form that `netns.rs` pastes, because only there can a machine be lost.
+pub(crate) const AFTER_A_LOSS: &str = "resume --gone";
 /// Printed when the step after the mark begins, so the node is decommissioning.
 const MARKED: &str = "[2/4]";
 const INIT: &str = "init --seed";

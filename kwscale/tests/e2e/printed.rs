@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
-use crate::pasted::CARRIED_OUT;
+use crate::pasted::{AFTER_A_LOSS, CARRIED_OUT};
 use crate::support::{Case, Out};
 
 const READING: [&str; 8] =
@@ -79,7 +79,7 @@ pub(crate) fn work(case: &Case, out: &Out) {
         assert!(!has_trailing_text, "a sentence goes on behind a command: {command}");
         let form = form(command);
         let reads = READING.contains(&verb(command));
-        let is_tried = reads || CARRIED_OUT.contains(&form.as_str());
+        let is_tried = reads || CARRIED_OUT.contains(&form.as_str()) || form == AFTER_A_LOSS;
         assert!(is_tried, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
         // Skip relative paths: they are valid only in the case's working directory.
         let file = command.split(' ').skip_while(|word| *word != "--cluster").nth(1);
