@@ -46,10 +46,10 @@ pub enum HostKeyPolicy {
 }
 
 impl HostKeyPolicy {
-    /// Returns a strict policy with the default files of `ssh`: `~/.ssh/known_hosts` (if `HOME` is set) and
+    /// Returns a strict policy with the default files of `ssh`: `~/.ssh/known_hosts` (if the user has a home directory) and
     /// `/etc/ssh/ssh_known_hosts`.
     pub fn default_files() -> Self {
-        let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh/known_hosts"));
+        let home = std::env::home_dir().map(|home| home.join(".ssh/known_hosts"));
         Self::Strict { files: home.into_iter().chain(["/etc/ssh/ssh_known_hosts".into()]).collect() }
     }
 
@@ -84,5 +84,25 @@ fn check_fingerprint(text: &str) -> Result<(), PortError> {
         _ => Err(config_error(format!(
             "'{text}' is not a host key fingerprint such as 'ssh-keygen -l' prints (SHA256:…)"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn home_directory_is_found_without_the_variable() {
+        if std::env::var_os("HOME").is_some() {
+            // A test cannot safely change its own environment, so it runs again in another process.
+            let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+            let output = again.arg("home_directory_is_found_without").env_remove("HOME").output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+            return;
+        }
+
+        let files = HostKeyPolicy::default_files().files();
+        let of_user = std::env::home_dir().map(|home| home.join(".ssh/known_hosts"));
+        assert_eq!(files.iter().find(|file| file.ends_with(".ssh/known_hosts")), of_user.as_ref());
     }
 }

@@ -51,7 +51,7 @@ pub(crate) fn split_home<'a>(path: &'a str, home: Option<&Path>) -> Result<(Stri
         None => Ok((String::new(), path)),
         Some(rest) if rest.is_empty() || rest.starts_with('/') => match home {
             Some(home) => Ok((home.display().to_string(), rest)),
-            None => Err(path_error(path, "HOME is not set")),
+            None => Err(path_error(path, "HOME is not set, and this user has no home directory; set HOME")),
         },
         Some(_) => Err(path_error(path, "other users' home directories are not expanded: write it in full")),
     }

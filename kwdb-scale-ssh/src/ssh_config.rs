@@ -171,7 +171,7 @@ impl SshConfig {
         }
 
         let jumps = settings.unless_none("proxyjump").unwrap_or_default().to_owned();
-        let home = std::env::var_os("HOME").map(PathBuf::from);
+        let home = std::env::home_dir();
         let name = target.host.clone();
         let mut host = blocking(move || settings.host(&name, home.as_deref())).await?;
 
@@ -223,7 +223,7 @@ impl SshConfig {
 
     /// Returns `true` if no default ssh_config exists, and the caller chose neither a file nor a program.
     fn is_absent(&self) -> bool {
-        let user = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh/config"));
+        let user = std::env::home_dir().map(|home| home.join(".ssh/config"));
         let mut files = user.into_iter().chain([self.system.clone()]);
         self.file.is_none() && self.program == Path::new(SSH) && !files.any(|file| file.exists())
     }
