@@ -33,6 +33,9 @@ impl Plan {
 
     /// Sets the initiator, such as a user of your service, for [`Snapshot::by`](crate::Snapshot::by) and [`Past::by`](crate::Past::by). The
     /// default is the user and machine that run this process.
+    ///
+    /// The history returns the text as it was given, up to 64 characters. The journal's id has room for 180 bytes of it. An ASCII letter,
+    /// a digit or one of `._-@` takes one of those, and each byte of any other character takes three. A longer text is cut.
     pub fn by(self, who: impl Into<String>) -> Start {
         Start::from(self).by(who)
     }

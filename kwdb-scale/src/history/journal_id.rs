@@ -4,12 +4,14 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::plan::Plan;
-use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// Maximum length of an initiator's name in a journal. Longer names are truncated.
 const LONGEST_NAME: usize = 64;
 /// Keeps a journal id within the length of a file name.
 const LONGEST_ENCODED_NAME: usize = 180;
+/// The characters of a name that are percent-encoded in an id.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
 
 /// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for that.
 ///
@@ -27,17 +29,16 @@ fn time_just_after(id: &str) -> Option<Timestamp> {
     time.checked_add(SignedDuration::from_millis(1)).ok()
 }
 
-/// Truncates an initiator's name, and replaces everything but letters, digits and `._-@`.
-pub(crate) fn sanitize_name(by: &str) -> String {
-    let characters = by.chars().take(LONGEST_NAME);
-    characters.map(|c| if c.is_alphanumeric() || "._-@".contains(c) { c } else { '-' }).collect()
+/// Truncates an initiator's name to the length that a journal keeps.
+pub(crate) fn truncate_name(by: &str) -> String {
+    by.chars().take(LONGEST_NAME).collect()
 }
 
 /// Returns a name as a journal id has it. Ids stay in ASCII, which every file system and database can hold.
 fn encode_name(by: &str) -> String {
-    let mut name = sanitize_name(by);
+    let mut name = truncate_name(by);
     loop {
-        let encoded = utf8_percent_encode(&name, CONTROLS).to_string();
+        let encoded = utf8_percent_encode(&name, ENCODED).to_string();
         if encoded.len() <= LONGEST_ENCODED_NAME {
             return encoded;
         }
@@ -46,6 +47,6 @@ fn encode_name(by: &str) -> String {
 }
 
 pub(super) fn initiator_in_id(id: &str, plan: &Plan) -> Option<String> {
-    let (_, encoded) = id.rsplit_once(&format!("{}-", plan.id))?;
-    (!encoded.is_empty()).then(|| sanitize_name(&percent_decode_str(encoded).decode_utf8_lossy()))
+    let (_, encoded) = id.split_once(&format!("{}-", plan.id))?;
+    (!encoded.is_empty()).then(|| truncate_name(&percent_decode_str(encoded).decode_utf8_lossy()))
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use kwdb_scale_core::execute::{Changed, End, Ledger};
 use kwdb_scale_core::topology::ClusterId;
 
-pub(crate) use journal_id::{new_journal_id, sanitize_name};
+pub(crate) use journal_id::{new_journal_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;
 pub use past::{Past, PastStep, Resumption, Why};

@@ -32,6 +32,8 @@ pub struct ResumeOptions {
 
 impl ResumeOptions {
     /// Records the initiator, such as a user of your service. The default is the user and machine that run this process.
+    ///
+    /// The history returns the first 64 characters as they were given.
     pub fn by(self, who: impl Into<String>) -> Self {
         Self { by: Some(who.into()), ..self }
     }
@@ -257,7 +259,7 @@ impl Cluster {
         let ports = self.acting_ports(&members, journal).await?;
 
         let held = Ports { lock, ..ports.clone() };
-        let by = history::sanitize_name(by);
+        let by = history::truncate_name(by);
         let seen = (past.last_seen() > past.last_record()).then_some(past.last_seen());
         let operation = match purpose {
             Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,

@@ -70,7 +70,7 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     assert!(cluster.unfinished().await.unwrap().is_empty());
     let history = cluster.history().await.unwrap();
     let [newest, oldest] = history.operations().collect::<Vec<_>>().try_into().unwrap();
-    assert_eq!(newest.by(), Some("张伟---night-shift"));
+    assert_eq!(newest.by(), Some("张伟 / night shift"));
     assert!(newest.id().is_ascii());
     assert!(oldest.by().is_some_and(|by| by.contains('@')), "{:?}", oldest.by());
     assert_eq!(oldest.ended(), last.ended);

@@ -146,9 +146,14 @@ async fn resume_options_set_the_initiator_and_ignore_streams() {
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), 1).await;
     world.cluster().set_stream("s", true);
-    let operation =
-        cluster.resume_with(&past, ResumeOptions::default().by("autoscaler").ignore_streams()).await.unwrap();
-    assert_eq!(operation.snapshot().by.as_deref(), Some("autoscaler"));
+    let operation = cluster
+        .resume_with(&past, ResumeOptions::default().by("autoscaler: 100% full").ignore_streams())
+        .await
+        .unwrap();
+    assert_eq!(operation.snapshot().by.as_deref(), Some("autoscaler: 100% full"));
+    let history = cluster.history().await.unwrap();
+    let resumption = history.get(past.id()).unwrap().resumed().last().unwrap();
+    assert_eq!(resumption.by, operation.snapshot().by);
     operation.wait().await.unwrap();
 }
 
