@@ -51,8 +51,10 @@ pub struct Status {
     pub removed_running: Vec<NodeId>,
     /// Every node that ever joined, including removed ones.
     pub nodes: Vec<NodeStatus>,
-    /// Configured hosts that have no node.
+    /// Configured hosts that have no node. This includes lost machines, and hosts that still have the data of a removed node.
     pub hosts_without_node: Vec<HostName>,
+    /// The hosts among [`hosts_without_node`](Self::hosts_without_node) that have never had a node. Choose spares from these.
+    pub new_hosts: Vec<HostName>,
     /// The health of the ranges, according to their descriptors.
     pub ranges: Option<RangeStatus>,
     /// The result of the health query in KWDB's manual.
@@ -100,6 +102,9 @@ pub struct NodeStatus {
     /// Its membership.
     pub class: NodeClass,
     /// The time at which its liveness expired, by the cluster's clock. `None` if it is up or removed.
+    ///
+    /// **Do not conclude from this that a machine is lost.** After an outage of the whole site, a machine that boots a minute
+    /// late has been down for the length of the outage. Measure for how long you have seen it down while the others were up.
     pub down_since: Option<Timestamp>,
     /// `true` if the node counts as dead, but its process runs. Set only by [`Cluster::find_cut_off_nodes`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -129,13 +134,15 @@ pub struct NodeStatus {
     pub capacity_bytes: Option<u64>,
     /// The free part of [`capacity_bytes`](Self::capacity_bytes).
     pub free_bytes: Option<u64>,
+    #[serde(skip)]
+    fullest_store: Option<f64>,
 }
 
 impl NodeStatus {
-    /// Returns the part of its [capacity](Self::capacity_bytes) that any files use, from 0 to 1.
+    /// Returns the part of its fullest store's file system that any files use, from 0 to 1. Returns `None` if the node is
+    /// removed, or if that is unknown for one of its stores.
     pub fn disk_usage(&self) -> Option<f64> {
-        let capacity = self.capacity_bytes.filter(|capacity| *capacity > 0)?;
-        Some(capacity.saturating_sub(self.free_bytes?) as f64 / capacity as f64)
+        self.fullest_store
     }
 }
 
@@ -300,6 +307,11 @@ impl Status {
             removed_running: obs.nodes.values().filter(|n| n.is_drained()).map(|n| n.id).collect(),
             nodes,
             hosts_without_node: hosts.free_hosts().cloned().collect(),
+            new_hosts: hosts
+                .free_hosts()
+                .filter(|host| hosts.removed_from(host).is_empty())
+                .cloned()
+                .collect(),
             ranges: unknown.value_or_note("range health", health).map(|h| range_status(&h)),
             page_query: unknown
                 .value_or_note("the health query of KWDB's manual", page_health(obs, policy.max_status_age)),
@@ -413,6 +425,7 @@ fn node_status(
         stores: node.stores.keys().copied().collect(),
         capacity_bytes: unknown.value_or_note(&name("disk"), sum_over_stores(node, |row| row.capacity)),
         free_bytes: unknown.value_or_note(&name("disk"), sum_over_stores(node, |row| row.available)),
+        fullest_store: usage_of_fullest_store(node),
     };
 
     // Another node may have taken over a removed node's address, and its status row is stale.
@@ -422,8 +435,19 @@ fn node_status(
         status.leases = None;
         status.capacity_bytes = None;
         status.free_bytes = None;
+        status.fullest_store = None;
     }
     status
+}
+
+fn usage_of_fullest_store(node: &Node) -> Option<f64> {
+    let usages: Option<Vec<f64>> = node.stores.values().map(|store| usage_of_store(&store.status)).collect();
+    usages?.into_iter().reduce(f64::max)
+}
+
+fn usage_of_store(store: &StoreRow) -> Option<f64> {
+    let capacity = store.capacity.filter(|capacity| *capacity > 0)?;
+    Some(capacity.saturating_sub(store.available?) as f64 / capacity as f64)
 }
 
 fn sum_over_stores(node: &Node, figure: fn(&StoreRow) -> Option<u64>) -> Fact<u64> {

@@ -32,6 +32,7 @@ mod spread;
 mod streams;
 mod suspend;
 mod take_over;
+mod unattended;
 mod warnings;
 mod wipe;
 mod zones;

@@ -1,0 +1,32 @@
+//! What a loop of a service relies on.
+
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, SimHost, World};
+use kwdb_scale::{Change, Cluster, HostName, NodeId};
+
+#[tokio::test]
+async fn disk_usage_is_that_of_the_fullest_store() {
+    let world = World::new(Config { store_capacity: 1000 << 20, store_foreign: 0, ..Config::default() });
+    let host = |n| SimHost { stores: vec![format!("/a/{n}"), format!("/b/{n}")], ..SimHost::numbered(n) };
+    world.start_all(&StartMode::MultiReplica, (1..=3).map(host).collect());
+    let cluster = Cluster::simulated(&world);
+    let mut observation = cluster.observe().await.unwrap();
+
+    for (available, usage) in [(Some(10 << 20), Some(0.99)), (None, None)] {
+        let node = observation.nodes.get_mut(&NodeId(1)).unwrap();
+        node.stores.values_mut().next().unwrap().status.available = available;
+        assert_eq!(cluster.status_of(&observation).await.nodes[0].disk_usage(), usage);
+    }
+}
+
+#[tokio::test]
+async fn host_that_has_had_a_node_is_not_new() {
+    let world = World::started(4);
+    world.add_host(SimHost::numbered(5));
+    let cluster = Cluster::simulated(&world);
+    cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
+
+    let status = cluster.status().await.unwrap();
+    assert_eq!(status.hosts_without_node, ["n4", "n5"].map(HostName::from));
+    assert_eq!(status.new_hosts, [HostName::from("n5")]);
+}
