@@ -25,6 +25,7 @@ use crate::access::{Access, no_journal};
 use crate::error::Error;
 use crate::history::FinishedOperations;
 use crate::hooks::Runner;
+use crate::operation::Gate;
 use crate::progress::LastStarted;
 use crate::store::Store;
 use crate::text;
@@ -57,6 +58,7 @@ pub(crate) struct Inner {
     pub(crate) journals: Arc<dyn Journals>,
     pub(crate) extras: Extras,
     pub(crate) last: LastStarted,
+    pub(crate) gate: Gate,
     /// The cache of [`Cluster::recent_history`].
     pub(crate) finished: Mutex<Arc<FinishedOperations>>,
 }
@@ -74,6 +76,7 @@ impl Cluster {
             journals,
             extras,
             last: LastStarted::default(),
+            gate: Gate::default(),
             finished: Mutex::default(),
         }))
     }

@@ -86,6 +86,8 @@ pub enum ErrorReason {
     StoreDown,
     /// The nodes are [recommissioned](crate::Cluster::recommission), but their `joined` hook has failed.
     HookFailed,
+    /// The handle was [closed](crate::Cluster::close), and runs no further operation.
+    Closed,
 }
 
 /// All findings of the checks, of which at least one is a refusal.

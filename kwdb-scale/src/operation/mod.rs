@@ -1,5 +1,6 @@
 //! Starts, follows, pauses, resumes and undoes operations.
 
+mod close;
 mod follow;
 mod handle;
 mod leftovers;
@@ -15,6 +16,7 @@ mod start;
 mod task;
 mod unfinished;
 
+pub(crate) use close::Gate;
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
 pub use recommission::{Recommission, Recommissioned};

@@ -145,6 +145,7 @@ impl Cluster {
         purpose: Option<Purpose>,
         options: ResumeOptions,
     ) -> Result<Operation, Error> {
+        let _passing = self.0.gate.enter().await?;
         let by = options.by.unwrap_or_else(operator);
         let ledger = past.ledger();
         self.must_be_cluster(&ledger.plan.cluster_id).await?;

@@ -1,4 +1,4 @@
-//! Starts a plan, and shuts the running operation down.
+//! Starts a plan.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,6 +54,7 @@ impl Cluster {
             return Ok(Operation::already_done(order.plan, Timestamp::now(), self));
         }
 
+        let _passing = self.0.gate.enter().await?;
         let (lock, history) = self.check_and_lock(&order, true).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
         Ok(Operation::spawn(run, self))
@@ -268,23 +269,6 @@ impl Cluster {
             return Ok(());
         }
         Err(Error::Unfinished { id: past.id().to_owned(), settings: left })
-    }
-
-    /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
-    ///
-    /// If the future is dropped after its first poll, the operation still stops, but may not have by the time your process exits.
-    ///
-    /// ```no_run
-    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
-    /// // On SIGTERM:
-    /// cluster.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    pub async fn shutdown(&self) {
-        if let Some(operation) = self.running_here() {
-            // The result can be ignored, because the journal records it.
-            let _ = operation.shutdown().await;
-        }
     }
 }
 

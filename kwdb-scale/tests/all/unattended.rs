@@ -2,7 +2,7 @@
 
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, World};
-use kwdb_scale::{Change, Cluster, HostName, NodeId};
+use kwdb_scale::{Change, Cluster, ErrorReason, HostName, NodeId, Why};
 
 #[tokio::test]
 async fn disk_usage_is_that_of_the_fullest_store() {
@@ -29,4 +29,23 @@ async fn host_that_has_had_a_node_is_not_new() {
     let status = cluster.status().await.unwrap();
     assert_eq!(status.hosts_without_node, ["n4", "n5"].map(HostName::from));
     assert_eq!(status.new_hosts, [HostName::from("n5")]);
+}
+
+#[tokio::test]
+async fn closed_handle_runs_no_operation() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
+    cluster.start(plan.clone()).await.unwrap();
+    cluster.close().await;
+
+    let left = cluster.unfinished().await.unwrap().remove(0);
+    assert_eq!(left.why(), Why::Interrupted);
+    for error in [left.resume().await.unwrap_err(), cluster.start(plan).await.unwrap_err()] {
+        assert_eq!(error.reason(), Some(ErrorReason::Closed));
+        assert!(!error.is_transient());
+    }
+
+    let left = Cluster::simulated(&world).unfinished().await.unwrap().remove(0);
+    left.resume().await.unwrap().wait().await.unwrap();
 }
