@@ -43,6 +43,10 @@ pub struct Details {
     /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the error. `observe_details` leaves it
     /// empty.
     pub stop_errors: BTreeMap<NodeId, (PortErrorKind, String)>,
+    /// The transient errors behind unknown facts, here and in the observation. A refusal for such a fact
+    /// [may pass](crate::assess::Finding::may_pass).
+    #[doc(hidden)]
+    pub transient_errors: BTreeSet<String>,
 }
 
 /// The parts of a configuration that an [`Inventory`](crate::request::Inventory) has no fields for.
@@ -90,6 +94,11 @@ pub struct ConfiguredHost {
 impl Details {
     pub(crate) const QUERIES: [Query; 4] =
         [Query::StartFlags, Query::Streams, Query::Sizes, Query::Connections];
+
+    /// Returns `true` if the reason for an unknown fact is one of the transient errors.
+    pub(crate) fn is_transient(&self, why_unknown: &str) -> bool {
+        self.transient_errors.iter().any(|error| why_unknown.contains(error))
+    }
 
     /// Collects the replies of the observation's gateway.
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
-use kwdb_scale_core::execute::{ObserveOptions, Ports, observe};
+use kwdb_scale_core::execute::{Awaited, ObserveOptions, Ports, observe};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::KwbaseHost;
@@ -159,7 +159,7 @@ impl Cluster {
     /// Returns [`Error::Unreadable`] if no node answers or the user lacks the admin role. Other failures become unknown facts in the
     /// observation.
     pub async fn observe(&self) -> Result<Observation, Error> {
-        self.observe_with(None).await
+        self.observe_with(None, &Awaited::default()).await
     }
 
     /// Observes the cluster, or returns `None` if that fails or is slow.
@@ -176,9 +176,14 @@ impl Cluster {
         Ok(self.customize_ports(self.0.access.acting_ports(gateways, journal).await?))
     }
 
-    /// Observes the cluster. With a request, also reads the facts that its checks need.
-    pub(crate) async fn observe_with(&self, request: Option<&Request>) -> Result<Observation, Error> {
-        let mut observation = self.observe_before_deadline(request).await?;
+    /// Observes the cluster. With a request, also reads the facts that its checks need. `awaited` keeps the
+    /// transient errors.
+    pub(crate) async fn observe_with(
+        &self,
+        request: Option<&Request>,
+        awaited: &Awaited,
+    ) -> Result<Observation, Error> {
+        let mut observation = self.observe_before_deadline(request, awaited).await?;
         self.must_be_admin(&observation)?;
         let Some(request) = request else { return Ok(observation) };
 
@@ -198,12 +203,16 @@ impl Cluster {
         Ok(observation)
     }
 
-    async fn observe_before_deadline(&self, request: Option<&Request>) -> Result<Observation, Error> {
+    async fn observe_before_deadline(
+        &self,
+        request: Option<&Request>,
+        awaited: &Awaited,
+    ) -> Result<Observation, Error> {
         let ports = self.ports();
         let options = ObserveOptions {
             request: request.cloned(),
             certificates: ports.certificates.clone(),
-            ..ObserveOptions::default()
+            awaited: awaited.clone(),
         };
 
         let deadline = self.0.access.observe_deadline();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale_core::assess::{Assessment, Finding};
+use kwdb_scale_core::execute::Awaited;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan as CorePlan;
@@ -28,7 +29,7 @@ impl Cluster {
     #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
     #[doc(hidden)]
     pub async fn observe_for(&self, request: &Request) -> Result<Observation, Error> {
-        self.observe_request(request).await
+        self.observe_request(request, &Awaited::default()).await
     }
 
     /// Observes the cluster for a request, and waits up to `patience` while all refusals are temporary.
@@ -41,7 +42,7 @@ impl Cluster {
         waiting: impl FnMut(&[Finding]),
     ) -> Result<Observation, Error> {
         if patience.is_zero() {
-            return self.observe_request(request).await;
+            return self.observe_request(request, &Awaited::default()).await;
         }
         Ok(self.review_within(request, patience, waiting).await?.observation)
     }
@@ -50,14 +51,19 @@ impl Cluster {
     #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
     #[doc(hidden)]
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
-        self.assess(observation, request).await
+        self.assess(observation, request, Awaited::default()).await
     }
 
     /// Plans a request from its observation.
     #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
     #[doc(hidden)]
     pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
-        self.plan_or_refuse(observation, request, &self.assess(observation, request).await).await
+        self.plan_or_refuse(
+            observation,
+            request,
+            &self.assess(observation, request, Awaited::default()).await,
+        )
+        .await
     }
 
     /// Plans a request from the result of its checks.

@@ -170,8 +170,9 @@ impl Error {
 
     /// Returns `true` if the same call may succeed later, although nobody changes the call or the configuration.
     ///
-    /// For example, another operation runs, no member answers, or all refusals wait for a fact to change. That
-    /// fact may need a person, like a full disk, so alert if the error lasts.
+    /// For example, another operation runs, no member answers, a new host is still booting, or ranges are under-replicated.
+    /// The cause may still need a person, like a member that stays down, so alert if the error lasts. A full disk or a
+    /// rejected login is not transient.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy(_) => true,

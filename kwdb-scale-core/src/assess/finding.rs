@@ -5,6 +5,8 @@ use std::fmt;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
+use super::checks::{NO_ANSWER, is_health};
+
 /// The fact named in [`Retry::WhenFactChanges`] if the only cause of a refusal is that members are down.
 pub(super) const MEMBERS_DOWN: &str = "members that are down";
 
@@ -77,13 +79,13 @@ impl Finding {
         }
     }
 
-    /// Returns `true` if waiting may help: the refusal has a retry delay, or concerns the cluster's health,
-    /// which a repair or a restart restores.
+    /// Returns `true` if waiting may help: the refusal has a retry delay, was caused by a transient error, or
+    /// concerns the cluster's health, which a repair or a restart restores.
     pub fn may_pass(&self) -> bool {
         match &self.retry {
             Some(Retry::After(_)) => true,
             Some(Retry::WhenFactChanges(fact)) => {
-                fact == MEMBERS_DOWN || super::checks::is_health(&self.check)
+                fact == MEMBERS_DOWN || fact == NO_ANSWER || is_health(&self.check)
             }
             _ => false,
         }

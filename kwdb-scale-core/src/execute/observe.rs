@@ -141,6 +141,7 @@ pub async fn observe(
     lifecycle: Option<&dyn NodeLifecycle>,
     options: &ObserveOptions,
 ) -> Result<Observation, ObserveError> {
+    let facts = &options.awaited.noting_errors(facts);
     let request = options.request.as_ref();
     let avoided = request.map(AvoidedGateways::for_request).unwrap_or_default();
 
@@ -278,7 +279,8 @@ pub(super) async fn observe_hosts(
     let authority = async {
         let request = request.filter(|request| request.concerns_authority())?;
         let members = hosts_to_compare_with_ca(observation, request);
-        inspect_authority(options.certificates.as_deref(), &members, clock).await
+        let facts = inspect_authority(options.certificates.as_deref(), &members, clock).await?;
+        Some(fact_from(facts.inspect_err(|error| options.awaited.note_error(error))))
     };
     let ((hosts, connections), authority) = join(machines, authority).await;
 
@@ -363,11 +365,14 @@ async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, ob
 /// Reads the [`Details`] of an observed cluster through the same gateway. A query that fails gives an unknown fact.
 pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) -> Details {
     let gateway = &observation.gateway;
+    let awaited = Awaited::default();
+    let facts = awaited.noting_errors(facts);
+
     let mut replies = Vec::new();
     for query in &Details::QUERIES {
         replies.extend(reply_if_supported(gateway, query, facts.fetch(gateway, query).await));
     }
-    Details::build(observation, &replies)
+    Details { transient_errors: awaited.transient_errors(), ..Details::build(observation, &replies) }
 }
 
 async fn inspect_hosts(
@@ -377,7 +382,7 @@ async fn inspect_hosts(
 ) -> BTreeMap<HostName, Fact<HostFacts>> {
     let inspections = hosts.iter().map(|host| async move {
         let facts = awaited.track(host, lifecycle.inspect(host)).await;
-        (host.clone(), fact_from(facts))
+        (host.clone(), fact_from(facts.inspect_err(|error| awaited.note_error(error))))
     });
     join_all(inspections).await.into_iter().collect()
 }

@@ -168,8 +168,9 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     looked.certificates = inspect_certificates(ports, look).await;
     looked.begun = find_running_actions(ports, look).await;
     if let Some(members) = &look.authority {
-        looked.authority =
-            inspect_authority(ports.certificates.as_deref(), members, Some(&*ports.clock)).await;
+        looked.authority = inspect_authority(ports.certificates.as_deref(), members, Some(&*ports.clock))
+            .await
+            .map(fact_from);
     }
     looked
 }
@@ -353,13 +354,13 @@ pub(super) async fn inspect_authority(
     port: Option<&dyn CertificateControl>,
     members: &[HostName],
     clock: Option<&dyn Clock>,
-) -> Option<Fact<AuthorityFacts>> {
+) -> Option<Result<AuthorityFacts, PortError>> {
     let reading = port.filter(|port| port.issues())?.authority(members);
     let facts = match clock {
         Some(clock) => within(clock, CERTIFICATES_DEADLINE, "the certificate check", reading).await,
         None => reading.await,
     };
-    Some(fact_from(facts))
+    Some(facts)
 }
 
 fn replica_counts(statuses: Vec<DecommissionStatus>) -> ActResult {

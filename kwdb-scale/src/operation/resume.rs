@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::Operation as CoreOperation;
-use kwdb_scale_core::execute::{Cancel, Ledger, Purpose};
+use kwdb_scale_core::execute::{Awaited, Cancel, Ledger, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
@@ -184,6 +184,7 @@ impl Cluster {
             cluster: self.clone(),
             runs_checks: !ledger.admitted,
             joining: ledger.plan.change.add.clone(),
+            awaited: Awaited::default(),
         }));
         if options.ignore_streams {
             operation.ignore_streams();

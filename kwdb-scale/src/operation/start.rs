@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
+use kwdb_scale_core::execute::{Awaited, Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
@@ -103,6 +103,7 @@ impl Cluster {
             cluster: self.clone(),
             runs_checks: false,
             joining: operation.ledger().plan.change.add.clone(),
+            awaited: Awaited::default(),
         }));
         if operation.ledger().plan.request.operation.is_repair() {
             let observation = self.observe().await?;
@@ -202,7 +203,7 @@ impl Cluster {
     ) -> Result<(), Error> {
         let has_custom_rules = !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty();
         let (observation, mut findings) = if has_custom_rules {
-            let observation = self.observe_with(Some(request)).await?;
+            let observation = self.observe_with(Some(request), &Awaited::default()).await?;
             let mut findings = planned.to_vec();
             findings.extend(self.run_custom_checks(&observation, request).await);
             (observation, findings)

@@ -5,7 +5,7 @@ use kwdb_scale_core::assess::resolve;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
-use kwdb_scale_core::execute::{Caller, observe_details};
+use kwdb_scale_core::execute::{Awaited, Caller, observe_details};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
@@ -25,12 +25,15 @@ pub(crate) struct CheckInputs {
     pub(crate) runs_checks: bool,
     /// The hosts that the change adds.
     pub(crate) joining: Vec<HostName>,
+    /// The calls of the observation, if the caller has made it.
+    pub(crate) awaited: Awaited,
 }
 
 #[async_trait]
 impl Caller for CheckInputs {
     async fn add_details(&self, observation: &Observation, details: &mut Details) {
         self.cluster.add_own_details(observation, details).await;
+        details.transient_errors.extend(self.awaited.transient_errors());
 
         // This reads all journals. Checks ask how a removed node ended only to decide whether its data may be deleted.
         if self.joining.iter().any(|host| has_old_data(observation, host)) {
@@ -57,7 +60,12 @@ fn has_old_data(observation: &Observation, host: &HostName) -> bool {
 
 impl Cluster {
     /// Runs all checks of planning on an observation that was made for the request.
-    pub(crate) async fn assess(&self, observation: &Observation, request: &Request) -> Assessment {
+    pub(crate) async fn assess(
+        &self,
+        observation: &Observation,
+        request: &Request,
+        awaited: Awaited,
+    ) -> Assessment {
         let (change, _) = resolve(observation, request);
         let leaving = change.remove.into_iter().collect();
         let gateways = gateways(observation, request, &leaving);
@@ -70,7 +78,7 @@ impl Cluster {
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
         };
 
-        let caller = CheckInputs { cluster: self.clone(), runs_checks: true, joining: change.add };
+        let caller = CheckInputs { cluster: self.clone(), runs_checks: true, joining: change.add, awaited };
         check_for_plan(&ports, observation, request, self.policy(), &caller).await
     }
 

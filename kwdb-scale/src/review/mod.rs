@@ -10,6 +10,7 @@ mod waiting;
 use std::time::Duration;
 
 use kwdb_scale_core::assess::{Assessment, Finding, for_observation};
+use kwdb_scale_core::execute::Awaited;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::plan_assessed;
@@ -144,25 +145,30 @@ impl Cluster {
     }
 
     /// Observes the cluster, the hosts that will join, and the means of decommissioning.
-    pub(crate) async fn observe_request(&self, request: &Request) -> Result<Observation, Error> {
+    pub(crate) async fn observe_request(
+        &self,
+        request: &Request,
+        awaited: &Awaited,
+    ) -> Result<Observation, Error> {
         if !request.operation.extra_options().unlisted_gone {
-            return self.observe_with(Some(request)).await;
+            return self.observe_with(Some(request), awaited).await;
         }
 
         // If unlisted nodes are dead, the request becomes a removal of dead nodes, which needs other facts.
         let observation = self.observe().await?;
         let request = for_observation(request, &observation);
-        self.observe_with(Some(&request)).await
+        self.observe_with(Some(&request), awaited).await
     }
 
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
     async fn review_once(&self, request: &Request) -> Result<Review, Error> {
-        let observation = self.observe_request(request).await?;
+        let awaited = Awaited::default();
+        let observation = self.observe_request(request, &awaited).await?;
         if !for_observation(request, &observation).operation.is_repair() {
             self.check_store().await?;
         }
 
-        let mut assessment = self.assess(&observation, request).await;
+        let mut assessment = self.assess(&observation, request, awaited).await;
         let (plan, cures) = match self.plan_or_refuse(&observation, request, &assessment).await {
             Ok(plan) => (Some(plan), Vec::new()),
             Err(Error::Refused(refusal)) => {

@@ -1,8 +1,11 @@
 //! What a loop of a service relies on.
 
+use std::sync::Arc;
+
+use kwdb_scale::core::ports::{PortErrorKind, Ports};
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::sim::{Config, SimHost, World};
-use kwdb_scale::{Change, Cluster, ErrorReason, HostName, NodeId, Why};
+use kwdb_scale::sim::{Call, Config, Fault, Faulty, Link, SimHost, Which, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, ErrorReason, HostName, NodeId, Why};
 
 #[tokio::test]
 async fn disk_usage_is_that_of_the_fullest_store() {
@@ -48,4 +51,30 @@ async fn closed_handle_runs_no_operation() {
 
     let left = Cluster::simulated(&world).unfinished().await.unwrap().remove(0);
     left.resume().await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn refusal_is_transient_if_the_error_behind_it_is() {
+    for (kind, is_transient) in [(PortErrorKind::Unreachable, true), (PortErrorKind::Authentication, false)] {
+        let world = World::started(3);
+        world.add_host(SimHost::numbered(4));
+        let hosts =
+            Faulty::new(&world, world.ports().lifecycle).with(Call::Inspect, Which::All, Fault::Fail(kind));
+        let hosts = Arc::new(hosts);
+
+        let builder =
+            ClusterBuilder::simulated(&world).ports(move |ports| Ports { lifecycle: hosts.clone(), ..ports });
+        let error = builder.build().await.unwrap().plan(Change::add(["n4"])).await.unwrap_err();
+        assert_eq!(error.is_transient(), is_transient, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn refusal_of_a_host_that_drops_packets_is_transient() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    world.cluster().cut(Link::Host(SimHost::numbered(4).address));
+
+    let error = Cluster::simulated(&world).plan(Change::add(["n4"])).await.unwrap_err();
+    assert!(error.is_transient(), "{error}");
 }

@@ -58,7 +58,8 @@ pub(super) fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
                 [] => cure,
                 hosts => format!("set ca_host to a host that has a ca.key too: {}", comma_separated(hosts)),
             };
-            vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry_when_changed())]
+            let problem = Problem::new(message).caused_by(why).cure(cure);
+            vec![problem.choices([Choice::AuthorityKey]).retry(retry_when_changed())]
         }
         Some(Fact::Known(facts)) => issuing_problems(cx, facts),
     }

@@ -173,7 +173,7 @@ fn uninspected_host_problems<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostN
                 "host {host} leaves, and whether it has the only private key of the cluster's CA is \
                  unknown: {why}"
             );
-            found.push((host, Problem::new(message).evidence(lines.clone())));
+            found.push((host, Problem::new(message).caused_by(why).evidence(lines.clone())));
         }
     }
     found

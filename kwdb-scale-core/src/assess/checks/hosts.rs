@@ -19,7 +19,7 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
             None => "it was not inspected",
         };
         let message = format!("host {host} is unknown: {why}");
-        found.push(Problem::new(message).cure(reinspect_cure(host)).inspect(host));
+        found.push(Problem::new(message).caused_by(why).cure(reinspect_cure(host)).inspect(host));
     }
     found
 }
@@ -32,7 +32,9 @@ pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     others
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))
         .map(|(host, why)| {
-            Problem::new(format!("host {host} could not be inspected: {why}")).cure(reinspect_cure(host))
+            Problem::new(format!("host {host} could not be inspected: {why}"))
+                .caused_by(why)
+                .cure(reinspect_cure(host))
         })
         .collect()
 }

@@ -136,7 +136,9 @@ pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
             }
             // A node that is down does not need to be stopped, and its host may be lost.
             _ if node.is_live == Fact::Known(false) => {}
-            Some(Fact::Unknown(why)) => found.push(stop_problem(node.id, host, why, "fix that error")),
+            Some(Fact::Unknown(why)) => {
+                found.push(stop_problem(node.id, host, why, "fix that error").caused_by(why))
+            }
             None => found.push(stop_problem(node.id, host, "it was not inspected", "inspect it")),
         }
     }
@@ -215,10 +217,14 @@ pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     // One host that can mark nodes is enough.
+    let mut causes = Vec::new();
     for host in hosts.into_iter().chain(&cx.request.inventory.control) {
         match cx.obs.hosts.get(host) {
             None => lines.push(format!("{host}: it was not inspected")),
-            Some(Fact::Unknown(why)) => lines.push(format!("{host}: {why}")),
+            Some(Fact::Unknown(why)) => {
+                lines.push(format!("{host}: {why}"));
+                causes.push(why);
+            }
             Some(Fact::Known(facts)) => match why_cannot_run_kwbase(cx, facts) {
                 Some(why) => lines.push(format!("{host}: {why}")),
                 None => return Vec::new(),
@@ -234,16 +240,12 @@ pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
         lines.extend(missing);
     }
 
-    vec![
-        Problem::new(
-            "neither the host of a remaining member nor a control host can run kwbase node decommission \
-             as root",
-        )
-        .evidence(lines)
-        .cure(
-            "configure the host of a remaining member, with kwbase and, on a secure cluster, \
-             client.root.crt and client.root.key there",
-        )
-        .retry(Retry::WhenFactChanges("hosts of the members that stay".to_owned())),
-    ]
+    let message = "neither the host of a remaining member nor a control host can run kwbase node decommission \
+                   as root";
+    let cure = "configure the host of a remaining member, with kwbase and, on a secure cluster, \
+                client.root.crt and client.root.key there";
+    let retry = Retry::WhenFactChanges("hosts of the members that stay".to_owned());
+
+    let problem = Problem::new(message).evidence(lines).cure(cure).retry(retry);
+    vec![causes.into_iter().fold(problem, |problem, why| problem.caused_by(why))]
 }

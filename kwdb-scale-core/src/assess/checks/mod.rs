@@ -56,6 +56,9 @@ use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Severity};
 use crate::fact::Fact;
 use crate::topology::HostName;
 
+/// The fact named in [`Retry::WhenFactChanges`] if a host, a node or an issuer has not answered.
+pub(super) const NO_ANSWER: &str = "a missing answer";
+
 /// A check that produces refusals, warnings or information.
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
@@ -84,7 +87,7 @@ struct Severities {
     nothing: Option<Severity>,
 }
 
-/// What a check does in a repair, during which ranges lack a replica.
+/// What a check does in a repair.
 #[derive(Clone, Copy, Debug)]
 enum InRepair {
     /// It cannot refuse any change, and runs as for any other.
@@ -211,7 +214,10 @@ impl Check {
         let Some(severity) = self.severity_in(context) else { return Vec::new() };
 
         let mut findings = Vec::new();
-        for Problem { message, evidence, cure, remedies, retry, at_most } in (self.run)(context) {
+        for problem in (self.run)(context) {
+            let retry = problem.retry_in(context);
+            let Problem { message, evidence, cure, remedies, at_most, .. } = problem;
+
             let severity = severity.min(at_most);
             let retry = (severity == Severity::Refuse).then_some(retry);
             let finding = Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry };
@@ -228,6 +234,8 @@ struct Problem {
     cure: Option<String>,
     remedies: Vec<Remedy>,
     retry: Retry,
+    /// The reasons for the unknown facts without which there would be no problem.
+    causes: Vec<String>,
     /// The limit of this problem's severity, which may be below that of its check.
     at_most: Severity,
 }
@@ -240,6 +248,7 @@ impl Problem {
             cure: None,
             remedies: Vec::new(),
             retry: Retry::NeedsPerson,
+            causes: Vec::new(),
             at_most: Severity::Refuse,
         }
     }
@@ -247,7 +256,23 @@ impl Problem {
     /// Creates a problem for an unknown fact. It has the severity of a failed check, because unknown never
     /// counts as a pass.
     fn unknown(what: &str, why: &str) -> Self {
-        Self::new(format!("{what} is unknown: {why}")).retry(Retry::WhenFactChanges(what.to_owned()))
+        let problem = Self::new(format!("{what} is unknown: {why}"));
+        problem.caused_by(why).retry(Retry::WhenFactChanges(what.to_owned()))
+    }
+
+    /// Names the reason for an unknown fact that has caused this problem.
+    fn caused_by(mut self, why_unknown: &str) -> Self {
+        self.causes.push(why_unknown.to_owned());
+        self
+    }
+
+    /// Returns when to retry. A problem that a transient error has caused may pass by itself.
+    fn retry_in(&self, context: &Context<'_>) -> Retry {
+        let is_transient = |why: &String| context.details.is_some_and(|details| details.is_transient(why));
+        if self.causes.iter().any(is_transient) && !matches!(self.retry, Retry::After(_)) {
+            return Retry::WhenFactChanges(NO_ANSWER.to_owned());
+        }
+        self.retry.clone()
     }
 
     fn evidence(mut self, lines: impl IntoIterator<Item = String>) -> Self {
