@@ -9,6 +9,7 @@ use kwdb_scale_core::assess::{Finding, catalogue};
 use kwdb_scale_core::certs::CertificateIssuer;
 use kwdb_scale_core::execute::Ports;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::secret::Secret;
@@ -73,7 +74,8 @@ impl Cluster {
     /// ```
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
-        Self::new(Access::simulated(world), Arc::new(world.journals()), Extras::default())
+        let access = Access::simulated(world, Policy::default(), None);
+        Self::new(access, Arc::new(world.journals()), Extras::default())
     }
 
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
@@ -109,7 +111,11 @@ impl ClusterBuilder {
         }
     }
 
-    /// Returns a builder for a simulated cluster, for testing custom journals, ports and checks.
+    /// Returns a builder for a simulated cluster, for testing your own hooks, checks, issuer, policy, ports, journals and store.
+    ///
+    /// A simulation opens no connection and reads no file. So it accepts, but does not use, [`credentials`](Self::credentials),
+    /// `ssh`, [`sudo_password`](Self::sudo_password), [`transport`](Self::transport) and [`directory`](Self::directory). It
+    /// uses the [`issuer`](Self::issuer) only if the world is secure.
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
         Self { world: Some(world.clone()), ..Self::new(ClusterSpec::default()) }
@@ -147,6 +153,12 @@ impl ClusterBuilder {
     /// or [`journals`](Self::journals) is set, so keep it the same across restarts of your service.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = Some(directory.into());
+        self
+    }
+
+    /// Sets the thresholds and deadlines, in place of `[policy]` in the configuration.
+    pub fn policy(mut self, policy: Policy) -> Self {
+        self.spec.policy = policy;
         self
     }
 
@@ -292,7 +304,9 @@ impl ClusterBuilder {
         #[cfg(feature = "sim")]
         if let Some(world) = self.world.take() {
             let journals = self.choose_journals(Arc::new(world.journals()));
-            return Ok(Cluster::new(Access::simulated(&world), journals, self.extras));
+            spec::check_policy(&self.spec.policy)?;
+            let access = Access::simulated(&world, self.spec.policy, self.supplied.issuer);
+            return Ok(Cluster::new(access, journals, self.extras));
         }
 
         let resolved = self.resolve()?;

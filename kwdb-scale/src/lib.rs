@@ -75,7 +75,7 @@ pub use kwdb_scale_core as core;
 #[cfg(feature = "sim")]
 pub mod sim {
     pub use kwdb_scale_sim::memory::*;
-    pub use kwdb_scale_sim::model::{Config, Link, TableSpec};
+    pub use kwdb_scale_sim::model::{Config, Link, Security, TableSpec};
 }
 /// Access to hosts over SSH. See [`ClusterBuilder::ssh`].
 #[cfg(feature = "ssh")]

@@ -138,7 +138,8 @@ impl SimHost {
 
 /// A simulated cluster with its machines, its virtual clock, and the journals and lock of its operations. Clones refer to the same world.
 ///
-/// Time passes only while an operation waits, and in [`advance`](Self::advance). [`started`](Self::started) creates the hosts `n1`, `n2`
+/// Time passes only while an operation waits, in [`advance`](Self::advance), and after
+/// [`follow_tokio_time`](Self::follow_tokio_time). [`started`](Self::started) creates the hosts `n1`, `n2`
 /// and so on; [`add_host`](Self::add_host) adds a spare one.
 #[derive(Clone)]
 pub struct World {
@@ -296,6 +297,39 @@ impl World {
             drop(script);
             self.cluster().advance_to(next);
         }
+    }
+
+    /// Makes the world age by a second for each second of tokio's time, for as long as it exists.
+    ///
+    /// Use this to test a loop that sleeps between its rounds, with tokio's time paused. Operations still advance the
+    /// virtual time while they wait.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
+    /// use std::time::Duration;
+    ///
+    /// let world = kwdb_scale_sim::memory::World::started(3);
+    /// world.follow_tokio_time();
+    ///
+    /// let before = world.now();
+    /// tokio::time::sleep(Duration::from_secs(3600)).await;
+    /// assert!(world.now() >= before + Duration::from_secs(3599));
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    /// Panics outside a tokio runtime.
+    pub fn follow_tokio_time(&self) {
+        const TICK: Duration = Duration::from_secs(1);
+
+        let world = Arc::downgrade(&self.inner);
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(TICK).await;
+                let Some(inner) = world.upgrade() else { return };
+                Self { inner }.advance(TICK);
+            }
+        });
     }
 
     fn run_script(&self, now: Timestamp) {

@@ -442,26 +442,36 @@ fn sql_credentials(dir: &Path, sql: &Sql) -> Secure {
 mod simulated {
     use std::sync::Arc;
 
+    use kwdb_scale_core::certs::CertificateIssuer;
     use kwdb_scale_core::execute::Ports;
     use kwdb_scale_core::policy::Policy;
     use kwdb_scale_core::ports::Journal;
-    use kwdb_scale_sim::memory::World;
+    use kwdb_scale_sim::memory::{SimCertificates, World};
 
     /// A cluster in memory.
     pub(crate) struct Simulated {
         pub(super) world: World,
         pub(super) policy: Policy,
+        issuer: Option<Arc<dyn CertificateIssuer>>,
     }
 
     impl super::Access {
-        pub(crate) fn simulated(world: &World) -> Self {
-            Self::Simulated(Box::new(Simulated { world: world.clone(), policy: Policy::default() }))
+        pub(crate) fn simulated(
+            world: &World,
+            policy: Policy,
+            issuer: Option<Arc<dyn CertificateIssuer>>,
+        ) -> Self {
+            Self::Simulated(Box::new(Simulated { world: world.clone(), policy, issuer }))
         }
     }
 
     impl Simulated {
         pub(super) fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
-            Ports { journal, lock: Arc::new(self.world.lock()), ..self.world.ports() }
+            let mut ports = Ports { journal, lock: Arc::new(self.world.lock()), ..self.world.ports() };
+            if let Some(issuer) = self.issuer.clone() {
+                ports.certificates = Some(Arc::new(SimCertificates::issued_by(&self.world, issuer)));
+            }
+            ports
         }
     }
 }

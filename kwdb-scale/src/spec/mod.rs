@@ -288,3 +288,9 @@ pub(crate) fn directory_of(file: &Path) -> PathBuf {
 mod compat_tests;
 #[cfg(test)]
 mod tests;
+
+/// Validates the policy of a simulation, which has no other configuration.
+#[cfg(feature = "sim")]
+pub(crate) fn check_policy(policy: &Policy) -> Result<(), SpecError> {
+    policy::check(policy).map_err(|wrong| SpecError::new(None, wrong.what))
+}

@@ -1,11 +1,16 @@
 //! What a loop of a service relies on.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use kwdb_scale::core::ports::{PortErrorKind, Ports};
+use kwdb_scale::core::certs::{CertificateIssuer, CertificateSet, IssueOrder, IssuingAuthority};
+use kwdb_scale::core::policy::Policy;
+use kwdb_scale::core::ports::{PortError, PortErrorKind, Ports};
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::sim::{Call, Config, Fault, Faulty, Link, SimHost, Which, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, ErrorReason, HostName, NodeId, Why};
+use kwdb_scale::sim::{Call, Config, Fault, Faulty, Link, Security, SimHost, Which, World};
+use kwdb_scale::{
+    Certificates, Change, Cluster, ClusterBuilder, ErrorReason, HostName, NodeId, Why, async_trait,
+};
 
 #[tokio::test]
 async fn disk_usage_is_that_of_the_fullest_store() {
@@ -77,4 +82,53 @@ async fn refusal_of_a_host_that_drops_packets_is_transient() {
 
     let error = Cluster::simulated(&world).plan(Change::add(["n4"])).await.unwrap_err();
     assert!(error.is_transient(), "{error}");
+}
+
+#[derive(Debug)]
+struct SilentVault;
+
+#[async_trait]
+impl CertificateIssuer for SilentVault {
+    fn place(&self) -> String {
+        "the vault".to_owned()
+    }
+
+    async fn authority(&self, _deadline: Duration) -> Result<IssuingAuthority, PortError> {
+        Err(PortError::new(PortErrorKind::Unreachable, "the vault does not answer"))
+    }
+
+    async fn issue(&self, _order: &IssueOrder) -> Result<CertificateSet, PortError> {
+        unreachable!("the plan is refused")
+    }
+}
+
+#[tokio::test]
+async fn simulation_asks_the_issuer_and_its_silence_is_transient() {
+    let security = Security::Ca("ca".into());
+    let config = Config { security: security.clone(), ..Config::default() };
+    let world = World::started_with(config, StartMode::MultiReplica, 3);
+    world.add_host(SimHost {
+        security,
+        node_certificate: false,
+        root_certificate: false,
+        ..SimHost::numbered(4)
+    });
+
+    let cluster = ClusterBuilder::simulated(&world).issuer(Arc::new(SilentVault)).build().await.unwrap();
+    let error = cluster.plan(Change::add(["n4"]).certificates(Certificates::Issue)).await.unwrap_err();
+    assert!(error.to_string().contains("the vault does not answer"), "{error}");
+    assert!(error.is_transient(), "{error}");
+}
+
+#[tokio::test]
+async fn simulation_plans_with_the_given_policy() {
+    let world = World::started(4);
+    let mut policy = Policy::default();
+    policy.samples += 1;
+
+    let cluster = ClusterBuilder::simulated(&world).policy(policy.clone()).build().await.unwrap();
+    assert_eq!(cluster.plan(Change::remove(["n4"])).await.unwrap().policy, policy);
+
+    policy.samples = 0;
+    ClusterBuilder::simulated(&world).policy(policy).build().await.unwrap_err();
 }
