@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
-use kwdb_scale_core::execute::{Awaited, ObserveOptions, Ports, observe};
+use kwdb_scale_core::execute::{Awaited, ObserveError, ObserveOptions, Ports, observe, observe_nodes};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::KwbaseHost;
@@ -167,6 +167,11 @@ impl Cluster {
         tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.observe()).await.ok()?.ok()
     }
 
+    /// Reads only the nodes and their stores, which costs little even if the cluster has many ranges.
+    pub(crate) async fn observe_nodes(&self) -> Result<Observation, Error> {
+        self.await_observation(observe_nodes(&*self.ports().facts), &Awaited::default()).await
+    }
+
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
     pub(crate) async fn acting_ports(
         &self,
@@ -215,8 +220,15 @@ impl Cluster {
             awaited: awaited.clone(),
         };
 
+        self.await_observation(observe(&*ports.facts, Some(&*ports.lifecycle), &options), awaited).await
+    }
+
+    async fn await_observation(
+        &self,
+        observing: impl Future<Output = Result<Observation, ObserveError>>,
+        awaited: &Awaited,
+    ) -> Result<Observation, Error> {
         let deadline = self.0.access.observe_deadline();
-        let observing = observe(&*ports.facts, Some(&*ports.lifecycle), &options);
         match tokio::time::timeout(deadline, observing).await {
             Ok(Ok(observation)) => Ok(observation),
             Ok(Err(error)) => {
@@ -224,7 +236,7 @@ impl Cluster {
                 Err(self.0.access.unreadable(error.kind(), why))
             }
             Err(_) => {
-                let why = describe_timeout(deadline, &options.awaited.hosts());
+                let why = describe_timeout(deadline, &awaited.hosts());
                 Err(Error::unreadable(PortErrorKind::Deadline, why))
             }
         }

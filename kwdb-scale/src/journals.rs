@@ -7,7 +7,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Damaged, FinishedOperations, History};
+use crate::history::{Damaged, FinishedOperations, History, Revision};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
@@ -20,7 +20,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
     pub async fn journalled(&self) -> Result<History, Error> {
-        Ok(self.with_running(self.read_history().await?).await)
+        Ok(self.with_running(self.read_history(&FinishedOperations::new()).await?).await)
     }
 
     /// Like [`journalled`](Self::journalled), but cheap enough to call often. It may omit finished operations that are
@@ -76,15 +76,24 @@ impl Cluster {
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
-        Ok(self.read_history().await?.only(cluster))
+        Ok(self.read_history(&FinishedOperations::new()).await?.only(cluster))
     }
 
-    async fn read_history(&self) -> Result<History, Error> {
+    /// Reads all journals, except for those that `known` has already.
+    pub(crate) async fn read_history(&self, known: &FinishedOperations) -> Result<History, Error> {
         let ids = self.0.journals.list().await.map_err(journals_error)?;
-        let history = History::read(&*self.0.journals, ids, &FinishedOperations::new())
-            .await
-            .map_err(journals_error)?;
+        let history = History::read(&*self.0.journals, ids, known).await.map_err(journals_error)?;
         Ok(self.with_last_events(history).await)
+    }
+
+    /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change afterwards.
+    pub(crate) async fn must_have_revision(&self, revision: &Revision) -> Result<(), Error> {
+        if revision.is_that_of(&self.read_history(&revision.finished).await?) {
+            return Ok(());
+        }
+
+        let error = PortError::new(PortErrorKind::Unreachable, "an operation has run since it was made");
+        Err(Error::port("the decision is outdated", error.with_tag(ErrorReason::Outdated)))
     }
 
     /// Adds the event log, which shows more precisely when an operation was interrupted. It is optional, so errors

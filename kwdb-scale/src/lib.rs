@@ -46,6 +46,7 @@ mod builder;
 mod change;
 mod cluster;
 mod compat;
+pub mod controller;
 mod cure;
 mod draft;
 mod error;

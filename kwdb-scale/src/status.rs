@@ -104,7 +104,8 @@ pub struct NodeStatus {
     /// The time at which its liveness expired, by the cluster's clock. `None` if it is up or removed.
     ///
     /// **Do not conclude from this that a machine is lost.** After an outage of the whole site, a machine that boots a minute
-    /// late has been down for the length of the outage. Measure for how long you have seen it down while the others were up.
+    /// late has been down for the length of the outage. Measure for how long you have seen it down while the others were up,
+    /// as a [`Controller`](crate::controller::Controller) does.
     pub down_since: Option<Timestamp>,
     /// `true` if the node counts as dead, but its process runs. Set only by [`Cluster::find_cut_off_nodes`].
     #[serde(skip_serializing_if = "Option::is_none")]

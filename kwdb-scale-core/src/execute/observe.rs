@@ -168,6 +168,20 @@ pub async fn observe(
     Ok(observation)
 }
 
+/// Observes only the nodes and their stores, through one gateway. It scans no range, so it cannot tell whether a marked node
+/// that is down is removed.
+///
+/// # Errors
+/// As [`observe`].
+#[doc(hidden)]
+pub async fn observe_nodes(facts: &dyn FactSource) -> Result<Observation, ObserveError> {
+    let (primary, mut replies) = choose_primary(facts, &AvoidedGateways::default()).await?;
+    for query in [Query::Nodes, Query::Stores] {
+        replies.push(fetch_reply(facts, &primary, query).await);
+    }
+    Ok(Observation::build(&primary, &replies, BTreeMap::new()))
+}
+
 /// Returns the first seed that answers, is not avoided and is not cut off, with its replies so far.
 async fn choose_primary(
     facts: &dyn FactSource,

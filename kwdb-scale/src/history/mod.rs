@@ -1,10 +1,12 @@
 //! The operations that the journals record.
 
+mod hold;
 mod journal_id;
 mod legacy;
 mod outlook;
 mod past;
 mod read;
+mod revision;
 
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ pub use outlook::{Obstacle, Outlook};
 use past::Completion;
 pub use past::{Past, PastStep, Resumption, Why};
 pub(crate) use read::FinishedOperations;
+pub(crate) use revision::Revision;
 
 /// A journal that cannot be read.
 #[derive(Clone, Debug)]

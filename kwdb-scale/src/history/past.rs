@@ -8,6 +8,7 @@ use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
 
+use super::hold::hold_token;
 use super::journal_id::initiator_in_id;
 use crate::text;
 
@@ -65,6 +66,9 @@ pub struct Past {
     pub(super) is_running: bool,
     /// The number of its records that pause, stop or undo it.
     halts: usize,
+    /// The number of all its records.
+    pub(super) records: usize,
+    hold_token: Option<String>,
 }
 
 /// A resumption of an operation.
@@ -118,6 +122,8 @@ impl Past {
         Ok(Some(Self {
             id: id.to_owned(),
             by: initiator_in_id(id, &ledger.plan),
+            hold_token: hold_token(id, &ledger, &records),
+            records: records.len(),
             ledger,
             began: first.at,
             last_record: last.at,
@@ -230,6 +236,11 @@ impl Past {
     /// Returns `true` if a pause, a stop or an undo was recorded after `earlier` was read.
     pub(crate) fn was_halted_since(&self, earlier: &Self) -> bool {
         self.halts > earlier.halts
+    }
+
+    /// Returns a token if a person has paused, stopped or undone it, and has not resumed it since.
+    pub(crate) fn hold_token(&self) -> Option<String> {
+        self.hold_token.clone()
     }
 
     /// Updates its times from an event at `at`, which may be newer than the journal.

@@ -16,7 +16,7 @@ use super::lost::check_gone;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
-use crate::history::{Past, Why};
+use crate::history::{Past, Revision, Why};
 use crate::review::CheckInputs;
 
 /// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as it was planned.
@@ -28,6 +28,8 @@ pub struct ResumeOptions {
     gone: Vec<NodeRef>,
     /// The caller has decided from the state in which it listed the operation.
     pub(super) needs_listed_state: bool,
+    /// The caller has decided from this state of all journals.
+    pub(crate) revision: Option<Revision>,
 }
 
 impl ResumeOptions {
@@ -149,8 +151,8 @@ impl Cluster {
         let by = options.by.unwrap_or_else(operator);
         let ledger = past.ledger();
         self.must_be_cluster(&ledger.plan.cluster_id).await?;
+        let is_undo = purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo);
         if !options.gone.is_empty() {
-            let is_undo = purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo);
             check_gone(&options.gone, past, is_undo, &self.observe().await?)?;
         }
 
@@ -166,7 +168,10 @@ impl Cluster {
         if options.needs_listed_state {
             lock.unlock_on_error(self.must_be_as_listed(past)).await?;
         }
-        if purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo) {
+        if let Some(revision) = &options.revision {
+            lock.unlock_on_error(self.must_have_revision(revision)).await?;
+        }
+        if is_undo {
             // Check under the lock, because another operation may have run until it was taken.
             lock.unlock_on_error(self.must_not_revert_newer(past)).await?;
         }

@@ -48,7 +48,18 @@ impl Cluster {
     /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
     /// Unless it is a repair, a plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
-        let order = order.into();
+        Box::pin(self.start_after(order.into(), |_| async { Ok(()) })).await
+    }
+
+    /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is written.
+    pub(crate) async fn start_after<F>(
+        &self,
+        order: Start,
+        work: impl FnOnce(Arc<HeldLock>) -> F,
+    ) -> Result<Operation, Error>
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
         if order.plan.is_empty() {
             validate_plan(&order.plan, None)?;
             return Ok(Operation::already_done(order.plan, Timestamp::now(), self));
@@ -56,6 +67,7 @@ impl Cluster {
 
         let _passing = self.0.gate.enter().await?;
         let (lock, history) = self.check_and_lock(&order, true).await?;
+        lock.unlock_on_error(work(lock.clone())).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
         Ok(Operation::spawn(run, self))
     }

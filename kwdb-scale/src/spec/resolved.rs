@@ -196,16 +196,20 @@ impl Resolved {
         Some(&other.name)
     }
 
-    /// Returns the machine and the directory of a secure host's certificates. This machine is `None`.
-    fn certificate_location<'a>(&self, host: &'a KwbaseHost) -> Option<(Option<String>, &'a str)> {
+    /// Returns the machine and the directory of a secure host's certificates.
+    fn certificate_location<'a>(&self, host: &'a KwbaseHost) -> Option<(String, &'a str)> {
         let Security::Certs { certs_dir } = &host.security else { return None };
-        let machine = match self.reach.get(&host.name) {
-            Some(Reach::Ssh { destination, .. }) => Some(destination.clone()),
+        Some((self.machine_of(&host.name), certs_dir.trim_end_matches('/')))
+    }
+
+    /// Returns a text that is the same for two hosts if the configuration reaches both in the same way.
+    pub(crate) fn machine_of(&self, host: &HostName) -> String {
+        match self.reach.get(host) {
+            Some(Reach::Ssh { destination, .. }) => format!("ssh {destination}"),
             // A custom transport may connect anywhere, so assume that each of its hosts is a separate machine.
-            Some(Reach::Custom) => Some(format!("custom {}", host.name)),
-            Some(Reach::Local { .. }) | None => None,
-        };
-        Some((machine, certs_dir.trim_end_matches('/')))
+            Some(Reach::Custom) => format!("custom {host}"),
+            Some(Reach::Local { .. }) | None => "local".to_owned(),
+        }
     }
 
     /// Returns the hosts in the form that planning uses.

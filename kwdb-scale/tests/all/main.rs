@@ -4,6 +4,7 @@
 
 mod balance;
 mod cluster;
+mod controller;
 mod deprecated;
 mod flags;
 mod forecast;

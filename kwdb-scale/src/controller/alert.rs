@@ -1,0 +1,176 @@
+//! The causes for which a controller calls a person.
+
+use std::fmt;
+
+use kwdb_scale_core::topology::{HostName, NodeId};
+
+use super::Decision;
+use crate::cure::Cure;
+
+/// A cause that needs a person. `Display` says what has happened and what to do.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Alert {
+    /// These nodes are down at once. None of them is fenced.
+    SeveralDown(Vec<NodeId>),
+    /// This node is lost, but a node has KWDB's upgrade flag, or the nodes are not known to run the same release.
+    LostInUpgrade(NodeId),
+    /// The machine of this host is lost, and the controller has no [`Fence`](super::Fence).
+    NoFence(HostName),
+    /// The machine of this host is lost, and no spare is free.
+    NoSpare(HostName),
+    /// The machine of this host is lost, and the daily budget of repairs is used up.
+    TooManyRepairs(HostName),
+    /// The machine of this host is fenced, but its repair has not begun. The controller keeps trying.
+    Fenced(HostName),
+    /// This node runs at an address that no configured host has. It can be neither listed nor fenced.
+    UnknownHost(NodeId),
+    /// This node is being decommissioned, but by no operation in the journals.
+    Decommissioning(NodeId),
+    /// More members are missing from the list than the budget of removals allows.
+    TooManyRemovals {
+        /// The hosts of those members.
+        hosts: Vec<HostName>,
+        /// What is left of the daily budget.
+        allowed: usize,
+    },
+    /// A person has paused, stopped or undone an operation, and the controller leaves its nodes alone.
+    Held {
+        /// The id of the operation.
+        operation: String,
+        /// Its goal, such as `scale-in of n4`.
+        goal: String,
+        /// The token for [`Desired::released`](super::Desired::released).
+        token: String,
+    },
+    /// An operation keeps stopping without progress. The controller keeps resuming it.
+    Stuck {
+        /// The id of the operation.
+        operation: String,
+        /// Its goal, and the reason for its last stop.
+        message: String,
+        /// The possible actions.
+        cures: Vec<Cure>,
+    },
+    /// An operation is unfinished, and the controller does not resume it. It cannot be resumed, or it clears data, or a person
+    /// began it before a newer operation that has ended.
+    Unfinished {
+        /// The id of the operation.
+        operation: String,
+        /// Its goal.
+        goal: String,
+        /// The possible actions.
+        cures: Vec<Cure>,
+    },
+    /// The journal with this id cannot be read. It may record a person's pause, so the controller starts nothing.
+    Damaged(String),
+    /// An action keeps failing, or fails in a way that does not pass by itself. The controller keeps trying.
+    Failing {
+        /// The action. `None` if the cluster, the journals or the desired members cannot be read.
+        action: Option<Box<Decision>>,
+        /// The last error.
+        error: String,
+        /// The possible actions, if the error has any.
+        cures: Vec<Cure>,
+    },
+}
+
+impl Alert {
+    /// Returns a short, stable name, such as `no-spare`, for the label of a metric.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::SeveralDown(_) => "several-down",
+            Self::LostInUpgrade(_) => "lost-in-upgrade",
+            Self::NoFence(_) => "no-fence",
+            Self::NoSpare(_) => "no-spare",
+            Self::TooManyRepairs(_) => "too-many-repairs",
+            Self::Fenced(_) => "fenced",
+            Self::UnknownHost(_) => "unknown-host",
+            Self::Decommissioning(_) => "decommissioning",
+            Self::TooManyRemovals { .. } => "too-many-removals",
+            Self::Held { .. } => "held",
+            Self::Stuck { .. } => "stuck",
+            Self::Unfinished { .. } => "unfinished",
+            Self::Damaged(_) => "damaged",
+            Self::Failing { .. } => "failing",
+        }
+    }
+
+    /// Returns `true` if the two differ at most in their details.
+    pub(super) fn has_same_cause(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Stuck { operation: one, .. }, Self::Stuck { operation: other, .. })
+            | (Self::Unfinished { operation: one, .. }, Self::Unfinished { operation: other, .. }) => {
+                one == other
+            }
+            (Self::Failing { action: one, .. }, Self::Failing { action: other, .. }) => one == other,
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Display for Alert {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const BY_HAND: &str =
+            "start it again, or switch it off and replace it with kwscale plan replace --gone";
+
+        match self {
+            Self::SeveralDown(nodes) => {
+                write!(
+                    f,
+                    "{} are down; start them again, or decide which are lost and replace those",
+                    list(nodes)
+                )
+            }
+            Self::LostInUpgrade(node) => {
+                write!(f, "{node} is lost while an upgrade is unfinished or releases differ; {BY_HAND}")
+            }
+            Self::NoFence(host) => write!(f, "{host} is lost, and the controller has no fence; {BY_HAND}"),
+            Self::NoSpare(host) => write!(f, "{host} is lost, and no spare is free; list a spare"),
+            Self::TooManyRepairs(host) => write!(
+                f,
+                "{host} is lost, and the daily budget of repairs is used up; find out why machines die, then {BY_HAND}"
+            ),
+            Self::Fenced(host) => write!(
+                f,
+                "{host} is fenced, but its repair has not begun; fix the cause of the failure, or switch it on again"
+            ),
+            Self::UnknownHost(node) => {
+                write!(f, "no configured host has the address of {node}; add its host to the configuration")
+            }
+            Self::Decommissioning(node) => write!(
+                f,
+                "{node} is being decommissioned, but by no known operation; recommission it, or take its removal over"
+            ),
+            Self::TooManyRemovals { hosts, allowed } => write!(
+                f,
+                "the desired members lack {}, and the budget allows {allowed} more today; correct the list, or \
+                 remove the nodes by hand",
+                list(hosts)
+            ),
+            Self::Held { goal, token, .. } => write!(
+                f,
+                "a person has paused, stopped or undone the {goal}; to let the controller carry it out, release the \
+                 token {token}"
+            ),
+            Self::Stuck { operation, message, .. } => {
+                write!(f, "operation {operation} keeps stopping: {message}; kwscale status says what to do")
+            }
+            Self::Unfinished { operation, goal, .. } => write!(
+                f,
+                "the {goal} is unfinished ({operation}), and the controller does not resume it; kwscale status says \
+                 what to do"
+            ),
+            Self::Damaged(id) => write!(
+                f,
+                "the journal {id} cannot be read; check by hand what its operation has changed, then move it elsewhere"
+            ),
+            Self::Failing { action: Some(action), error, .. } => write!(f, "cannot {action}: {error}"),
+            Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
+        }
+    }
+}
+
+fn list(items: &[impl ToString]) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
+}

@@ -1,0 +1,95 @@
+//! What the journals say about holds, budgets and spares. All replicas read the same answers.
+
+use std::time::Duration;
+
+use kwdb_scale_core::execute::End;
+use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::topology::{HostName, NodeId};
+
+use super::{INITIATOR, Situation};
+use crate::controller::Alert;
+use crate::controller::limits::later;
+use crate::history::Past;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Something that a person can hold back, by pausing, stopping or undoing an operation that does it.
+#[derive(Clone, Copy)]
+pub(super) enum Task<'a> {
+    Add(&'a HostName),
+    Remove(NodeId),
+    Repair(NodeId),
+}
+
+impl Task<'_> {
+    pub(super) fn is_part_of(self, plan: &Plan) -> bool {
+        let is_repair = plan.request.operation.is_repair();
+        match self {
+            Self::Add(host) => !is_repair && plan.change.add.contains(host),
+            Self::Remove(node) => !is_repair && plan.change.remove.contains(&node),
+            Self::Repair(node) => is_repair && plan.change.remove.contains(&node),
+        }
+    }
+}
+
+pub(super) fn is_by_controller(past: &Past) -> bool {
+    past.by().is_some_and(|by| by.starts_with(INITIATOR))
+}
+
+pub(super) fn is_repair(past: &Past) -> bool {
+    past.ledger().plan.request.operation.is_repair()
+}
+
+/// Returns `true` if the operation was refused or has yielded, so that nothing is left changed.
+pub(super) fn came_to_nothing(past: &Past) -> bool {
+    matches!(&past.ledger().ended, Some(End::Stopped(stopped)) if stopped.reason.is_final())
+}
+
+impl Situation<'_> {
+    /// Returns an alert if a person holds the newest operation that has tried the task.
+    pub(super) fn hold_on(&self, task: Task<'_>) -> Option<Alert> {
+        let mut attempts = self.history.operations().filter(|past| task.is_part_of(&past.ledger().plan));
+        self.hold_of(attempts.find(|past| !came_to_nothing(past))?)
+    }
+
+    /// Returns an alert if a person has paused, stopped or undone the operation, and has not released it.
+    pub(super) fn hold_of(&self, past: &Past) -> Option<Alert> {
+        let token = past.hold_token().filter(|token| !self.desired.released.contains(token))?;
+        Some(Alert::Held { operation: past.id().to_owned(), goal: past.goal(), token })
+    }
+
+    /// Returns the operations that count against today's budgets.
+    pub(super) fn operations_of_today(&self) -> impl Iterator<Item = &Past> {
+        let own = self.history.operations().filter(|past| is_by_controller(past));
+        own.filter(|past| self.now < later(past.last_record(), DAY))
+    }
+
+    pub(super) fn additions_left(&self) -> usize {
+        let added =
+            self.operations_of_today().filter(|past| !is_repair(past)).map(|past| past.ledger().joined.len());
+        self.limits.additions_per_day.saturating_sub(added.sum())
+    }
+
+    pub(super) fn removals_left(&self) -> usize {
+        let removed = self.operations_of_today().filter(|past| !is_repair(past)).map(count_removals);
+        self.limits.removals_per_day.saturating_sub(removed.sum())
+    }
+
+    /// Returns the node that has joined to take the place of `node`.
+    pub(super) fn replacement_of(&self, node: NodeId) -> Option<NodeId> {
+        self.history.operations().find_map(|past| {
+            let change = &past.ledger().plan.change;
+            let (_, spare) = change.remove.iter().zip(&change.add).find(|(old, _)| **old == node)?;
+            past.ledger().joined.get(spare).copied()
+        })
+    }
+}
+
+/// Returns the number of nodes that an operation has removed, or may still remove.
+fn count_removals(past: &Past) -> usize {
+    let ledger = past.ledger();
+    if came_to_nothing(past) || matches!(ledger.ended, Some(End::Undone(_))) {
+        return ledger.stopped.len();
+    }
+    ledger.plan.change.remove.len()
+}

@@ -1,0 +1,106 @@
+//! Decides what a controller does next. Nothing here performs I/O or reads a clock.
+//!
+//! Three questions are asked separately: about nodes that are down (`nodes.rs`), about unfinished operations
+//! (`operations.rs`), and about the list of members (`members.rs`). Each gives a [`Decision`]. The first action among
+//! them is taken, and each call for a person becomes an alert.
+
+mod journals;
+mod members;
+mod nodes;
+mod operations;
+
+use jiff::Timestamp;
+use kwdb_scale_core::observation::{HostMap, Observation};
+
+use super::memory::Memory;
+use super::{Alert, Decision, Desired, Limits, Wait};
+use crate::history::{History, Why};
+
+/// The beginning of the initiator of a controller's operations.
+pub(super) const INITIATOR: &str = "controller:";
+
+/// Everything on which a decision depends.
+pub(super) struct Situation<'a> {
+    pub(super) now: Timestamp,
+    pub(super) observation: &'a Observation,
+    pub(super) hosts: HostMap<'a>,
+    /// All operations of the cluster.
+    pub(super) history: &'a History,
+    pub(super) desired: &'a Desired,
+    pub(super) limits: &'a Limits,
+    pub(super) can_fence: bool,
+    pub(super) memory: &'a Memory,
+}
+
+pub(super) struct Verdict {
+    pub(super) decision: Decision,
+    /// Every cause that needs a person now.
+    pub(super) alerts: Vec<Alert>,
+    /// The one of them that concerns the list of members.
+    pub(super) members_alert: Option<Alert>,
+    /// The actions that have failed, and may still be needed.
+    pub(super) still_failing: Vec<Decision>,
+    /// `true` if a lost node would be repaired now if no operation ran.
+    pub(super) is_repair_due: bool,
+}
+
+pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
+    let Situation { history, memory, .. } = *situation;
+    let is_running = history.operations().any(|past| past.why() == Some(Why::Running));
+
+    // The list is compared only with a cluster that is at rest.
+    let nodes = situation.decide_on_nodes();
+    let operations = situation.decide_on_operations();
+    let is_at_rest =
+        nodes == Decision::Nothing && !is_running && !situation.is_operation_in_the_way(&operations);
+    let members = is_at_rest.then(|| situation.decide_on_members());
+    let members_alert = members.as_ref().map_or_else(|| memory.members_alert.clone(), alert_of);
+
+    let needed = Vec::from_iter([nodes].into_iter().chain(operations).chain(members));
+    let may_be_needed =
+        |action: &&Decision| is_running || needed.contains(action) || (action.is_change() && !is_at_rest);
+    let failed = memory.failures.iter().filter_map(|failure| failure.action.as_ref());
+    let still_failing = Vec::from_iter(failed.filter(may_be_needed).cloned());
+
+    let mut alerts = Vec::from_iter(needed.iter().filter_map(alert_of));
+    alerts.extend(members_alert.clone());
+    alerts.extend(situation.fenced_without_repair());
+    alerts.extend(situation.stuck_operation());
+    alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
+
+    let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
+    let is_repair_due = possible.iter().any(|decision| matches!(decision, Decision::Repair { .. }));
+    let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
+    Verdict { decision, alerts, members_alert, still_failing, is_repair_due }
+}
+
+fn alert_of(decision: &Decision) -> Option<Alert> {
+    match decision {
+        Decision::CallPerson(alert) => Some(alert.clone()),
+        _ => None,
+    }
+}
+
+/// Returns the first action, or else the first reason not to act.
+fn most_urgent(decisions: Vec<Decision>) -> Decision {
+    let reasons = decisions.into_iter().filter(|decision| *decision != Decision::Nothing);
+    reasons.min_by_key(|decision| !decision.is_action()).unwrap_or(Decision::Nothing)
+}
+
+impl Situation<'_> {
+    fn delay_if_failed(&self, decision: Decision) -> Decision {
+        match self.memory.failure_of(Some(&decision)) {
+            Some(failure) if self.now < failure.retry_at => await_retry(failure.retry_at, failure.alert()),
+            _ => decision,
+        }
+    }
+
+    /// Returns an alert if a journal is damaged, because holds and budgets are unknown then.
+    fn damage(&self) -> Option<Alert> {
+        self.history.damaged().next().map(|journal| Alert::Damaged(journal.id.clone()))
+    }
+}
+
+fn await_retry(at: Timestamp, alert: Option<Alert>) -> Decision {
+    alert.map_or(Decision::Wait(Wait::Retry(at)), Decision::CallPerson)
+}

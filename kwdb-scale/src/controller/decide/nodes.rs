@@ -1,0 +1,153 @@
+//! Decides about nodes that are down.
+
+use std::collections::BTreeSet;
+
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::Node;
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+
+use super::Situation;
+use super::journals::{Task, is_by_controller, is_repair};
+use crate::controller::memory::{Death, deaths, only_death};
+use crate::controller::{Alert, Decision, Wait};
+use crate::history::Past;
+
+impl Situation<'_> {
+    pub(super) fn decide_on_nodes(&self) -> Decision {
+        let down = deaths(self.observation);
+        if down.is_empty() {
+            return self.unknown_decommission().map_or(Decision::Nothing, Decision::CallPerson);
+        }
+
+        match only_death(self.observation) {
+            Some(death) => self.decide_on_death(death).unwrap_or_else(Decision::CallPerson),
+            None => Decision::CallPerson(Alert::SeveralDown(down.iter().map(|death| death.node).collect())),
+        }
+    }
+
+    fn unknown_decommission(&self) -> Option<Alert> {
+        let mut leaving = self.observation.of_class(NodeClass::Leaving).filter(|node| !node.is_drained());
+        let node = leaving.find(|node| !self.is_left_to_an_operation(node))?;
+        Some(Alert::Decommissioning(node.id))
+    }
+
+    fn decide_on_death(&self, death: Death) -> Result<Decision, Alert> {
+        let node = self.observation.nodes.get(&death.node).ok_or(Alert::UnknownHost(death.node))?;
+        if self.is_left_to_an_operation(node) {
+            return Ok(Decision::Nothing);
+        }
+        if let Some(hold) = self.hold_on(Task::Repair(node.id)) {
+            return Err(hold);
+        }
+
+        let is_fenced = self.is_fenced(death);
+        let left = self.limits.lost_after.saturating_sub(self.memory.watched(death).unwrap_or_default());
+        if !is_fenced && !left.is_zero() {
+            return Ok(Decision::Wait(Wait::NodeDown { node: node.id, left }));
+        }
+
+        if self.is_upgrade_unfinished(node) {
+            return Err(Alert::LostInUpgrade(node.id));
+        }
+        if let Some(damage) = self.damage() {
+            return Err(damage);
+        }
+
+        let host = self.hosts.host_of(node).ok_or(Alert::UnknownHost(node.id))?.clone();
+        if !self.can_fence {
+            return Err(Alert::NoFence(host));
+        }
+        if !is_fenced && !self.has_budget_to_fence() {
+            return Err(Alert::TooManyRepairs(host));
+        }
+
+        let spares = self.spares_for(node.id).ok_or_else(|| Alert::NoSpare(host.clone()))?;
+        Ok(Decision::Repair { node: node.id, host, spares })
+    }
+
+    /// Returns `true` if an unfinished operation is removing the node, or a person has paused its removal.
+    fn is_left_to_an_operation(&self, node: &Node) -> bool {
+        self.history.unfinished().into_iter().any(|past| {
+            let has_marked = past.ledger().marked.contains(&node.id) && node.class == NodeClass::Leaving;
+            let is_held = self.hold_of(past).is_some();
+            past.ledger().plan.change.remove.contains(&node.id) && (is_repair(past) || has_marked || is_held)
+        })
+    }
+
+    /// Returns `true` if a controller has fenced the node, and it has not run since.
+    fn is_fenced(&self, death: Death) -> bool {
+        // A controller writes the journal of a repair only after the fence.
+        let shows_fence = |past: &Past| {
+            is_by_controller(past)
+                && Task::Repair(death.node).is_part_of(&past.ledger().plan)
+                && death.expired <= past.began()
+        };
+        self.memory.fenced == Some(death) || self.history.operations().any(shows_fence)
+    }
+
+    fn has_budget_to_fence(&self) -> bool {
+        let fenced = self.operations_of_today().flat_map(|past| past.ledger().plan.gone());
+        BTreeSet::from_iter(fenced).len() < self.limits.repairs_per_day
+    }
+
+    /// Returns an alert for each machine that is switched off while nothing replaces it.
+    pub(super) fn fenced_without_repair(&self) -> Vec<Alert> {
+        let mut alerts = Vec::new();
+        for death in deaths(self.observation) {
+            if let Some(node) = self.observation.nodes.get(&death.node)
+                && self.is_fenced(death)
+                && !self.is_left_to_an_operation(node)
+                && self.hold_on(Task::Repair(node.id)).is_none()
+            {
+                alerts.extend(self.hosts.host_of(node).cloned().map(Alert::Fenced));
+            }
+        }
+        alerts
+    }
+
+    fn is_upgrade_unfinished(&self, lost: &Node) -> bool {
+        let mut builds = BTreeSet::new();
+        for node in self.observation.nodes.values().filter(|node| node.class != NodeClass::Removed) {
+            if node.upgrading != Fact::Known(false) {
+                return true;
+            }
+
+            // Gossip forgets a dead node after two hours.
+            match node.build.known() {
+                Some(build) => drop(builds.insert(build)),
+                None if node.id == lost.id => {}
+                None => return true,
+            }
+        }
+        builds.len() > 1
+    }
+
+    /// Returns the hosts that may replace a lost node. They are empty if it needs no replacement, and `None` if it needs one
+    /// and no spare is free.
+    fn spares_for(&self, lost: NodeId) -> Option<Vec<HostName>> {
+        // The spare of a repair that was undone is still a member.
+        if self.replacement_of(lost).is_some_and(|node| self.observation.members().contains(&node)) {
+            return Some(Vec::new());
+        }
+
+        // A list from which too many members have vanished is not believed.
+        let difference = self.compare_members();
+        let is_unlisted = difference.unlisted.contains(&lost);
+        if is_unlisted && difference.unlisted.len() <= self.removals_left().max(1) {
+            return Some(self.usable_hosts(&difference.missing));
+        }
+
+        let mut spares = self.usable_hosts(&self.desired.spares);
+        spares.sort_by_key(|host| {
+            (!self.hosts.removed_from(host).is_empty(), self.desired.members.contains(host))
+        });
+        (!spares.is_empty()).then_some(spares)
+    }
+
+    fn usable_hosts(&self, hosts: &[HostName]) -> Vec<HostName> {
+        let is_usable = |host: &&HostName| {
+            self.hosts.nodes_on(host).is_empty() && self.hold_on(Task::Add(host)).is_none()
+        };
+        hosts.iter().filter(is_usable).cloned().collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! Decides about operations that have not ended.
+
+use kwdb_scale_core::execute::Cancel;
+
+use super::journals::is_by_controller;
+use super::{Situation, await_retry};
+use crate::controller::limits::later;
+use crate::controller::{Alert, Decision, Wait};
+use crate::cure::Cure;
+use crate::history::{Past, Why};
+
+impl Situation<'_> {
+    /// Returns a decision for each unfinished operation. Only the newest is resumed; the others wait for their turn.
+    pub(super) fn decide_on_operations(&self) -> Vec<Decision> {
+        let mut decisions = Vec::new();
+        for past in self.history.unfinished() {
+            decisions.push(match self.why_left_to_a_person(past) {
+                Some(alert) => Decision::CallPerson(alert),
+                None if decisions.is_empty() => self.resume_when_due(past),
+                None => Decision::Nothing,
+            });
+        }
+        decisions
+    }
+
+    /// Returns `true` if an unfinished operation must come before any change. One that waits for a person does not, once a
+    /// newer operation has ended.
+    pub(super) fn is_operation_in_the_way(&self, decisions: &[Decision]) -> bool {
+        let is_ours = |decision: &Decision| {
+            !matches!(decision, Decision::CallPerson(Alert::Held { .. } | Alert::Unfinished { .. }))
+        };
+        decisions.iter().any(is_ours) || matches!(self.history.newest_unfinished(), Ok(Some(_)))
+    }
+
+    fn why_left_to_a_person(&self, past: &Past) -> Option<Alert> {
+        let why = past.why().filter(|why| *why != Why::Running)?;
+
+        // An undo or a pause that was interrupted, or has stopped by itself, is completed by a resume.
+        let is_at_a_halt = matches!(why, Why::Paused | Why::Suspended);
+        if is_at_a_halt && let Some(hold) = self.hold_of(past) {
+            return Some(hold);
+        }
+
+        let ledger = past.ledger();
+        let goes_on = ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending();
+        let is_newest =
+            matches!(self.history.newest_unfinished(), Ok(Some(newest)) if newest.id() == past.id());
+        let is_abandoned = !is_newest && !is_by_controller(past);
+        let needs_consent = ledger.plan.consent().is_some();
+
+        let cures = self.history.outlook(past, Some(self.observation)).cures;
+        let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
+        if can_resume && !(goes_on && (is_abandoned || needs_consent)) {
+            return None;
+        }
+        Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
+    }
+
+    fn resume_when_due(&self, past: &Past) -> Decision {
+        let resume = Decision::Resume(past.id().to_owned());
+        match past.why() {
+            Some(Why::Running) => Decision::Wait(Wait::Running),
+            Some(Why::Stopped(_)) => {
+                let due = later(past.last_record(), self.limits.retry_delay(count_vain_attempts(past)));
+                if self.now < due { await_retry(due, self.stuck_operation()) } else { resume }
+            }
+            _ => resume,
+        }
+    }
+
+    /// Returns an alert if the newest unfinished operation has been resumed in vain for long enough.
+    pub(super) fn stuck_operation(&self) -> Option<Alert> {
+        let past = self.history.unfinished().into_iter().next()?;
+        let has_lasted = self.now >= later(past.last_progress(), self.limits.alert_after);
+        if count_vain_attempts(past) == 0 || !has_lasted {
+            return None;
+        }
+
+        match past.why()? {
+            Why::Stopped(_) if self.why_left_to_a_person(past).is_none() => Some(Alert::Stuck {
+                operation: past.id().to_owned(),
+                message: past.to_string(),
+                cures: self.history.outlook(past, Some(self.observation)).cures,
+            }),
+            // Another attempt does not clear the alert, unless it makes progress.
+            Why::Running | Why::Interrupted => {
+                let is_its_own = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());
+                self.memory.raised.iter().find(is_its_own).cloned()
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns the number of resumes since the operation last made progress.
+fn count_vain_attempts(past: &Past) -> usize {
+    past.resumed().iter().filter(|resumption| resumption.at > past.last_progress()).count()
+}

@@ -1,0 +1,155 @@
+//! What a controller decides and reports.
+
+use std::fmt;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::topology::{HostName, NodeId};
+
+use super::Alert;
+use crate::progress::Event;
+
+/// What a [`Controller`](super::Controller) does next.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Decision {
+    /// The cluster has the desired members, and all are live.
+    Nothing,
+    /// Do nothing for now. The reason passes by itself.
+    Wait(Wait),
+    /// Resume the operation with this id.
+    Resume(String),
+    /// Fence the machine of a lost node, and remove the node.
+    Repair {
+        /// The lost node.
+        node: NodeId,
+        /// Its host.
+        host: HostName,
+        /// The first of these hosts that passes the checks replaces it. Empty if it needs no replacement.
+        spares: Vec<HostName>,
+    },
+    /// Add a node on this host.
+    Add(HostName),
+    /// Remove the live node on this host.
+    Remove {
+        /// The node.
+        node: NodeId,
+        /// Its host.
+        host: HostName,
+    },
+    /// Do nothing until a person has acted, or the cause has passed.
+    CallPerson(Alert),
+}
+
+impl Decision {
+    /// Returns `true` if the decision runs an operation.
+    pub(super) fn is_action(&self) -> bool {
+        matches!(self, Self::Resume(_) | Self::Repair { .. }) || self.is_change()
+    }
+
+    pub(super) fn is_change(&self) -> bool {
+        matches!(self, Self::Add(_) | Self::Remove { .. })
+    }
+
+    /// Returns `true` if the two differ at most in details that change from round to round.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Wait(one), Self::Wait(other)) => discriminant(one) == discriminant(other),
+            (Self::CallPerson(one), Self::CallPerson(other)) => one.has_same_cause(other),
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Display for Decision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nothing => f.write_str("nothing to do"),
+            Self::Wait(wait) => write!(f, "wait: {wait}"),
+            Self::Resume(id) => write!(f, "resume the operation {id}"),
+            Self::Repair { node, host, spares } if spares.is_empty() => {
+                write!(f, "fence {host}, and remove its {node}")
+            }
+            Self::Repair { node, host, spares } => {
+                let spares = Vec::from_iter(spares.iter().map(HostName::as_str)).join(" or ");
+                write!(f, "fence {host}, and replace its {node} with {spares}")
+            }
+            Self::Add(host) => write!(f, "add {host}"),
+            Self::Remove { node, host } => write!(f, "remove {host} ({node})"),
+            Self::CallPerson(alert) => write!(f, "call a person: {alert}"),
+        }
+    }
+}
+
+/// The reason for a [`Decision::Wait`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Wait {
+    /// An operation is running, or someone else has the lock.
+    Running,
+    /// A node is down, but not yet lost. No node is added or removed meanwhile.
+    NodeDown {
+        /// The node.
+        node: NodeId,
+        /// The time for which this controller must still see it down.
+        left: Duration,
+    },
+    /// The last operation has ended too recently. The next change may begin at this time.
+    BetweenChanges(Timestamp),
+    /// The daily budget of additions is used up.
+    Budget,
+    /// The last attempt has failed. The next one is due at this time.
+    Retry(Timestamp),
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const TIME: &str = "%Y-%m-%d %H:%M:%SZ";
+
+        match self {
+            Self::Running => f.write_str("an operation is running"),
+            Self::NodeDown { node, left } => {
+                let seconds = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
+                write!(
+                    f,
+                    "{node} is down, and counts as lost in {:#}",
+                    SignedDuration::from_secs(seconds.max(1))
+                )
+            }
+            Self::BetweenChanges(at) => write!(f, "the next change may begin at {}", at.strftime(TIME)),
+            Self::Budget => f.write_str("a host is missing, but the daily budget of additions is used up"),
+            Self::Retry(at) => write!(f, "the next attempt is due at {}", at.strftime(TIME)),
+        }
+    }
+}
+
+/// What a controller tells its [`Platform`](super::Platform).
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Report {
+    /// A decision. One that takes no action is reported only if it differs from the last one.
+    Decided(Decision),
+    /// An event of an operation that this controller runs. Watch its [warnings](Event::warning), because an operation can
+    /// succeed with some.
+    Event(Box<Event>),
+    /// A round has failed with this message, and is retried. The same message is not repeated. If the failure lasts, an alert
+    /// follows.
+    Failed(String),
+    /// A person should act. Each cause is reported once, until it has cleared.
+    Alert(Alert),
+    /// The cause of an alert has passed.
+    Cleared(Alert),
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Decided(decision) => write!(f, "decided: {decision}"),
+            Self::Event(event) => event.fmt(f),
+            Self::Failed(error) => write!(f, "failed: {error}"),
+            Self::Alert(alert) => write!(f, "alert: {alert}"),
+            Self::Cleared(alert) => write!(f, "cleared: {alert}"),
+        }
+    }
+}

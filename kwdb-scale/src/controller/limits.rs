@@ -1,0 +1,76 @@
+//! The times and budgets of a controller.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest delay of a retry, in intervals.
+const LONGEST_DELAY: u32 = 30;
+
+/// The times and budgets of a [`Controller`](super::Controller).
+///
+/// A budget counts the operations of controllers in the last 24 hours, by the journals. So it covers all replicas, and a
+/// restart does not renew it. No limit delays a resume, or the repair of a node that is already fenced.
+///
+/// ```
+/// let mut limits = kwdb_scale::controller::Limits::default();
+/// limits.removals_per_day = 2;
+/// ```
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Limits {
+    /// The time between two rounds. The default is 30 seconds, and less than one second counts as one.
+    ///
+    /// A failure is retried after one interval. The delay doubles with each further failure, up to 30 intervals.
+    pub interval: Duration,
+    /// The time for which this controller must have seen a node down, and all others live, before it counts as lost. The
+    /// default is an hour. Choose more than your longest reboot.
+    ///
+    /// A pause between two rounds counts for at most four intervals, because nobody has watched the cluster then.
+    pub lost_after: Duration,
+    /// The time from the end of any operation to the next addition or removal. The default is 30 minutes.
+    pub between_changes: Duration,
+    /// The time after which failures become an alert. The default is 15 minutes. A failure that cannot pass by itself is an
+    /// alert at once.
+    pub alert_after: Duration,
+    /// The budget of added nodes, apart from spares. The default is 2. Further additions wait.
+    pub additions_per_day: usize,
+    /// The budget of removed nodes, apart from lost ones. The default is 1. If more members are missing from the list than
+    /// is left of it, the controller adds and removes nothing, and raises an alert.
+    pub removals_per_day: usize,
+    /// The budget of fenced machines. The default is 1. A further lost machine raises an alert.
+    pub repairs_per_day: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            interval: MINUTE / 2,
+            lost_after: 60 * MINUTE,
+            between_changes: 30 * MINUTE,
+            alert_after: 15 * MINUTE,
+            additions_per_day: 2,
+            removals_per_day: 1,
+            repairs_per_day: 1,
+        }
+    }
+}
+
+impl Limits {
+    pub(super) fn with_usable_interval(self) -> Self {
+        Self { interval: self.interval.max(SHORTEST_INTERVAL), ..self }
+    }
+
+    /// Returns the delay after a failure that has followed `earlier` others.
+    pub(super) fn retry_delay(&self, earlier: usize) -> Duration {
+        let factor = 2_u32.saturating_pow(u32::try_from(earlier).unwrap_or(u32::MAX));
+        self.interval.saturating_mul(factor.min(LONGEST_DELAY))
+    }
+}
+
+/// Adds a time that a user has chosen, which may be too long for a timestamp.
+pub(super) fn later(time: Timestamp, by: Duration) -> Timestamp {
+    time.checked_add(by).unwrap_or(Timestamp::MAX)
+}

@@ -1,0 +1,142 @@
+//! What one controller has seen for itself. It is lost in a restart, which can only delay a repair or an alert.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::topology::{NodeClass, NodeId};
+
+use super::limits::later;
+use super::{Alert, Decision, Limits};
+use crate::cure::Cure;
+use crate::error::Error;
+
+/// The longest pause between two readings that counts as watched, in intervals.
+const LONGEST_GAP: u32 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    watch: Option<Watch>,
+    pub(super) fenced: Option<Death>,
+    pub(super) failures: Vec<Failure>,
+    /// The alert about the list of members. It stands while the list is not compared with the cluster.
+    pub(super) members_alert: Option<Alert>,
+    /// The alerts that were reported, and have not cleared.
+    pub(super) raised: Vec<Alert>,
+}
+
+/// One period for which a node is down. A single heartbeat ends it, even if no round sees the node live.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Death {
+    pub(super) node: NodeId,
+    pub(super) expired: Timestamp,
+}
+
+/// Returns the nodes that are down and not removed, by the gateway's liveness records.
+pub(super) fn deaths(observation: &Observation) -> Vec<Death> {
+    let death_of = |node: &Node| {
+        let expired = *node.expiration.known()?;
+        (expired <= *observation.server_time.known()?).then_some(Death { node: node.id, expired })
+    };
+    observation.nodes.values().filter(|node| node.class != NodeClass::Removed).filter_map(death_of).collect()
+}
+
+/// Returns the node that is down, if it is the only one and the others are a majority.
+pub(super) fn only_death(observation: &Observation) -> Option<Death> {
+    let [death] = deaths(observation)[..] else { return None };
+    let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed).count();
+    (nodes > 2).then_some(death)
+}
+
+#[derive(Debug)]
+struct Watch {
+    death: Death,
+    watched: Duration,
+    last_reading: Timestamp,
+}
+
+impl Memory {
+    /// Counts the time since the last reading if both show the same node down alone. `observation` is `None` if the cluster
+    /// could not be read.
+    pub(super) fn watch(&mut self, observation: Option<&Observation>, now: Timestamp, limits: &Limits) {
+        let earlier = self.watch.take();
+        let Some(death) = observation.and_then(only_death) else { return };
+
+        let mut watched = Duration::ZERO;
+        if let Some(earlier) = earlier.filter(|earlier| earlier.death == death) {
+            let gap = Duration::try_from(now.duration_since(earlier.last_reading)).unwrap_or_default();
+            watched = earlier.watched + gap.min(limits.interval.saturating_mul(LONGEST_GAP));
+        }
+        self.watch = Some(Watch { death, watched, last_reading: now });
+    }
+
+    /// Returns for how long the node has been seen down alone.
+    pub(super) fn watched(&self, death: Death) -> Option<Duration> {
+        self.watch.as_ref().filter(|watch| watch.death == death).map(|watch| watch.watched)
+    }
+
+    pub(super) fn failure_of(&self, action: Option<&Decision>) -> Option<&Failure> {
+        self.failures.iter().find(|failure| failure.action.as_ref() == action)
+    }
+
+    pub(super) fn forget_failure(&mut self, action: Option<&Decision>) {
+        self.failures.retain(|failure| failure.action.as_ref() != action);
+    }
+
+    /// Counts a failure, and returns its alert if that is due.
+    pub(super) fn note_failure(
+        &mut self,
+        action: Option<&Decision>,
+        error: &Error,
+        now: Timestamp,
+        limits: &Limits,
+    ) -> Option<Alert> {
+        let (since, mut earlier) = self.failure_of(action).map_or((now, 0), |last| (last.since, last.count));
+        // The lock of a replica that has died expires soon, and its operation should then be resumed at once.
+        if matches!(error, Error::Busy(_)) {
+            earlier = 0;
+        }
+
+        // Only a failure that recurs has lasted. Another replica may have done the work since the last one.
+        let was_alert = self.failure_of(action).is_some_and(|last| last.is_alert);
+        let has_lasted = now >= later(since, limits.alert_after);
+        let failure = Failure {
+            action: action.cloned(),
+            since,
+            count: earlier + 1,
+            retry_at: later(now, limits.retry_delay(earlier)),
+            is_alert: was_alert || has_lasted || !error.is_transient(),
+            error: error.to_string(),
+            cures: error.cures(),
+        };
+        let alert = failure.alert();
+
+        self.forget_failure(action);
+        self.failures.push(failure);
+        alert
+    }
+}
+
+/// Consecutive failures of one action.
+#[derive(Debug)]
+pub(super) struct Failure {
+    /// `None` stands for reading.
+    pub(super) action: Option<Decision>,
+    since: Timestamp,
+    count: usize,
+    pub(super) retry_at: Timestamp,
+    is_alert: bool,
+    pub(super) error: String,
+    cures: Vec<Cure>,
+}
+
+impl Failure {
+    /// Returns its alert, once that is due.
+    pub(super) fn alert(&self) -> Option<Alert> {
+        self.is_alert.then(|| Alert::Failing {
+            action: self.action.clone().map(Box::new),
+            error: self.error.clone(),
+            cures: self.cures.clone(),
+        })
+    }
+}

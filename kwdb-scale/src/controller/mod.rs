@@ -1,0 +1,213 @@
+//! Keeps a cluster at its desired members, and replaces lost machines, without a person.
+//!
+//! A service implements [`Platform`], which names the desired members and receives the reports. If it also has a [`Fence`], lost
+//! machines are replaced. The [`Controller`] decides what to resume, when to retry, and when to call a person.
+//!
+//! ```no_run
+//! use std::error::Error;
+//!
+//! use kwdb_scale::controller::{Controller, Desired, Overview, Platform, Report};
+//! use kwdb_scale::{Cluster, async_trait};
+//!
+//! struct Inventory;
+//!
+//! #[async_trait]
+//! impl Platform for Inventory {
+//!     async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+//!         Ok(Desired::members(["n1", "n2", "n3", "n4"]))
+//!     }
+//!
+//!     fn report(&self, report: &Report) {
+//!         println!("{report}");
+//!     }
+//! }
+//!
+//! # async fn example(sigterm: impl Future<Output = ()>) -> Result<(), Box<dyn Error>> {
+//! let cluster = Cluster::open("cluster.toml").await?;
+//! Controller::new(cluster, Inventory).run_until(sigterm).await;
+//! # Ok(()) }
+//! ```
+//!
+//! The [guide](crate::guide#a-controller) has a whole service, and the rules that the controller follows.
+
+mod alert;
+mod decide;
+mod decision;
+mod limits;
+mod memory;
+mod platform;
+mod reader;
+mod repair;
+mod reporter;
+mod round;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use tracing::Instrument as _;
+
+pub use alert::Alert;
+pub use decision::{Decision, Report, Wait};
+pub use limits::Limits;
+pub use platform::{Desired, Fence, Overview, Platform};
+
+use self::limits::later;
+use self::memory::Memory;
+use self::reader::Reader;
+use self::reporter::Reporter;
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+/// Keeps one cluster at its desired members. The [module](self) has an example.
+///
+/// Several replicas of a service may each run a controller, if their clusters share a [store](crate::ClusterBuilder::store).
+/// They need no leader: only one of them acts on a cause, and another resumes its operation if it dies.
+#[must_use = "a controller does nothing until it is run"]
+pub struct Controller {
+    cluster: Cluster,
+    platform: Arc<dyn Platform>,
+    fence: Option<Arc<dyn Fence>>,
+    limits: Limits,
+    reader: Reader,
+    memory: Memory,
+    reporter: Reporter,
+}
+
+impl fmt::Debug for Controller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Controller")
+            .field("limits", &self.limits)
+            .field("memory", &self.memory)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Controller {
+    /// Creates a controller with the default [`Limits`] and no fence. The platform may be in an [`Arc`].
+    pub fn new(cluster: Cluster, platform: impl Platform + 'static) -> Self {
+        let platform = Arc::new(platform);
+        Self {
+            cluster,
+            platform: platform.clone(),
+            fence: None,
+            limits: Limits::default(),
+            reader: Reader::default(),
+            memory: Memory::default(),
+            reporter: Reporter::new(platform),
+        }
+    }
+
+    /// Lets the controller replace lost machines. Without a fence, a lost machine only raises an alert.
+    pub fn fence(self, fence: impl Fence + 'static) -> Self {
+        Self { fence: Some(Arc::new(fence)), ..self }
+    }
+
+    /// Sets the times and budgets.
+    pub fn limits(self, limits: Limits) -> Self {
+        Self { limits: limits.with_usable_interval(), ..self }
+    }
+
+    /// Runs rounds until `signal` completes, and then [closes](Cluster::close) the cluster's handle. It also returns if someone else
+    /// closes that handle.
+    ///
+    /// It returns once the running operation has stopped at a safe point. The next controller resumes that operation. A fence that
+    /// has begun is completed first, and its repair is recorded.
+    ///
+    /// If the future is dropped, the operation goes on as a task.
+    ///
+    /// ```no_run
+    /// # async fn example(controller: kwdb_scale::controller::Controller) {
+    /// controller.run_until(tokio::signal::ctrl_c()).await;
+    /// # }
+    /// ```
+    pub async fn run_until(mut self, signal: impl Future) {
+        let cluster = self.cluster.clone();
+        let closing = async {
+            tokio::select! {
+                biased;
+                _ = signal => {}
+                () = cluster.0.gate.closed() => {}
+            }
+            cluster.close().await;
+        };
+
+        let rounds = async {
+            loop {
+                // The round has reported its failure.
+                let _ = self.round().await;
+
+                // A simulated clock lets tokio's time pass here, so that a test can run this loop beside its own timers.
+                let next_round = later(self.now(), self.limits.interval);
+                cluster.ports().clock.await_deadline(next_round).await;
+            }
+        };
+
+        // The rounds go on while the handle closes, so that the last events are reported.
+        tokio::select! {
+            biased;
+            () = rounds => {}
+            () = closing => {}
+        }
+    }
+
+    /// Runs one round, and returns its decision. If that is an action, it returns when the operation has ended or stopped.
+    ///
+    /// Use this in place of [`run_until`](Self::run_until) if your service has a scheduler. Call it once in each
+    /// [`interval`](Limits::interval).
+    ///
+    /// If the future is dropped, the operation goes on as a task. A machine may then be fenced without a repair, until a later round.
+    ///
+    /// ```no_run
+    /// # async fn example(mut controller: kwdb_scale::controller::Controller) -> Result<(), kwdb_scale::Error> {
+    /// println!("{}", controller.round().await?);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if it cannot decide, if the fence fails, or if the operation does not begin. The error is also reported, and a later round
+    /// tries again. An operation that stops is no error: a later round resumes it.
+    pub async fn round(&mut self) -> Result<Decision, Error> {
+        let span = tracing::info_span!("controller", cluster = self.cluster.label());
+        Box::pin(self.run_round()).instrument(span).await
+    }
+
+    /// Returns what a round would do now. It changes nothing and reports nothing.
+    ///
+    /// Like a round, it counts the time for which a node has been down. So a service can try the controller out by calling
+    /// only this. Dropping the future has no effect.
+    ///
+    /// ```no_run
+    /// # async fn example(mut controller: kwdb_scale::controller::Controller) -> Result<(), kwdb_scale::Error> {
+    /// println!("the controller would {}", controller.decide().await?);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the cluster, the journals or the desired members cannot be read.
+    pub async fn decide(&mut self) -> Result<Decision, Error> {
+        Ok(Box::pin(self.look()).await?.verdict.decision)
+    }
+
+    /// Returns the alerts that were raised and have not cleared.
+    pub fn alerts(&self) -> &[Alert] {
+        &self.memory.raised
+    }
+}
+
+/// Awaits a call to the service. Its errors have no kind, so all count as transient.
+async fn call_service<T>(
+    what: impl Into<String>,
+    deadline: Duration,
+    call: impl Future<Output = Result<T, Box<dyn std::error::Error + Send + Sync>>>,
+) -> Result<T, Error> {
+    let error = match tokio::time::timeout(deadline, call).await {
+        Ok(Ok(answer)) => return Ok(answer),
+        Ok(Err(error)) => PortError::new(PortErrorKind::Unreachable, "the service says").with_source(error),
+        Err(_) => {
+            PortError::new(PortErrorKind::Deadline, format!("the service did not answer within {deadline:?}"))
+        }
+    };
+    Err(Error::port(what, error))
+}

@@ -1,0 +1,151 @@
+//! What a service gives to a controller.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use kwdb_scale_core::request::{ExtraOptions, OldData, Options};
+use kwdb_scale_core::topology::HostName;
+
+use super::Report;
+use crate::change::Change;
+use crate::status::NodeStatus;
+
+/// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the reports.
+#[async_trait]
+pub trait Platform: Send + Sync {
+    /// Returns the desired members. The controller calls this at least once in each round, and waits for up to a minute.
+    ///
+    /// All replicas of a service must give the same answer, so compute it from your inventory and from `overview`, and not
+    /// from a variable in memory.
+    ///
+    /// # Errors
+    /// Return an error if you do not know the whole list, and never a part of it. The controller then only resumes
+    /// operations, and raises an alert if the error lasts.
+    async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>>;
+
+    /// Receives a decision, an event or an alert. It must not block. The default does nothing; the controller also traces
+    /// its decisions and alerts.
+    fn report(&self, report: &Report) {
+        let _ = report;
+    }
+}
+
+/// A way to switch a machine off, such as the API of a cloud or of a power switch.
+#[async_trait]
+pub trait Fence: Send + Sync {
+    /// Switches the machine of `host` off, and returns once it is off and will not start by itself.
+    ///
+    /// **Keep its disks,** which may have the only copy of recent time-series rows. A person must be able to switch the
+    /// machine on again. The call may be repeated, and must succeed for a machine that is already off. The controller
+    /// waits for up to five minutes.
+    ///
+    /// # Errors
+    /// Return an error unless the machine is known to be off. The controller then changes nothing, and tries again later.
+    async fn fence(&self, host: &HostName) -> Result<(), Box<dyn Error + Send + Sync>>;
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl<T: Platform + ?Sized> Platform for Arc<T> {
+    async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+        T::desired(self, overview).await
+    }
+
+    fn report(&self, report: &Report) {
+        T::report(self, report);
+    }
+}
+
+#[async_trait]
+impl<T: Fence + ?Sized> Fence for Arc<T> {
+    async fn fence(&self, host: &HostName) -> Result<(), Box<dyn Error + Send + Sync>> {
+        T::fence(self, host).await
+    }
+}
+
+/// The nodes of a cluster and their disks, as a [`Platform`] sees them in each round.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The nodes, oldest first. It includes those that are down or leaving, until they have no replicas left.
+    ///
+    /// Their [`replicas`](NodeStatus::replicas) may be up to an hour old. Everything else was read in this round.
+    pub nodes: Vec<NodeStatus>,
+    /// The configured hosts that have never had a node, sorted by name.
+    pub new_hosts: Vec<HostName>,
+}
+
+impl Overview {
+    /// Returns the hosts of the [`nodes`](Self::nodes). To keep the members as they are, desire these.
+    pub fn hosts(&self) -> Vec<HostName> {
+        self.nodes.iter().filter_map(|node| node.host.clone()).collect()
+    }
+}
+
+/// The hosts that should be members, the spares, and the options of changes.
+///
+/// ```
+/// use kwdb_scale::Certificates;
+/// use kwdb_scale::controller::Desired;
+///
+/// let desired = Desired::members(["n1", "n2", "n3"])
+///     .spares(["n8", "n9"])
+///     .options(|change| change.certificates(Certificates::Issue));
+/// # let _ = desired;
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Desired {
+    pub(super) members: Vec<HostName>,
+    pub(super) spares: Vec<HostName>,
+    pub(super) released: BTreeSet<String>,
+    options: Options,
+    extra_options: ExtraOptions,
+}
+
+impl Desired {
+    /// Asks for one node on each of these hosts, and for no other node. Missing hosts are added in this order.
+    ///
+    /// You need not update the list after a repair. A spare stands for the host that it has replaced, for as long as you list
+    /// that host. If you list both, they count as one member, unless you have taken the spare out of
+    /// [`spares`](Self::spares): the old host is then added again, once a person has cleared it.
+    pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
+        Self {
+            members: hosts.into_iter().map(Into::into).collect(),
+            spares: Vec::new(),
+            released: BTreeSet::new(),
+            options: Options::default(),
+            extra_options: ExtraOptions::default(),
+        }
+    }
+
+    /// Sets the hosts that may replace a lost machine, in order of preference. Those that are in use or that fail the checks
+    /// are skipped, so the list need not change after a repair.
+    pub fn spares<H: Into<HostName>>(self, hosts: impl IntoIterator<Item = H>) -> Self {
+        Self { spares: hosts.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    /// Sets the options of every change, by calling the methods of [`Change`] in `set`.
+    ///
+    /// The controller never clears data and decides itself which machines are gone. So `old_data`, `gone` and `take_over`
+    /// have no effect here.
+    pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
+        let model = set(Change::add(Vec::<HostName>::new()));
+        let options = Options { old_data: OldData::default(), ..model.options };
+        Self { options, extra_options: model.goal.extra_options(), ..self }
+    }
+
+    /// Releases what a person has paused, stopped or undone. Each token comes from an [`Alert::Held`](super::Alert::Held).
+    ///
+    /// The controller then resumes that operation, or starts its change again. A token covers one intervention, so it is
+    /// safe to keep old tokens in the list: if a person pauses the operation again, it is held again.
+    pub fn released<T: Into<String>>(self, tokens: impl IntoIterator<Item = T>) -> Self {
+        Self { released: tokens.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    pub(super) fn with_options(&self, change: Change) -> Change {
+        change.options(self.options).extra_options(self.extra_options.clone())
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads the nodes and the journals in each round, and scans the ranges only when that is needed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::ports::PortErrorKind;
+use kwdb_scale_core::topology::NodeClass;
+
+use super::limits::later;
+use super::memory::deaths;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::history::{FinishedOperations, History, Revision};
+
+/// The time after which the ranges are scanned again, although nothing else has changed.
+const SCAN_AFTER: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Reader {
+    finished: Arc<FinishedOperations>,
+    last_scan: Option<Scan>,
+}
+
+/// A complete observation, without its ranges.
+struct Scan {
+    observation: Observation,
+    at: Timestamp,
+}
+
+impl Reader {
+    /// Reads all operations. The journal of a finished one is read only once.
+    pub(super) async fn read_history(&mut self, cluster: &Cluster) -> Result<(History, Revision), Error> {
+        cluster.check_store().await?;
+        let history = cluster.with_running(cluster.read_history(&self.finished).await?).await;
+
+        // An operation changes how many replicas its nodes have.
+        let revision = history.revision();
+        if revision.finished.len() != self.finished.len() {
+            self.forget_scan();
+        }
+        self.finished = revision.finished.clone();
+        Ok((history, revision))
+    }
+
+    /// Makes the next reading a complete observation.
+    pub(super) fn forget_scan(&mut self) {
+        self.last_scan = None;
+    }
+
+    /// Reads the nodes. Only the ranges tell a removed node from a dead one that is leaving, so that comes from the last scan
+    /// as long as no node has joined, been marked, gone down or come back.
+    pub(super) async fn read_nodes(
+        &mut self,
+        cluster: &Cluster,
+        now: Timestamp,
+    ) -> Result<Observation, Error> {
+        if let Some(scan) = self.last_scan.as_ref().filter(|scan| now < later(scan.at, SCAN_AFTER)) {
+            let light = cluster.observe_nodes().await?;
+            must_show_all_nodes(&light)?;
+            if let Some(completed) = complete_from_scan(light, &scan.observation) {
+                return Ok(completed);
+            }
+        }
+
+        let mut observation = cluster.observe().await?;
+        must_show_all_nodes(&observation)?;
+        if let Some(node) = observation.of_class(NodeClass::Unknown).next() {
+            let why = node.replicas.why_unknown().unwrap_or("its liveness record is incomplete");
+            return Err(unknown(&format!("whether {} is a member", node.id), why));
+        }
+
+        observation.ranges = Fact::unknown("a controller keeps no ranges");
+        self.last_scan = Some(Scan { observation: observation.clone(), at: now });
+        Ok(observation)
+    }
+}
+
+/// Fails unless the observation has every node with its address. A host would seem to have no node otherwise.
+fn must_show_all_nodes(observation: &Observation) -> Result<(), Error> {
+    if let Some(why) = observation.membership.why_unknown().or(observation.cluster_id.why_unknown()) {
+        return Err(unknown("the list of nodes", why));
+    }
+
+    // Such a node answers only if no other does, and its old gossip shows every node as down.
+    if deaths(observation).iter().any(|death| observation.gateway_node == Fact::Known(death.node)) {
+        let why = format!("{} is cut off from its peers, and no other node answers", observation.gateway);
+        return Err(unknown("the list of live nodes", &why));
+    }
+
+    for node in observation.nodes.values().filter(|node| node.decommissioning.known() != Some(&true)) {
+        if let Some(why) = node.address.why_unknown() {
+            return Err(unknown(&format!("the address of {}", node.id), why));
+        }
+    }
+    Ok(())
+}
+
+fn unknown(what: &str, why: &str) -> Error {
+    Error::unreadable(PortErrorKind::Unreachable, format!("{what} is unknown: {why}"))
+}
+
+/// Copies what only the ranges show. Returns `None` if the nodes have changed since the scan.
+fn complete_from_scan(mut light: Observation, scan: &Observation) -> Option<Observation> {
+    if light.cluster_id != scan.cluster_id || light.nodes.len() != scan.nodes.len() {
+        return None;
+    }
+
+    for node in light.nodes.values_mut() {
+        let scanned = scan.nodes.get(&node.id)?;
+        if node.decommissioning != scanned.decommissioning || node.is_available != scanned.is_available {
+            return None;
+        }
+        node.class = scanned.class;
+        node.replicas = scanned.replicas.clone();
+    }
+
+    // A node that is being upgraded is unavailable whether or not it runs.
+    let down = |observation| Vec::from_iter(deaths(observation).iter().map(|death| death.node));
+    (down(&light) == down(scan)).then_some(light)
+}

@@ -1,0 +1,58 @@
+//! Tells the platform and the trace what is new.
+
+use std::sync::Arc;
+
+use super::{Alert, Decision, Platform, Report};
+
+pub(super) struct Reporter {
+    platform: Arc<dyn Platform>,
+    last_decision: Option<Decision>,
+}
+
+impl Reporter {
+    pub(super) fn new(platform: Arc<dyn Platform>) -> Self {
+        Self { platform, last_decision: None }
+    }
+
+    pub(super) fn report(&self, report: Report) {
+        match &report {
+            Report::Alert(alert) => tracing::warn!(kind = alert.kind(), "{report}"),
+            Report::Cleared(alert) => tracing::info!(kind = alert.kind(), "{report}"),
+            Report::Decided(_) | Report::Failed(_) => tracing::info!("{report}"),
+            // The operation traces its own events.
+            Report::Event(_) => {}
+        }
+        self.platform.report(&report);
+    }
+
+    pub(super) fn report_decision(&mut self, decision: &Decision) {
+        let is_repeated = self.last_decision.as_ref().is_some_and(|last| last.is_like(decision));
+        if decision.is_action() || !is_repeated {
+            self.report(Report::Decided(decision.clone()));
+        }
+        self.last_decision = Some(decision.clone());
+    }
+
+    /// Reports the alerts in `raised` that are not `current` as cleared, and raises the others.
+    pub(super) fn update_alerts(&self, raised: &mut Vec<Alert>, current: Vec<Alert>) {
+        let has_cleared = |alert: &mut Alert| !current.iter().any(|other| other.has_same_cause(alert));
+        for alert in raised.extract_if(.., has_cleared) {
+            self.report(Report::Cleared(alert));
+        }
+
+        for alert in current {
+            self.raise(raised, alert);
+        }
+    }
+
+    /// Reports an alert if its cause is new, and otherwise only updates its details in `raised`.
+    pub(super) fn raise(&self, raised: &mut Vec<Alert>, alert: Alert) {
+        match raised.iter_mut().find(|known| known.has_same_cause(&alert)) {
+            Some(known) => *known = alert,
+            None => {
+                raised.push(alert.clone());
+                self.report(Report::Alert(alert));
+            }
+        }
+    }
+}

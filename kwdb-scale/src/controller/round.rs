@@ -1,0 +1,277 @@
+//! One round of a controller: read, decide, act, and follow the operation.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use jiff::Timestamp;
+use kwdb_scale_core::execute::End;
+use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_local::operator;
+
+use super::decide::{INITIATOR, Situation, Verdict, decide};
+use super::limits::later;
+use super::memory::only_death;
+use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, call_service, repair};
+use crate::change::Change;
+use crate::error::{Error, ErrorReason};
+use crate::history::{History, Revision};
+use crate::operation::{Operation, ResumeOptions};
+use crate::status::Status;
+
+const PLATFORM_DEADLINE: Duration = Duration::from_secs(60);
+/// The number of decisions in one round, if they keep turning out to be outdated.
+const MOST_DECISIONS: usize = 3;
+
+/// A verdict, with the facts on which it rests.
+pub(super) struct Look {
+    pub(super) verdict: Verdict,
+    observation: Observation,
+    history: History,
+    revision: Revision,
+    desired: Desired,
+}
+
+impl Controller {
+    pub(super) fn now(&self) -> Timestamp {
+        self.cluster.ports().clock.now()
+    }
+
+    pub(super) async fn run_round(&mut self) -> Result<Decision, Error> {
+        let mut decisions = 0;
+        loop {
+            let look = Box::pin(self.look_and_alert()).await?;
+            let decision = look.verdict.decision.clone();
+            self.reporter.report_decision(&decision);
+
+            let error = match Box::pin(self.act(&look)).await {
+                Ok(()) => return Ok(decision),
+                Err(error) => error,
+            };
+
+            decisions += 1;
+            if error.reason() == Some(ErrorReason::Outdated) && decisions < MOST_DECISIONS {
+                continue;
+            }
+
+            self.note_failure(Some(&decision), &error);
+            return match error {
+                Error::Busy(_) => Ok(Decision::Wait(Wait::Running)),
+                error => Err(error),
+            };
+        }
+    }
+
+    /// Decides. An action is decided on a complete observation.
+    pub(super) async fn look(&mut self) -> Result<Look, Error> {
+        let look = self.look_once().await?;
+        if !look.verdict.decision.is_action() {
+            return Ok(look);
+        }
+
+        self.reader.forget_scan();
+        self.look_once().await
+    }
+
+    async fn look_once(&mut self) -> Result<Look, Error> {
+        // The journals are read first, so that they change if an operation outdates any later answer.
+        let history = self.reader.read_history(&self.cluster).await;
+        let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
+
+        // A node is watched even while the store or the platform is down.
+        self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
+        let observation = observation?;
+        let (mut history, revision) = history?;
+        if let Some(cluster) = observation.cluster_id.known() {
+            history = history.only(cluster);
+        }
+
+        let overview = self.overview(&observation);
+        let asking = self.platform.desired(&overview);
+        let (desired, unknown) =
+            match call_service("the desired members are unknown", PLATFORM_DEADLINE, asking).await {
+                Ok(desired) => (desired, None),
+                Err(error) => (Desired::members(overview.hosts()), Some(error)),
+            };
+
+        let inventory = self.cluster.inventory();
+        let verdict = decide(&Situation {
+            now: self.now(),
+            observation: &observation,
+            hosts: HostMap::new(&observation, &inventory),
+            history: &history,
+            desired: &desired,
+            limits: &self.limits,
+            can_fence: self.fence.is_some(),
+            memory: &self.memory,
+        });
+
+        // Only a resume does not depend on the desired members.
+        match unknown {
+            Some(error) if !matches!(verdict.decision, Decision::Resume(_)) => Err(error),
+            _ => Ok(Look { verdict, observation, history, revision, desired }),
+        }
+    }
+
+    fn overview(&self, observation: &Observation) -> Overview {
+        let cluster = &self.cluster;
+        let Status { mut nodes, new_hosts, removed_running, .. } =
+            Status::new(cluster.label(), &cluster.inventory(), observation, cluster.policy());
+
+        nodes.retain(|node| node.class != NodeClass::Removed && !removed_running.contains(&node.id));
+        Overview { nodes, new_hosts }
+    }
+
+    /// Decides, brings the alerts up to date, and clears the way for a repair.
+    async fn look_and_alert(&mut self) -> Result<Look, Error> {
+        let look = self.look().await.inspect_err(|error| self.note_failure(None, error))?;
+        let verdict = &look.verdict;
+
+        let memory = &mut self.memory;
+        memory.members_alert.clone_from(&verdict.members_alert);
+        memory
+            .failures
+            .retain(|failure| verdict.still_failing.iter().any(|it| failure.action.as_ref() == Some(it)));
+        self.reporter.update_alerts(&mut memory.raised, verdict.alerts.clone());
+
+        // An operation may wait for a member for hours, and it holds the lock meanwhile.
+        if verdict.is_repair_due
+            && let Some(running) = self.cluster.running_here()
+            && !running.ledger().plan.request.operation.is_repair()
+        {
+            let _ = running.shutdown().await;
+        }
+        Ok(look)
+    }
+
+    fn note_failure(&mut self, action: Option<&Decision>, error: &Error) {
+        if error.reason() == Some(ErrorReason::Closed) {
+            return;
+        }
+
+        let message = error.to_string();
+        let is_repeated = self.memory.failure_of(action).is_some_and(|last| last.error == message);
+        if !is_repeated && !matches!(error, Error::Busy(_)) {
+            self.reporter.report(Report::Failed(message));
+        }
+
+        if let Some(alert) = self.memory.note_failure(action, error, self.now(), &self.limits) {
+            self.reporter.raise(&mut self.memory.raised, alert);
+        }
+    }
+
+    /// Carries out a decision, and waits until its operation has ended or stopped.
+    async fn act(&mut self, look: &Look) -> Result<(), Error> {
+        let decision = &look.verdict.decision;
+        // These futures are large, and would otherwise fill the stack of a debug build.
+        let starting = match decision {
+            Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_) => return Ok(()),
+            Decision::Resume(id) => self.resume(look, id).boxed(),
+            Decision::Add(host) => self.start_change(look, Change::add([host.clone()])).boxed(),
+            Decision::Remove { node, .. } => self.start_change(look, Change::remove([*node])).boxed(),
+            Decision::Repair { node, host, spares } => self.start_repair(look, *node, host, spares).boxed(),
+        };
+        let result = match starting.await {
+            Ok(operation) => Box::pin(self.follow(&operation, decision)).await,
+            Err(error) => Err(error),
+        };
+
+        // The next round may be unable to read anything, so this alert cannot wait for it.
+        if let (Err(_), Decision::Repair { host, .. }) = (&result, decision)
+            && self.memory.fenced.is_some()
+            && self.memory.fenced == only_death(&look.observation)
+        {
+            self.reporter.raise(&mut self.memory.raised, Alert::Fenced(host.clone()));
+        }
+        result
+    }
+
+    async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
+        let past = look.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))?;
+        let mut options = ResumeOptions::default().by(initiator());
+        options.revision = Some(look.revision.clone());
+        self.cluster.resume_with(past, options).await
+    }
+
+    async fn start_change(&self, look: &Look, change: Change) -> Result<Operation, Error> {
+        let cluster = &self.cluster;
+        let plan = cluster.plan(look.desired.with_options(change)).await;
+        let plan = self.unless_outdated(look, plan).await?;
+        cluster.start_after(plan.by(initiator()), |_| cluster.must_have_revision(&look.revision)).await
+    }
+
+    async fn start_repair(
+        &mut self,
+        look: &Look,
+        node: NodeId,
+        host: &HostName,
+        spares: &[HostName],
+    ) -> Result<Operation, Error> {
+        let (Some(fence), Some(death)) = (self.fence.clone(), only_death(&look.observation)) else {
+            let error = PortError::new(PortErrorKind::Other, "a repair needs a fence and one dead node");
+            return Err(Error::port(format!("{host} is not fenced"), error));
+        };
+        let plan = repair::plan(&self.cluster, &look.desired, node, spares).await;
+        let plan = self.unless_outdated(look, plan).await?;
+
+        let cluster = &self.cluster;
+        let fenced = &mut self.memory.fenced;
+        let starting = cluster.start_after(plan.by(initiator()), |lock| async move {
+            cluster.must_have_revision(&look.revision).await?;
+            repair::fence(cluster, &*fence, &*lock, death, host).await?;
+            *fenced = Some(death);
+            Ok(())
+        });
+        starting.await
+    }
+
+    /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.
+    async fn unless_outdated<T>(&self, look: &Look, planned: Result<T, Error>) -> Result<T, Error> {
+        if planned.is_err() {
+            self.cluster.must_have_revision(&look.revision).await?;
+        }
+        planned
+    }
+
+    /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused or yields.
+    async fn follow(&mut self, operation: &Operation, action: &Decision) -> Result<(), Error> {
+        let interval = self.limits.interval;
+        let mut events = operation.events();
+        let mut next_look = later(self.now(), interval);
+
+        loop {
+            match tokio::time::timeout(interval, events.next()).await {
+                Ok(Some(event)) => self.reporter.report(Report::Event(Box::new(event))),
+                Ok(None) => break,
+                Err(_) => {}
+            }
+
+            if self.now() >= next_look && operation.snapshot().end.is_none() {
+                if operation.ledger().admitted {
+                    self.memory.forget_failure(Some(action));
+                }
+                // The failure is already reported, and does not concern the operation.
+                let _ = self.look_and_alert().await;
+                next_look = later(self.now(), interval);
+            }
+        }
+
+        // This returns once the lock is free.
+        let result = operation.wait().await;
+        if let Err(stopped) = result
+            && matches!(stopped.end(), End::Stopped(end) if end.reason.is_final())
+        {
+            // The cluster has changed since the plan was made, so a new plan may well succeed.
+            let error = PortError::new(PortErrorKind::Unreachable, stopped.to_string());
+            return Err(Error::port(format!("operation {}", stopped.id()), error));
+        }
+
+        self.memory.forget_failure(Some(action));
+        Ok(())
+    }
+}
+
+fn initiator() -> String {
+    format!("{INITIATOR}{}", operator())
+}

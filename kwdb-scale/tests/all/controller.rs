@@ -1,0 +1,439 @@
+//! The controller's rules, one at a time. The random sequences test them together.
+
+use std::error::Error;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use kwdb_scale::controller::{
+    Alert, Controller, Decision, Desired, Fence, Limits, Overview, Platform, Report, Wait,
+};
+use kwdb_scale::core::ports::{FactSource, PortError, Ports};
+use kwdb_scale::core::rows::{Answer, Query};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Call, Config, Faulty, Link, MemStore, SimHost, World};
+use kwdb_scale::{
+    Address, Change, Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, NodeId, OldData, Why,
+    async_trait,
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+struct Site(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    members: Vec<&'static str>,
+    spares: Vec<&'static str>,
+    released: Vec<String>,
+    /// The fence, the inventory or the hook `joined` fails.
+    broken: &'static str,
+    fenced: Vec<String>,
+    /// The kinds of the alerts, with `+` if raised and `-` if cleared.
+    alerts: Vec<String>,
+    /// Runs when a machine has been fenced.
+    after_fence: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Site {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+
+    fn call(&self, part: &str) -> HookResult {
+        if self.state().broken == part { Err(format!("the {part} is broken").into()) } else { Ok(()) }
+    }
+}
+
+#[async_trait]
+impl Platform for Site {
+    async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+        self.call("inventory")?;
+        let state = self.state();
+        let desired =
+            Desired::members(state.members.clone()).spares(state.spares.clone()).released(&state.released);
+        Ok(desired.options(|change| change.await_balance(false).old_data(OldData::Delete)))
+    }
+
+    fn report(&self, report: &Report) {
+        match report {
+            Report::Alert(alert) => self.state().alerts.push(format!("+{}", alert.kind())),
+            Report::Cleared(alert) => self.state().alerts.push(format!("-{}", alert.kind())),
+            _ => {}
+        }
+    }
+}
+
+#[async_trait]
+impl Fence for Site {
+    async fn fence(&self, host: &HostName) -> HookResult {
+        self.call("fence")?;
+        self.state().fenced.push(host.to_string());
+        if let Some(event) = self.state().after_fence.take() {
+            event();
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Hooks for Site {
+    async fn joined(&self, _: &HookNode) -> HookResult {
+        self.call("hook")
+    }
+}
+
+struct Scene {
+    world: World,
+    site: Arc<Site>,
+    store: MemStore,
+    cluster: Cluster,
+    controller: Controller,
+}
+
+impl Scene {
+    /// Starts n1 to n4, which are all listed. n5 and n6 are spares, and n7 is neither.
+    async fn new() -> Self {
+        let world = World::started(4);
+        (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
+        Self::on(world).await
+    }
+
+    async fn on(world: World) -> Self {
+        let state =
+            State { members: vec!["n1", "n2", "n3", "n4"], spares: vec!["n5", "n6"], ..State::default() };
+        let site = Arc::new(Site(Mutex::new(state)));
+        let store = MemStore::new(&world);
+
+        let cluster = ClusterBuilder::simulated(&world)
+            .store(store.connect())
+            .hooks(site.clone())
+            .build()
+            .await
+            .unwrap();
+        let controller = controller_of(&cluster, &site);
+        Self { world, site, store, cluster, controller }
+    }
+
+    fn restart_controller(&mut self) {
+        self.controller = controller_of(&self.cluster, &self.site);
+    }
+
+    /// Runs rounds for `time`, and returns the last decision that was made.
+    async fn run_for(&mut self, time: Duration) -> Decision {
+        let until = self.world.now() + time;
+        let mut last = Decision::Nothing;
+        while self.world.now() < until {
+            self.world.advance(limits().interval);
+            last = self.controller.round().await.unwrap_or(last);
+        }
+        last
+    }
+
+    async fn hosts(&self) -> String {
+        let nodes = self.cluster.status().await.unwrap().nodes;
+        Vec::from_iter(nodes.into_iter().filter_map(|node| Some(node.host?.to_string()))).join(" ")
+    }
+
+    async fn count_operations(&self) -> usize {
+        self.cluster.history().await.unwrap().operations().count()
+    }
+
+    fn fenced(&self) -> String {
+        self.site.state().fenced.join(" ")
+    }
+
+    fn alerts(&self) -> String {
+        self.site.state().alerts.join(" ")
+    }
+
+    fn release(&self) {
+        let alerts = self.controller.alerts();
+        let Some(Alert::Held { token, .. }) = alerts.first() else { panic!("nothing is held") };
+        self.site.state().released.push(token.clone());
+    }
+}
+
+fn limits() -> Limits {
+    let mut limits = Limits::default();
+    limits.interval = 2 * MINUTE;
+    limits
+}
+
+fn controller_of(cluster: &Cluster, site: &Arc<Site>) -> Controller {
+    Controller::new(cluster.clone(), site.clone()).fence(site.clone()).limits(limits())
+}
+
+#[tokio::test]
+async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
+    let mut scene = Scene::new().await;
+    scene.world.cluster().cut(Link::Host(SimHost::numbered(5).address));
+    scene.world.kill("n3");
+
+    let decision = scene.run_for(58 * MINUTE).await;
+    assert!(matches!(decision, Decision::Wait(Wait::NodeDown { node: NodeId(3), .. })), "{decision}");
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!((scene.fenced(), scene.hosts().await), ("n3".into(), "n1 n2 n4 n6".into()));
+
+    // The relation comes from the journals, and ends when n3 is no longer listed.
+    scene.restart_controller();
+    assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
+    scene.site.state().members.retain(|host| *host != "n3");
+    assert_eq!(
+        scene.controller.decide().await.unwrap(),
+        Decision::Remove { node: NodeId(5), host: "n6".into() }
+    );
+    assert_eq!((scene.alerts(), scene.count_operations().await), (String::new(), 1));
+}
+
+#[tokio::test]
+async fn outage_of_the_site_does_not_count_towards_a_loss() {
+    let mut scene = Scene::new().await;
+    assert!(["n1", "n2", "n3", "n4"].iter().all(|host| scene.world.kill(host)));
+    scene.run_for(2 * HOUR).await;
+    assert!(["n1", "n2", "n3"].iter().all(|host| scene.world.restart(host)));
+
+    scene.run_for(50 * MINUTE).await;
+    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+failing -failing".into()));
+}
+
+#[tokio::test]
+async fn time_that_this_controller_has_not_watched_does_not_count() {
+    let mut scene = Scene::new().await;
+    scene.world.kill("n3");
+    scene.run_for(50 * MINUTE).await;
+
+    scene.restart_controller();
+    scene.run_for(10 * MINUTE).await;
+    scene.world.advance(2 * HOUR);
+    scene.run_for(10 * MINUTE).await;
+    assert_eq!(scene.fenced(), "");
+}
+
+#[tokio::test]
+async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
+    let mut scene = Scene::new().await;
+    scene.world.cluster().set_build(NodeId(2), "V3.1.0");
+    scene.world.kill("n3");
+    assert_eq!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::LostInUpgrade(NodeId(3))));
+
+    // n3 and n4 run on one machine.
+    let host = |n: u16| SimHost {
+        address: format!("10.0.0.{}:{}", n.min(3), 26256 + n).into(),
+        ..SimHost::numbered(n)
+    };
+    let world = World::new(Config::default());
+    world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
+    world.add_host(SimHost { address: "10.0.0.5:26257".into(), ..SimHost::numbered(5) });
+
+    let mut scene = Scene::on(world).await;
+    scene.world.kill("n3");
+    scene.run_for(70 * MINUTE).await;
+    assert!(scene.controller.alerts()[0].to_string().contains("node 4 runs on the same machine"));
+    assert_eq!(scene.fenced(), "");
+}
+
+#[tokio::test]
+async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
+    let mut scene = Scene::new().await;
+    scene.site.state().broken = "fence";
+    scene.world.kill("n3");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!(scene.alerts(), "");
+    scene.run_for(30 * MINUTE).await;
+    assert_eq!((scene.alerts(), scene.count_operations().await), ("+failing".into(), 0));
+
+    scene.site.state().broken = "";
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!((scene.alerts(), scene.hosts().await), ("+failing -failing".into(), "n1 n2 n4 n5".into()));
+}
+
+#[tokio::test]
+async fn fenced_machine_is_named_at_once_if_its_repair_cannot_start() {
+    let mut scene = Scene::new().await;
+    let (world, store) = (scene.world.clone(), scene.store.clone());
+    scene.site.state().after_fence =
+        Some(Box::new(move || store.fail_during(world.now()..world.now() + 10 * MINUTE)));
+    scene.world.kill("n3");
+
+    while scene.fenced().is_empty() {
+        scene.run_for(MINUTE).await;
+    }
+    assert_eq!(scene.controller.alerts(), [Alert::Fenced("n3".into())]);
+
+    assert_eq!(scene.run_for(30 * MINUTE).await, Decision::Nothing);
+    assert_eq!(scene.alerts(), "+fenced -fenced");
+}
+
+#[tokio::test]
+async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
+    let mut scene = Scene::new().await;
+    scene.world.kill("n3");
+    scene.run_for(2 * HOUR).await;
+    scene.world.kill("n5");
+    scene.restart_controller();
+    assert_eq!(scene.run_for(2 * HOUR).await, Decision::CallPerson(Alert::TooManyRepairs("n5".into())));
+
+    scene.world.advance(21 * HOUR);
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+}
+
+#[tokio::test]
+async fn swap_adds_first_and_waits_before_it_removes() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
+    assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
+    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n7");
+    assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
+
+    // The platform's options ask to delete old data.
+    scene.site.state().members.push("n4");
+    scene.run_for(HOUR).await;
+    assert_eq!((scene.alerts(), scene.hosts().await), ("+failing".into(), "n1 n2 n3 n7".into()));
+    let Alert::Failing { action, .. } = &scene.controller.alerts()[0] else { panic!("no action fails") };
+    assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
+}
+
+#[tokio::test]
+async fn half_a_list_removes_nothing() {
+    let mut scene = Scene::on(World::started(6)).await;
+    let hosts = ["n5", "n6"].map(HostName::from).into();
+    assert_eq!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::TooManyRemovals { hosts, allowed: 1 }));
+
+    scene.site.state().members.extend(["n5", "n6"]);
+    assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
+    assert_eq!(
+        (scene.alerts(), scene.count_operations().await),
+        ("+too-many-removals -too-many-removals".into(), 0)
+    );
+}
+
+#[tokio::test]
+async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
+    for is_undone in [false, true] {
+        let mut scene = Scene::new().await;
+        scene.site.state().members.pop();
+        let operation =
+            scene.cluster.start(scene.cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+        drop(if is_undone { operation.undo().await } else { operation.stop().await });
+
+        scene.run_for(2 * HOUR).await;
+        assert_eq!((scene.alerts(), scene.hosts().await), ("+held".into(), "n1 n2 n3 n4".into()));
+
+        scene.release();
+        assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+        assert_eq!((scene.alerts(), scene.hosts().await), ("+held -held".into(), "n1 n2 n3".into()));
+    }
+}
+
+#[tokio::test]
+async fn pause_outlasts_the_repair_that_displaces_it() {
+    let world = World::started(5);
+    world.add_host(SimHost::numbered(6));
+    let mut scene = Scene::on(world).await;
+
+    let operation =
+        scene.cluster.start(scene.cluster.plan(Change::remove(["n5"])).await.unwrap()).await.unwrap();
+    while operation.ledger().marked.is_empty() {
+        tokio::task::yield_now().await;
+    }
+    operation.suspend().unwrap();
+    operation.wait().await.unwrap_err();
+
+    scene.world.kill("n2");
+    assert!(matches!(scene.run_for(3 * HOUR).await, Decision::CallPerson(Alert::Held { .. })));
+    assert_eq!(scene.hosts().await, "n1 n3 n4 n5 n6");
+    assert_eq!(scene.cluster.history().await.unwrap().get(&operation.id()).unwrap().result(), "undone");
+}
+
+#[tokio::test]
+async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inventory() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.push("n7");
+    scene.site.state().broken = "hook";
+    scene.run_for(2 * HOUR).await;
+
+    let history = scene.cluster.history().await.unwrap();
+    let resumes = history.last().unwrap().resumed();
+    let delays = Vec::from_iter(resumes.windows(2).map(|pair| pair[1].at.duration_since(pair[0].at)));
+    assert!(delays.len() > 2 && delays.windows(2).all(|pair| pair[0] < pair[1]), "{delays:?}");
+    assert_eq!(scene.alerts(), "+stuck");
+
+    scene.site.state().broken = "inventory";
+    scene.run_for(2 * HOUR).await;
+    assert!(scene.cluster.unfinished().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.push("n7");
+    scene.site.state().broken = "hook";
+    scene.run_for(10 * MINUTE).await;
+
+    scene.site.state().broken = "";
+    scene.world.kill("n2");
+    assert_eq!(scene.run_for(3 * HOUR).await, Decision::Nothing);
+    assert_eq!((scene.fenced(), scene.hosts().await), ("n2".into(), "n1 n3 n4 n7 n5".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.pop();
+
+    let cluster = scene.cluster.clone();
+    let has_begun = async move {
+        while cluster.history().await.unwrap().last().is_none() && cluster.progress().await.unwrap().is_none()
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::spawn(scene.controller.run_until(has_begun)).await.unwrap();
+    assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
+
+    let builder =
+        ClusterBuilder::simulated(&scene.world).store(scene.store.connect()).hooks(scene.site.clone());
+    scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
+    let began = scene.world.now();
+    scene.controller.run_until(tokio::time::sleep(HOUR)).await;
+    assert!(scene.world.now() >= began + 58 * MINUTE);
+    assert_eq!(scene.cluster.status().await.unwrap().members, 3);
+}
+
+/// Counts the scans of the ranges.
+#[derive(Debug)]
+struct Scans(Arc<dyn FactSource>, Mutex<usize>);
+
+#[async_trait]
+impl FactSource for Scans {
+    fn seeds(&self) -> Vec<Address> {
+        self.0.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        *self.1.lock().unwrap() += usize::from(*query == Query::Ranges);
+        self.0.fetch(gateway, query).await
+    }
+}
+
+#[tokio::test]
+async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.pop();
+    scene.run_for(HOUR).await;
+
+    let scans = Arc::new(Scans(scene.world.ports().facts, Mutex::new(0)));
+    let facts = scans.clone();
+    let lifecycle = Arc::new(Faulty::new(&scene.world, scene.world.ports().lifecycle));
+    let hosts = lifecycle.clone();
+    let builder = ClusterBuilder::simulated(&scene.world).store(scene.store.connect());
+    let builder =
+        builder.ports(move |ports| Ports { facts: facts.clone(), lifecycle: lifecycle.clone(), ..ports });
+
+    scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
+    assert_eq!(scene.run_for(110 * MINUTE).await, Decision::Nothing);
+    assert_eq!((*scans.1.lock().unwrap(), hosts.count(Call::Inspect)), (2, 0));
+}
