@@ -70,6 +70,8 @@ pub(crate) enum Feature {
     FixedDeadTime,
     /// A lost machine drops packets, instead of refusing them.
     LostMachinesDrop,
+    /// The scanner pauses longer between two ranges, so that an idle day is simulated faster.
+    SlowScanner,
 }
 
 /// The users of the library. Each has separate journals, unless they share a store.

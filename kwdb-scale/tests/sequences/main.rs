@@ -24,10 +24,13 @@
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
+//! `controller/` holds two replicas of a controller to the same invariants, and to its own rules.
+//!
 //! A seed repeats its run, because each run has one thread and paused time. To choose the seeds:
 //!
 //! ```sh
-//! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored
+//! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored random_sequences
+//! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored controllers
 //! ```
 //!
 //! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too. With `KWDB_SCALE_LOGS=DIR`, each
@@ -37,6 +40,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod action;
+mod controller;
 mod excuses;
 mod faults;
 mod generator;
@@ -63,12 +67,13 @@ mod timing;
 use std::ops::Range;
 
 use outcomes::SEVERAL;
-use runner::{Case, run, run_all};
+use runner::{Case, Report, run, run_all};
 
 /// `Err` describes the invariant that was broken.
 type Checked<T = ()> = Result<T, String>;
 
 const DEFAULT_SEEDS: Range<u64> = 1000..1024;
+const DEFAULT_CONTROLLER_SEEDS: Range<u64> = 0..4;
 
 #[test]
 fn listed_actions_repeat_the_run_of_their_seed() {
@@ -106,6 +111,20 @@ fn random_sequences_keep_the_invariants() {
             failures.push(format!("{outcome:?} was reached {count} times, and {SEVERAL} are needed"));
         }
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn controllers_keep_the_invariants_and_their_rules() {
+    let reports = run_all(match std::env::var("KWDB_SCALE_SEEDS") {
+        Ok(list) => list.split(',').flat_map(parse_seeds).map(Case::Controller).collect(),
+        Err(_) => DEFAULT_CONTROLLER_SEEDS.map(Case::Controller).collect(),
+    });
+    println!("outcomes: {:?}", outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied()));
+
+    let failure_of = |report: &Report| Some(format!("{}: {}", report.name, report.result.as_ref().err()?));
+    let failures = Vec::from_iter(reports.iter().filter_map(failure_of));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 

@@ -97,11 +97,15 @@ impl Probe {
         }
 
         self.note(format_args!("  {cut:?} for {length:?}"));
+        if !is_between_nodes {
+            self.record().network.hidden_until = self.world.now() + length;
+        }
+        self.cut_links(links, length);
+    }
+
+    pub(crate) fn cut_links(&self, links: Vec<Link>, length: Duration) {
         let heals_at = self.world.now() + length;
         self.record().network.calm_from = heals_at + SETTLING;
-        if !is_between_nodes {
-            self.record().network.hidden_until = heals_at;
-        }
 
         self.check_ranges();
         for link in links {

@@ -18,6 +18,7 @@ use kwdb_scale::{
 use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
+use crate::controller::rules::Rules;
 use crate::excuses::Excuses;
 use crate::network::Network;
 use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
@@ -87,6 +88,8 @@ pub(crate) struct Record {
     pub(crate) network: Network,
     pub(crate) timing: Timing,
     pub(crate) outcomes: Vec<Outcome>,
+    /// The rules of the controllers, while they run.
+    pub(crate) controller: Option<Rules>,
 }
 
 impl Record {
@@ -342,11 +345,12 @@ impl Probe {
     /// Follows an operation through its journal, which also shows the undos that a repair performs.
     pub(crate) fn after_append(&self, id: &OperationId, entry: &journal::Record) {
         self.check_ranges();
+        self.judge_controller(&id.1, entry);
 
         let mut record = self.record();
         record.running = Some(id.clone());
         if let journal::Record::Begun { plan } = entry {
-            let promise = record.starting.take().unwrap();
+            let promise = record.starting.take().unwrap_or_else(|| Promise::of_plan(plan, &self.nodes()));
             record.operations.insert(id.clone(), Tracked { promise, ledger: Ledger::new(*plan.clone()) });
         } else {
             record.operations.get_mut(id).unwrap().ledger.apply(entry).unwrap();

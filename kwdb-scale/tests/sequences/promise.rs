@@ -1,6 +1,7 @@
 //! Invariant 7: what must be true when an operation is done. It follows from the request, not from the plan.
 
 use kwdb_scale::NodeId;
+use kwdb_scale::core::plan::Plan;
 
 use crate::Checked;
 use crate::action::{Flag, Goal, Host};
@@ -35,6 +36,17 @@ impl Promise {
         }
 
         Self { goal: goal.clone(), flags: flags.to_vec(), leaving, joining, newest: nodes.last().unwrap().id }
+    }
+
+    /// Returns the promise of a plan that a controller has asked for.
+    pub(crate) fn of_plan(plan: &Plan, nodes: &[Node]) -> Self {
+        let hosts = Vec::from_iter(plan.change.add.iter().map(Host::from_name));
+        let goal = match (plan.change.remove.clone(), hosts) {
+            (leaving, hosts) if leaving.is_empty() => Goal::Add(hosts),
+            (leaving, hosts) if hosts.is_empty() => Goal::Remove(leaving),
+            (leaving, hosts) => Goal::Replace(leaving, hosts),
+        };
+        Self::new(&goal, if plan.gone().is_empty() { &[] } else { &[Flag::Gone] }, nodes)
     }
 
     pub(crate) fn has(&self, flag: Flag) -> bool {

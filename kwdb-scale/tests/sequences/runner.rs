@@ -6,16 +6,18 @@ use std::sync::Mutex;
 
 use futures_util::FutureExt as _;
 
-use crate::Checked;
 use crate::action::{Sequence, Setup};
 use crate::generator::Generator;
 use crate::outcomes::Outcome;
 use crate::rest::come_to_rest;
 use crate::scene::Scene;
+use crate::{Checked, controller};
 
 pub(crate) enum Case {
     Random(u64),
     Listed(&'static str, Sequence),
+    /// Controllers run for days, with the events of this seed.
+    Controller(u64),
 }
 
 /// Makes a case of each function, with that function's name.
@@ -90,6 +92,11 @@ pub(crate) fn run(case: Case) -> Report {
             }
             Ok(())
         }),
+        Case::Controller(seed) => {
+            run_phases(format!("controller_{seed}"), controller::choose_setup(seed), async |scene| {
+                Box::pin(controller::simulate(scene)).await
+            })
+        }
         Case::Random(seed) => {
             let mut generator = Generator::new(seed);
             run_phases(format!("seed_{seed}"), generator.choose_setup(), async |scene| {

@@ -47,8 +47,8 @@ impl Scene {
         let probe = Probe::new(&world, &setup);
         let store = MemStore::new(&world);
         let stores = [store.connect(), store];
-        let alice = connect(&setup, &world, &probe, &stores[0], Operator::Alice).await;
-        let bob = connect(&setup, &world, &probe, &stores[1], Operator::Bob).await;
+        let alice = watched_builder(&probe, &stores[0], Operator::Alice).build().await.unwrap();
+        let bob = watched_builder(&probe, &stores[1], Operator::Bob).build().await.unwrap();
 
         Self {
             handles: [alice, bob],
@@ -112,6 +112,11 @@ impl Scene {
         self.handles[operator as usize].clone()
     }
 
+    /// Returns the builder of a further handle on the shared store.
+    pub(crate) fn builder_on(&self, store: &MemStore) -> ClusterBuilder {
+        watched_builder(&self.probe, store, Operator::Alice)
+    }
+
     pub(crate) async fn unfinished(&self, operator: Operator) -> Vec<Unfinished> {
         // The list is for one cluster, so it needs a member that answers.
         self.probe.await_reachable_cluster();
@@ -157,7 +162,12 @@ fn numbered_host(setup: &Setup, number: u16) -> SimHost {
 
 fn start_cluster(setup: &Setup) -> World {
     let release = if setup.has(Feature::OldRelease) { Config::release("V3.1.0") } else { Config::default() };
-    let world = World::new(Config { seed: setup.seed, ..release });
+    let mut config = Config { seed: setup.seed, ..release };
+    if setup.has(Feature::SlowScanner) {
+        config.timings.scan_idle = Duration::from_secs(6);
+    }
+
+    let world = World::new(config);
     let hosts = (1..=setup.members).map(|number| numbered_host(setup, number));
     world.start_all(&StartMode::MultiReplica, hosts.collect());
 
@@ -186,14 +196,9 @@ fn start_cluster(setup: &Setup) -> World {
     world
 }
 
-/// Returns a handle whose ports and journals the probe watches.
-async fn connect(
-    setup: &Setup,
-    world: &World,
-    probe: &Arc<Probe>,
-    store: &MemStore,
-    operator: Operator,
-) -> Cluster {
+/// Returns the builder of a handle whose ports and journals the probe watches.
+fn watched_builder(probe: &Arc<Probe>, store: &MemStore, operator: Operator) -> ClusterBuilder {
+    let Probe { world, setup, .. } = &**probe;
     let watcher = probe.clone();
     let mut builder = ClusterBuilder::simulated(world).ports(move |ports| watch_ports(&watcher, ports));
 
@@ -208,5 +213,5 @@ async fn connect(
     if setup.has(Feature::Hooks) {
         builder = builder.hooks(probe.clone());
     }
-    builder.build().await.unwrap()
+    builder
 }
