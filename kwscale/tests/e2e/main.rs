@@ -21,6 +21,7 @@ mod compat;
 mod configured;
 mod container;
 mod contract;
+mod controller;
 mod deploy;
 mod disks;
 mod exec;
@@ -158,6 +159,10 @@ const QUICK: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both(
+        "controller_replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks",
+        controller::replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks,
+    ),
     both("faults_lose_no_row_and_leave_nothing_behind", faults::lose_no_row_and_leave_nothing_behind),
     both(
         "faults_cuts_lose_no_row_and_leave_nothing_behind",
@@ -559,6 +564,12 @@ fn main() -> ExitCode {
         && flag == "--operator"
     {
         run(faults::operator::main(file, task));
+        return ExitCode::SUCCESS;
+    }
+    if let [_, flag, file] = &env::args().collect::<Vec<_>>()[..]
+        && flag == "--controller"
+    {
+        run(controller::replica(file));
         return ExitCode::SUCCESS;
     }
 

@@ -20,7 +20,7 @@ struct Site<'a> {
 const A: usize = 0;
 const B: usize = 1;
 
-fn with_store(text: &str, journal: &str, address: &str) -> String {
+pub(crate) fn with_store(text: &str, journal: &str, address: &str) -> String {
     let others = Vec::from_iter(text.lines().filter(|line| !line.starts_with("journal = "))).join("\n");
     others.replacen("[cluster]", &format!("[cluster]\njournal = \"{journal}\""), 1)
         + &format!(

@@ -21,7 +21,7 @@ const CONSISTENT_RANGES: &str = "SELECT count(*) FROM kwdb_internal.check_consis
     (SELECT end_key FROM kwdb_internal.ranges_no_leases WHERE table_name = 'client')) \
     WHERE status LIKE 'RANGE_CONSISTENT%'";
 
-pub(super) struct Clients {
+pub(crate) struct Clients {
     sensors: Sensors,
     /// The client ends when this is dropped.
     keep_going: Sender<()>,
@@ -29,7 +29,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn start(lab: &TestLab<'_>) -> Self {
+    pub(crate) fn start(lab: &TestLab<'_>) -> Self {
         let sensors = Sensors::new(2, None);
         let dir = lab.inside("");
         run(async {
@@ -45,7 +45,7 @@ impl Clients {
     }
 
     /// Proves that every replica has each acknowledged row once. Returns the number of rows of each kind.
-    pub(super) fn stop_and_prove(self, lab: &TestLab<'_>) -> u64 {
+    pub(crate) fn stop_and_prove(self, lab: &TestLab<'_>) -> u64 {
         drop(self.keep_going);
         let written = self.written.join().unwrap();
 

@@ -25,7 +25,7 @@ use std::{env, fs, thread};
 
 use kwdb_scale_sim::lab::{Lab, LabHost};
 
-use self::clients::Clients;
+pub(crate) use self::clients::Clients;
 use self::random::Random;
 use self::round::Round;
 use crate::netns;

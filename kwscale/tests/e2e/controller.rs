@@ -1,0 +1,127 @@
+//! Two replicas of a service with a controller, on a store in PostgreSQL. Each is a process, so that it can be killed.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
+
+use kwdb_scale::controller::{Controller, Desired, Fence, Limits, Overview, Platform, Report};
+use kwdb_scale::{Cluster, HostName, async_trait};
+use kwdb_scale_sim::lab::Lab;
+use rustix::process::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::faults::Clients;
+use crate::postgres::{PASSWORD, Postgres};
+use crate::store::with_store;
+use crate::support::{Case, Running, TestLab};
+
+const SPEED: u32 = 5;
+const LOST_AFTER: Duration = Duration::from_secs(10);
+
+pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks(case: &Case) {
+    let Some(server) = Postgres::start() else { return };
+    let lab = case.lab(4, SPEED, &["--ranges", "20"]);
+    lab.lab("add", &[]);
+    lab.lab("add", &[]);
+    let clients = case.real.is_some().then(|| Clients::start(&lab));
+    lab.await_store_gossip(SPEED);
+
+    fs::write(lab.inside("password"), PASSWORD).unwrap();
+    desire(&lab, "n1 n2 n3 n4");
+    let files = ["a", "b"]
+        .map(|name| lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address())));
+    let mut replicas = Vec::from(files.each_ref().map(|file| start_replica(case, file)));
+
+    lab.lab("kill", &["n3"]);
+    let mut acting = None;
+    case.until("a spare has joined", 180, || {
+        replicas.iter_mut().for_each(Running::assert_running);
+        acting = replicas.iter().position(|replica| replica.stderr().contains("joined as node 5"));
+        acting.is_some()
+    });
+    replicas.remove(acting.unwrap()).signal(Signal::KILL);
+
+    let mut survivor = replicas.remove(0);
+    await_members(case, &lab, &mut survivor, &[1, 2, 4, 5]);
+    assert_eq!(fs::read_to_string(lab.inside("fenced")).unwrap(), "n3\n");
+    assert!(survivor.stderr().contains("decided: resume"), "{}", survivor.stderr());
+
+    // The spare n5 stands for n3.
+    desire(&lab, "n1 n2 n3 n4 n6");
+    await_members(case, &lab, &mut survivor, &[1, 2, 4, 5, 6]);
+    desire(&lab, "n1 n3 n4 n6");
+    await_members(case, &lab, &mut survivor, &[1, 4, 5, 6]);
+
+    survivor.signal(Signal::TERM);
+    let log = survivor.end(case).exit(0).stderr;
+    assert!(!log.contains("alert:"), "{log}");
+    let history = lab.with(&files[0], &["history", "--format", "json"]).exit(0).json();
+    let results = history["operations"].as_array().unwrap().iter().map(|operation| &operation["result"]);
+    assert_eq!(Vec::from_iter(results), ["done"; 3]);
+
+    if let Some(clients) = clients {
+        println!("{} rows of each kind are on every replica", clients.stop_and_prove(&lab));
+    }
+}
+
+fn desire(lab: &TestLab<'_>, members: &str) {
+    fs::write(lab.inside("members.new"), members).unwrap();
+    fs::rename(lab.inside("members.new"), lab.inside("members")).unwrap();
+}
+
+fn start_replica(case: &Case, file: &str) -> Running {
+    let mut command = Command::new(env::current_exe().unwrap());
+    case.start_command(command.args(["--controller", file]), format!("controller {file}"))
+}
+
+#[track_caller]
+fn await_members(case: &Case, lab: &TestLab<'_>, replica: &mut Running, members: &[u64]) {
+    case.until("the cluster has the desired members", 400, || {
+        replica.assert_running();
+        let is_idle = replica.stderr().trim_end().ends_with("nothing to do");
+        is_idle && lab.try_status().is_some_and(|status| status.members() == members && status.good())
+    });
+}
+
+/// The main function of a replica.
+pub(crate) async fn replica(file: &str) {
+    let lab = LabSite(Path::new(file).parent().unwrap().to_owned());
+    let mut limits = Limits::default();
+    limits.interval = Duration::from_secs(1);
+    limits.lost_after = LOST_AFTER;
+    limits.between_changes = Duration::from_secs(2);
+
+    let mut terminate = signal(SignalKind::terminate()).unwrap();
+    let controller =
+        Controller::new(Cluster::open(file).await.unwrap(), lab.clone()).fence(lab).limits(limits);
+    controller.run_until(terminate.recv()).await;
+}
+
+/// The directory of a lab.
+#[derive(Clone)]
+struct LabSite(PathBuf);
+
+#[async_trait]
+impl Platform for LabSite {
+    async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+        let members = fs::read_to_string(self.0.join("members"))?;
+        let desired = Desired::members(members.split_whitespace()).spares(["n5"]);
+        Ok(desired.options(|change| change.await_balance(false)))
+    }
+
+    fn report(&self, report: &Report) {
+        eprintln!("{report}");
+    }
+}
+
+#[async_trait]
+impl Fence for LabSite {
+    async fn fence(&self, host: &HostName) -> Result<(), Box<dyn Error + Send + Sync>> {
+        assert!(!Lab::open(&self.0)?.runs(host.as_str())?, "the live {host} is fenced");
+
+        let earlier = fs::read_to_string(self.0.join("fenced")).unwrap_or_default();
+        Ok(fs::write(self.0.join("fenced"), format!("{earlier}{host}\n"))?)
+    }
+}
