@@ -3,67 +3,24 @@
 //! A second process simulates the nodes, and answers SQL and RPC with replies of the real size. All its ranges are
 //! written constantly, so each must be read twice. The time is compared with that of one observation.
 
-use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+mod large_cluster;
+
+use std::time::Instant;
 
 use kwdb_scale::{Address, Cluster, ClusterSpec, NodeId};
-use kwdb_scale_sim::model::{self, Config, NodeStart, TableSpec};
-use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
+use large_cluster::Outcome;
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
-
-const RANGES: u32 = 100_000;
 const LIMIT_MIB: f64 = 300.0;
 const RUNS: usize = 3;
 
 fn main() -> Outcome {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    if std::env::args().any(|argument| argument == "--serve") {
-        return runtime.block_on(serve());
-    }
-
-    let mut server = Command::new(std::env::current_exe()?)
-        .arg("--serve")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let mut seed = String::new();
-    BufReader::new(server.stdout.take().ok_or("the server has no output")?).read_line(&mut seed)?;
-
-    let result = runtime.block_on(measure(seed.trim().into()));
-    server.wait()?;
-    result
+    large_cluster::run(measure)
 }
 
-/// Prints the address of a node, and serves until standard input is closed.
-async fn serve() -> Outcome {
-    let addresses = free_addresses(3)?;
-    let seed = addresses.first().ok_or("no free address")?;
-
-    let mut cluster = model::Cluster::new(Config::default());
-    for address in &addresses {
-        cluster.start_node(NodeStart::new(address.clone(), addresses.clone()))?;
-    }
-    cluster.advance(Duration::from_secs(2));
-    cluster.init(seed)?;
-    cluster.advance(Duration::from_secs(300));
-    cluster.create_table(TableSpec::new("app", "kv", RANGES))?;
-
-    let mut listeners = Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Times(1.0));
-    for address in &addresses {
-        listeners.open(address).await?;
-    }
-    println!("{seed}");
-    std::io::stdin().read_to_end(&mut Vec::new())?;
-    Ok(())
-}
-
-async fn measure(seed: Address) -> Outcome {
+async fn measure(seeds: Vec<Address>) -> Outcome {
     let directory = tempfile::tempdir()?;
     let mut spec = ClusterSpec::insecure("bench", []);
-    spec.cluster.seeds = Some(vec![seed]);
+    spec.cluster.seeds = Some(seeds);
     let cluster = Cluster::builder(spec).directory(directory.path()).build().await?;
 
     for _ in 0..RUNS {
