@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use super::owed::hook_node;
-use super::steps::names;
+use super::steps::support::names;
 use crate::hook::{Hook, HookNode};
 use crate::journal::Ledger;
 use crate::ports::HookRunner;

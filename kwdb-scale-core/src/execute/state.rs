@@ -90,7 +90,7 @@ impl Stage {
 pub(super) struct Run {
     /// The lines that follow the evidence of the steps in the result.
     pub closing_lines: Vec<String>,
-    /// The host of a stopped node that the next poll inspects. See `steps::boot`.
+    /// The host of a stopped node that the next poll inspects. See `steps::support::boot`.
     pub inspects_after_stop: Option<HostName>,
     pub resting: BTreeMap<Address, Backoff>,
     /// The time at which the last poll was sent.
@@ -335,7 +335,7 @@ pub(super) fn scan_pause(state: &State) -> SignedDuration {
     nine_times.min(state.policy().stall_after / 2)
 }
 
-/// A node that was sent a stop command, or is down. See `steps::down`.
+/// A node that was sent a stop command, or is down. See `steps::support::down`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Down {
     /// Start time of its process before the stop, as the remaining members report it.

@@ -1,7 +1,7 @@
 //! Describes what an unfinished operation has changed so far.
 
 use super::state::State;
-use super::steps::names::name;
+use super::steps::support::names::name;
 use super::work::Work;
 use crate::hook::Hook;
 use crate::journal::{Certification, End, Ledger, StopReason, Stopped};

@@ -1,7 +1,8 @@
 //! The warnings that outlast a step.
 
 use super::state::State;
-use super::steps::{enable, hook};
+use super::steps::enable;
+use super::steps::hook;
 use crate::journal::{Ledger, StopReason};
 use crate::warning::{Warning, WarningKind};
 

@@ -98,7 +98,7 @@ pub(super) struct Joining {
     pub moves: Moves,
 }
 
-/// A node that was started and has not appeared in the cluster. See `steps::started`.
+/// A node that was started and has not appeared in the cluster. See `steps::support::started`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Started {
     pub polls: u32,
@@ -125,7 +125,7 @@ pub(super) struct Balancing {
     pub rounds: Rounds,
 }
 
-/// The rounds of requests that move ranges to new nodes. See `steps::spread`.
+/// The rounds of requests that move ranges to new nodes. See `steps::support::spread`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rounds {
     /// Requests were allowed at the last poll.
@@ -239,7 +239,7 @@ impl Moves {
     }
 }
 
-/// Ranges that drop replicas because nodes are marked, as seen since the step began. See `steps::guard`.
+/// Ranges that drop replicas because nodes are marked, as seen since the step began. See `steps::support::guard`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Guard {
     /// `None` before the first count.
@@ -269,7 +269,7 @@ impl Guard {
     }
 }
 
-/// Marks that another operation or a person has set. See `steps::rivals`.
+/// Marks that another operation or a person has set. See `steps::support::rivals`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rivals {
     /// Time when they were first seen.

@@ -9,7 +9,7 @@ use crate::execute::event::{Look, Looked};
 use crate::execute::perform::{scans_ranges, with_address};
 use crate::execute::roll_call::{self, Role, RollCall};
 use crate::execute::state::{Stage, State};
-use crate::execute::steps::names::{name, names, verb};
+use crate::execute::steps::support::names::{name, names, verb};
 use crate::journal::{StopReason, Stopped};
 use crate::observation::{Observation, Reply};
 use crate::plan::Step;

@@ -16,9 +16,13 @@ use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitRe
 use crate::execute::late_calls::Call;
 use crate::execute::roll_call;
 use crate::execute::state::{Rest, Stage, State};
-use crate::execute::steps::names::name;
-use crate::execute::steps::verdict::{self, Ctx, Verdict};
-use crate::execute::steps::{self, emergency, guard, hook, limits};
+use crate::execute::steps;
+use crate::execute::steps::hook;
+use crate::execute::steps::support::emergency;
+use crate::execute::steps::support::guard;
+use crate::execute::steps::support::limits;
+use crate::execute::steps::support::names::name;
+use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
 use crate::execute::summary;
 use crate::execute::text::describe_action;
 use crate::execute::warnings;
@@ -165,7 +169,7 @@ impl Transition<'_> {
         }
 
         let mut look = steps::build_poll(state, self.at);
-        look.begun.extend(steps::interrupted::checks_to_poll(state, self.at));
+        look.begun.extend(steps::support::interrupted::checks_to_poll(state, self.at));
         look.longest_scan = state.run.longest_scan;
         sight::add_roll_call(state, self.at, &mut look);
         silent_hosts::limit_searches(state, self.at, &mut look);
@@ -244,7 +248,7 @@ impl Transition<'_> {
             return self.halt(halt);
         }
         if self.state.ending.is_pausing() {
-            if steps::suspend::is_possible(self.state, &verdict, self.at) {
+            if steps::stages::suspend::is_possible(self.state, &verdict, self.at) {
                 return self.pause_instead_of(verdict);
             }
             self.explain_late_pause(&verdict);
@@ -276,7 +280,7 @@ impl Transition<'_> {
             records: &mut records,
         };
         let verdict = emergency::respond(&mut ctx, &mut work)
-            .or_else(|| steps::interrupted::await_ends(&mut ctx))
+            .or_else(|| steps::support::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
 
         self.state.work = work;
@@ -327,7 +331,7 @@ impl Transition<'_> {
             }
             Verdict::Moving(reason) => self.wait_for_moves(reason),
             Verdict::Unfit(problems) => self.return_to_preflight(problems),
-            Verdict::Act(Act::Mark { nodes }) if steps::recheck::is_due(self.state, obs, &nodes) => {
+            Verdict::Act(Act::Mark { nodes }) if steps::stages::recheck::is_due(self.state, obs, &nodes) => {
                 self.begin(Stage::Recheck)
             }
             Verdict::Act(act) => self.queue_action(act),
@@ -539,10 +543,10 @@ impl Transition<'_> {
             return self.await_hook();
         }
 
-        self.warn_without_note(steps::undo::final_warnings(self.state));
+        self.warn_without_note(steps::stages::undo::final_warnings(self.state));
         self.warn_without_note(warnings::stream_gaps(&self.state.ledger));
 
-        let mut notes = steps::undo::summary(self.state, note);
+        let mut notes = steps::stages::undo::summary(self.state, note);
         notes.extend(self.state.ledger.stream_gaps.iter().map(ToString::to_string));
 
         if self.state.ledger.yielded_to.is_empty() {

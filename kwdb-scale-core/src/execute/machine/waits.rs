@@ -3,7 +3,9 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::state::{Stage, State, scan_pause};
-use crate::execute::steps::{guard, interrupted, limits};
+use crate::execute::steps::support::guard;
+use crate::execute::steps::support::interrupted;
+use crate::execute::steps::support::limits;
 use crate::execute::work::{Removal, Work};
 use crate::journal::{StopReason, Stopped};
 use crate::plan::Step;

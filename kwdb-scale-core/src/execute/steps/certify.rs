@@ -5,7 +5,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::verdict::{self, Ctx, Verdict};
+use super::support::limits;
+use super::support::verdict::{self, Ctx, Verdict};
 use crate::certificate::ARCHIVE;
 use crate::execute::event::Look;
 use crate::execute::state::State;
@@ -19,12 +20,6 @@ use crate::topology::HostName;
 /// Time allowed for `deploy.sh join` to clean up after its node has joined, if the host cannot show whether
 /// the script is still running.
 const JOIN_CLEANUP: SignedDuration = SignedDuration::from_secs(20);
-
-/// Returns the deadline for creating and installing certificates.
-pub(in crate::execute) fn deadline(ledger: &Ledger) -> SignedDuration {
-    let policy = &ledger.plan.policy;
-    policy.start_deadline.saturating_add(policy.act_deadline.saturating_mul(4))
-}
 
 /// Builds the port's request for a certificate installation.
 pub(in crate::execute) fn job(state: &State, at: Timestamp, certification: &Certification) -> CertifyHost {
@@ -55,7 +50,7 @@ pub(in crate::execute) fn request_from_ledger(
         fresh: certification.fresh,
         made: certification.made.clone(),
         now: at,
-        deadline: deadline(ledger).unsigned_abs(),
+        deadline: limits::certify_deadline(ledger).unsigned_abs(),
     }
 }
 

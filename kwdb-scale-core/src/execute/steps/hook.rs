@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::emptiness::planned_stores;
-use super::names::{address, name};
 use super::stop;
-use super::verdict::{Ctx, Verdict};
-use super::view::poll_gateways;
+use super::support::emptiness::planned_stores;
+use super::support::names::{address, name};
+use super::support::verdict::{Ctx, Verdict};
+use super::support::view::poll_gateways;
 use crate::execute::event::Look;
 use crate::execute::owed::Owed;
 use crate::execute::state::State;

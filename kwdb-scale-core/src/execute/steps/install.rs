@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::verdict::{self, Ctx, Verdict};
+use super::support::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
 use crate::execute::event::{Checks, Progress};
 use crate::execute::state::State;

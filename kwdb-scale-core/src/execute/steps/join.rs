@@ -9,14 +9,16 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::names::{names, verb};
-use super::stall;
-use super::verdict::{self, Ctx, Verdict};
-use super::view::{
+use super::install;
+use super::support::inbound;
+use super::support::names::{names, verb};
+use super::support::stall;
+use super::support::started::{self, find_new_node};
+use super::support::verdict::{self, Ctx, Verdict};
+use super::support::view::{
     count_usable_members, describe_replication, gateway_views, health_queries, poll_gateways,
     range_problems_with_ids,
 };
-use super::{inbound, install, started};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
 use crate::execute::event::Look;
@@ -102,23 +104,6 @@ fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
-/// Returns the node at `address` that is new since the plan was made, and has not joined for another host.
-pub(super) fn find_new_node<'a>(
-    state: &State,
-    rows: &'a [NodeRow],
-    host: &HostName,
-    address: &Address,
-) -> Option<&'a NodeRow> {
-    let ledger = &state.ledger;
-    let taken = |id: NodeId| {
-        ledger.plan.known_ids.contains(&id) || ledger.joined.iter().any(|(h, n)| h != host && *n == id)
-    };
-    // Two attempts at one address may have created two new ids. Prefer the live one, then the newest.
-    rows.iter()
-        .filter(|r| r.address.as_ref() == Some(address) && !taken(r.node_id))
-        .max_by_key(|r| (r.is_live == Some(true), r.node_id))
-}
-
 pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
@@ -199,7 +184,7 @@ fn start_node(
         .or_else(|| stop_if_join_list_stale(ctx, host, join))
         .or_else(|| block_if_flags_conflict(ctx, facts))
         .or_else(|| install::stop_if_refused(ctx, host))
-        .or_else(|| super::streams::block_if_enabled(ctx))
+        .or_else(|| super::support::streams::block_if_enabled(ctx))
         .unwrap_or_else(|| verdict::attempt(ctx, act, &format!("starting the node on host {host}")))
 }
 

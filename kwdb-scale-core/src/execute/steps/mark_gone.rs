@@ -12,13 +12,17 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::emptiness::block_if_recommissioned;
-use super::gone::{self, describe_last_unaware_member, majority_problems};
-use super::leave::changed_identity;
-use super::names::{name, names, verb};
-use super::setting;
-use super::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
-use super::view::{MarkState, health_queries, mark_state, member_problems, poll_gateways, successor};
+use super::await_repair::{self, describe_last_unaware_member, majority_problems};
+use super::mark::changed_identity;
+use super::restore_setting;
+use super::set_setting;
+use super::support::emptiness::block_if_recommissioned;
+use super::support::names::{name, names, verb};
+use super::support::setting;
+use super::support::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
+use super::support::view::{
+    MarkState, health_queries, mark_state, member_problems, poll_gateways, successor,
+};
 use crate::assess::mark_lowers_need;
 use crate::execute::event::Look;
 use crate::execute::state::State;
@@ -34,7 +38,7 @@ use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[NodeId]) -> Look {
     if !work.gate.reads_health {
-        return gone::build_repair_poll(state, &work.removal, at, nodes);
+        return await_repair::build_poll(state, &work.removal, at, nodes);
     }
 
     let mut first = health_queries().to_vec();
@@ -127,7 +131,7 @@ fn block_unless_gone(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) ->
 
     // The poll after the restore counts the replicas.
     work.gate.reads_health = true;
-    let restoring = setting::unless_done(setting::ensure_restored(ctx, TIME_UNTIL_DEAD));
+    let restoring = setting::unless_done(restore_setting::ensure_restored(ctx, TIME_UNTIL_DEAD));
     Some(restoring.unwrap_or_else(|| stop_for_return(ctx, work, nodes)))
 }
 
@@ -197,7 +201,7 @@ fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> O
     }
 
     let was_set = matches!(ctx.state.ledger.last, Some((Act::SetSetting { .. }, ActResult::Done(_))));
-    let failure = match setting::ensure_set(ctx, TIME_UNTIL_DEAD, LOW_TIME_UNTIL_DEAD_TEXT) {
+    let failure = match set_setting::ensure_set(ctx, TIME_UNTIL_DEAD, LOW_TIME_UNTIL_DEAD_TEXT) {
         Verdict::Stop(stopped) => stopped.message,
         Verdict::Wait(_) if was_set && !ctx.has_acted_within(ACT_SHOWS_WITHIN) => {
             format!("someone else has raised {TIME_UNTIL_DEAD}")
@@ -225,7 +229,7 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
 
     if is_dead_time_high(ctx.obs) {
         if !work.keeps_need || ctx.state.ledger.plan.lowers_dead_time() {
-            gone::warn_of_high_dead_time(ctx, nodes);
+            await_repair::warn_of_high_dead_time(ctx, nodes);
         }
         // Nothing would be copied to a new node for half an hour.
         if !ctx.state.ledger.plan.change.add.is_empty() {
@@ -244,7 +248,7 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
         return Some(verdict::wait_or_time_out(ctx, waiting));
     }
 
-    gone::repair_without_mark(ctx, &mut work.removal, nodes);
+    await_repair::repair_without_mark(ctx, &mut work.removal, nodes);
     describe_last_unaware_member(ctx, nodes).map(Verdict::Wait)
 }
 

@@ -1,44 +1,26 @@
-//! The logic of the steps. For each step, `build_poll` lists what to read, and `decide` turns the results into
-//! a verdict.
+//! The logic of the steps, each in the file of its name. For each step, `build_poll` lists what to read, and `decide`
+//! turns the results into a verdict.
+//!
+//! [`stages`] has the preflight, the pause and the undo. [`support`] has what several of these share.
 
-mod balance;
-mod boot;
+mod await_balance;
+mod await_empty;
+mod await_repair;
 pub(super) mod certify;
-mod clear;
-mod down;
-pub(super) mod emergency;
-mod emptiness;
+mod clear_data;
+mod drain;
 pub(super) mod enable;
-mod gone;
-pub(super) mod guard;
 pub(super) mod hook;
-mod inbound;
 mod install;
-pub(super) mod interrupted;
-mod jobs;
 mod join;
-mod late_calls;
-mod leave;
-pub(super) mod limits;
+mod mark;
 mod mark_gone;
-pub(super) mod names;
-mod preflight;
-pub(super) mod recheck;
-mod rivals;
-mod setting;
-mod shares;
-mod spread;
-mod stall;
-mod started;
+mod restore_setting;
+mod set_setting;
+pub(super) mod stages;
 mod stop;
-mod streams;
-pub(super) mod suspend;
-mod targets;
-mod trouble;
-pub(super) mod undo;
-pub(super) mod verdict;
+pub(super) mod support;
 mod verify;
-mod view;
 
 use jiff::Timestamp;
 
@@ -46,7 +28,9 @@ use super::event::Look;
 use super::state::{Stage, State};
 use super::work::Work;
 use crate::plan::Step;
-use verdict::{Ctx, Verdict};
+use stages::{preflight, recheck, suspend, undo};
+use support::setting;
+use support::verdict::{Ctx, Verdict};
 
 pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     let mut look = look_for_step(state, at);
@@ -67,20 +51,20 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
         (Some(Step::SetSetting { name, .. } | Step::RestoreSetting { name }), _) => {
             setting::build_poll(state, at, name)
         }
-        (Some(Step::ClearData { host, stores, .. }), _) => clear::build_poll(state, at, host, stores),
+        (Some(Step::ClearData { host, stores, .. }), _) => clear_data::build_poll(state, at, host, stores),
         (Some(Step::Certify { host, method, authority }), Work::Certify(work)) => {
             certify::build_poll(state, work, at, host, *method, authority)
         }
         (Some(Step::Join { host, .. }), Work::Join(work)) => join::build_poll(state, work, at, host),
-        (Some(Step::AwaitBalance), Work::Balance(work)) => balance::build_poll(state, work, at),
-        (Some(Step::Mark { .. }), Work::Gated(gate)) => leave::build_mark_poll(state, gate, at),
-        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::build_poll(state, work, at, nodes),
+        (Some(Step::AwaitBalance), Work::Balance(work)) => await_balance::build_poll(state, work, at),
+        (Some(Step::Mark { .. }), Work::Gated(gate)) => mark::build_poll(state, gate, at),
+        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => {
+            await_empty::build_poll(state, work, at, nodes)
+        }
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => {
-            gone::build_repair_poll(state, work, at, nodes)
+            await_repair::build_poll(state, work, at, nodes)
         }
-        (Some(Step::Drain { node }), Work::Gated(gate)) => {
-            stop::build_precondition_poll(state, gate, at, &[*node])
-        }
+        (Some(Step::Drain { node }), Work::Gated(gate)) => drain::build_poll(state, gate, at, *node),
         (Some(Step::Stop { .. }), Work::Gated(gate)) => stop::build_poll(state, gate, at),
         (Some(Step::Hook { hook, node }), _) => hook::build_poll(state, at, *hook, node),
         (Some(Step::Verify { left, .. }), Work::Verify(work)) => verify::build_poll(state, work, at, left),
@@ -105,10 +89,10 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::SetSetting { .. }), Work::MarkGone(work)) => {
             mark_gone::decide_lowering(ctx, work, &plan.gone())
         }
-        (Some(Step::SetSetting { name, value }), _) => setting::ensure_set(ctx, name, value),
-        (Some(Step::RestoreSetting { name }), _) => setting::ensure_restored(ctx, name),
+        (Some(Step::SetSetting { name, value }), _) => set_setting::ensure_set(ctx, name, value),
+        (Some(Step::RestoreSetting { name }), _) => restore_setting::ensure_restored(ctx, name),
         (Some(Step::ClearData { host, nodes, stores, directories }), _) => {
-            clear::decide(ctx, host, nodes, stores, directories)
+            clear_data::decide(ctx, host, nodes, stores, directories)
         }
         (Some(Step::Certify { host, method, authority }), Work::Certify(work)) => {
             certify::decide(ctx, work, host, *method, authority)
@@ -119,12 +103,12 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::Install { host, installation }), _) => install::decide(ctx, host, installation),
         (Some(Step::Hook { hook, node }), _) => hook::decide(ctx, *hook, node),
         (Some(Step::Enable { host }), _) => enable::decide(ctx, host),
-        (Some(Step::AwaitBalance), Work::Balance(work)) => balance::decide(ctx, work),
-        (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::decide_mark(ctx, gate, nodes),
-        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::decide(ctx, work, nodes),
+        (Some(Step::AwaitBalance), Work::Balance(work)) => await_balance::decide(ctx, work),
+        (Some(Step::Mark { nodes }), Work::Gated(gate)) => mark::decide(ctx, gate, nodes),
+        (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => await_empty::decide(ctx, work, nodes),
         (Some(Step::MarkGone { nodes }), Work::MarkGone(work)) => mark_gone::decide_mark(ctx, work, nodes),
-        (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::decide_repair(ctx, work, nodes),
-        (Some(Step::Drain { node }), Work::Gated(gate)) => stop::decide_drain(ctx, gate, *node),
+        (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => await_repair::decide(ctx, work, nodes),
+        (Some(Step::Drain { node }), Work::Gated(gate)) => drain::decide(ctx, gate, *node),
         (Some(Step::Stop { node }), Work::Gated(gate)) => stop::decide(ctx, gate, *node),
         (Some(Step::Verify { members, joined, left, finish }), Work::Verify(work)) => {
             verify::decide(ctx, work, members, joined, left, *finish)

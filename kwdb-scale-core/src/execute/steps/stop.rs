@@ -1,4 +1,4 @@
-//! Drains and stops an empty node: checks the preconditions, counts its replicas once more, sends the
+//! Stops an empty node: checks the preconditions, counts its replicas once more, sends the
 //! command, and has the remaining members confirm the result.
 //!
 //! While one node's liveness is expiring, the next empty node of the batch is stopped, under the same
@@ -6,12 +6,12 @@
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
-use super::boot;
-use super::down::{self, count_expired_views};
-use super::emptiness::{planned_stores, stop_for_recommission};
-use super::names::name;
-use super::verdict::{self, Ctx, Verdict};
-use super::view::{
+use super::support::boot;
+use super::support::down::{self, count_expired_views};
+use super::support::emptiness::{planned_stores, stop_for_recommission};
+use super::support::names::name;
+use super::support::verdict::{self, Ctx, Verdict};
+use super::support::view::{
     MarkState, address_problem, gateway_views, health_problems, health_queries, mark_state, marked_so_far,
     poll_gateways, successor,
 };
@@ -120,32 +120,6 @@ pub(super) fn block_unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict>
         StopReason::GateClosed,
         format!("{name} holds {left} replicas again; it was not stopped"),
     ))
-}
-
-/// A drain cannot be undone, so it has the same conditions as a stop.
-pub(super) fn decide_drain(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
-    let needed = ctx.state.views_needed();
-    let name = name(&ctx.state.ledger, node);
-    if let Some(verdict) = block_unless_empty(ctx, node) {
-        return verdict;
-    }
-
-    if count_expired_views(ctx, node) >= needed {
-        return Verdict::Done(format!("{name} is down already"));
-    }
-    if gateway_views(ctx.looked)
-        .iter()
-        .filter_map(|view| view.liveness_of(node))
-        .all(|(row, _)| row.draining == Some(true))
-    {
-        return Verdict::Done(format!("{name} is drained"));
-    }
-    if matches!(ctx.state.ledger.last, Some((Act::Drain { .. }, ActResult::Done(_)))) {
-        return Verdict::Wait(format!("{needed} members to see that {name} is drained"));
-    }
-
-    check_preconditions(ctx, gate, node)
-        .unwrap_or_else(|| verdict::attempt(ctx, Act::Drain { node }, &format!("draining {name}")))
 }
 
 fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
@@ -373,12 +347,12 @@ fn request_final_count(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &
 
 /// Checks the preconditions of a drain or a stop. Returns `None` if they hold, and otherwise a fuller poll, a
 /// wait or a stop.
-fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
+pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
     if !gate.reads_health {
         gate.reads_health = true;
         return Some(Verdict::Again);
     }
-    if let Some(verdict) = super::jobs::await_transfers(ctx) {
+    if let Some(verdict) = super::support::jobs::await_transfers(ctx) {
         return Some(verdict);
     }
 
@@ -388,7 +362,7 @@ fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Opti
         why.push(format!("whether an import or an export is running is unknown: {reason}"));
     }
     if why.is_empty() {
-        super::streams::block_if_enabled(ctx)
+        super::support::streams::block_if_enabled(ctx)
     } else {
         Some(verdict::await_preconditions(ctx, why))
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::names::{name, names, short_name, verb};
-use super::shares;
-use super::verdict::{self, Ctx, Verdict};
-use super::view::{
+use super::support::names::{name, names, short_name, verb};
+use super::support::shares;
+use super::support::verdict::{self, Ctx, Verdict};
+use super::support::view::{
     GatewayView, MarkState, count_usable_members, describe_replication, gateway_views, health_problems,
     health_queries, mark_state, poll_gateways, successor,
 };
@@ -64,7 +64,7 @@ pub(super) fn decide(
     if views.iter().filter(|v| v.liveness().is_some()).count() < needed {
         return Verdict::Wait(format!("{needed} remaining members to answer"));
     }
-    if let Some(verdict) = super::gone::block_if_running_again(ctx) {
+    if let Some(verdict) = super::await_repair::block_if_running_again(ctx) {
         return verdict;
     }
 
@@ -90,7 +90,7 @@ pub(super) fn decide(
         return Verdict::Again;
     }
 
-    super::streams::record_gaps(ctx);
+    super::support::streams::record_gaps(ctx);
     Verdict::Done(describe_end_state(ctx, &views, left, finish))
 }
 

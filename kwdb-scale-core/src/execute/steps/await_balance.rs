@@ -1,0 +1,442 @@
+//! Waits for an even spread of ranges and leases.
+//!
+//! The spread is even when KWDB's allocator would leave it alone: in several samples, every store's counts
+//! are within the threshold of its target, or within 2 ranges and 5 leases, rounded as the allocator rounds.
+//!
+//! The step also ends, and reports the counts, if the spread has not improved for the policy's time and no
+//! range is being copied, or if its deadline passes. Neither is a failure: the node has joined, and KWDB
+//! keeps balancing. Only a copy that finishes is progress, and copies that fail are named in a warning. While a
+//! member is down the counts prove nothing, so the step waits for it.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::support::names::name;
+use super::support::spread;
+use super::support::stall;
+use super::support::targets::{
+    RANGE_TOLERANCE, Threshold, count_by_factor, need_factors, target_range_counts,
+};
+use super::support::verdict::{self, Ctx, Verdict};
+use super::support::view::poll_gateways;
+use crate::execute::event::{Look, Progress, WaitReason};
+use crate::execute::moves::copies::Copies;
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::Balancing;
+use crate::fact::Fact;
+use crate::policy::REBALANCE_THRESHOLD;
+use crate::rows::Query;
+use crate::topology::{NodeClass, NodeId, StoreId};
+use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
+
+/// Nodes publish their counts every ten seconds, so samples that are closer together would be identical.
+const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// The allocator's threshold for leases, which is not configurable (`leaseRebalanceThreshold`, allocator.go).
+const LEASE_THRESHOLD: f64 = 0.05;
+/// The difference in leases that the allocator always tolerates (`shouldTransferLeaseWithoutStats`,
+/// allocator.go).
+const LEASE_TOLERANCE: f64 = 5.0;
+/// The time without progress after which a spread that is nearly even has settled. For any other, the copies are
+/// watched from then on.
+const SETTLES_AFTER: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
+
+pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look {
+    let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
+    let mut queries = vec![Query::Liveness, Query::Nodes, setting];
+
+    let watches_copies = work.stalled.is_some() && work.moves.watch.scan_due(at);
+    let lists_ranges = work.lists_ranges || watches_copies || spread::is_scan_due(work, at);
+    if lists_ranges {
+        queries.push(Query::Ranges);
+    }
+    // Each answer to a move request triggers a poll, so add the expensive queries only when they are needed.
+    if lists_ranges || !work.rounds.is_on {
+        queries.push(Query::Stores);
+    }
+
+    let mut look = poll_gateways(state, at, &queries, &[]);
+    spread::add_queries(state, work, at, &mut look);
+    look
+}
+
+struct Count {
+    node: NodeId,
+    /// Display name: the node, and also the store if the node has several.
+    label: String,
+    ranges: u64,
+    leases: u64,
+}
+
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
+    let has_ranges = std::mem::take(&mut work.lists_ranges)
+        || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
+    let is_brief = work.rounds.is_on && !has_ranges;
+    spread::request_moves(ctx, work);
+
+    // A poll between two rounds of requests has not read the counts of the stores.
+    if is_brief {
+        work.lists_ranges = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
+        if work.rounds.is_on && !work.lists_ranges {
+            return Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() });
+        }
+        return Verdict::Again;
+    }
+
+    if let Some(verdict) = await_fallen_members(ctx, work) {
+        return verdict;
+    }
+    if has_ranges {
+        record_ranges(ctx, work);
+    } else if work.factors.is_empty() && need_factors(ctx.obs) {
+        work.lists_ranges = true;
+        return Verdict::Again;
+    }
+
+    match decide_from_counts(ctx, work) {
+        // The counts can be even although the new nodes have only relational ranges. List the ranges once
+        // more, to report the time-series ones.
+        Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
+            work.lists_ranges = true;
+            Verdict::Again
+        }
+        Verdict::Done(note) => {
+            ctx.detail(work.moves.nudges.summary());
+            Verdict::Done(append_series_counts(ctx, note))
+        }
+        waits => waits,
+    }
+}
+
+/// Returns a wait while a member is down that was up when the operation began.
+fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdict> {
+    let fallen = verdict::fallen_members(ctx);
+    if fallen.is_empty() {
+        ctx.state.pacing.gate_since = None;
+        return None;
+    }
+
+    work.best = None;
+    work.stalled = None;
+    work.samples.reset();
+
+    let causes = fallen.iter().map(|id| format!("{} is down", name(&ctx.state.ledger, *id))).collect();
+    Some(verdict::await_preconditions(ctx, causes))
+}
+
+/// Takes the replication factors and the copies from a poll that has asked for the ranges.
+fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
+    if work.stalled.is_some() {
+        work.moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
+    }
+    let Fact::Known(ranges) = &ctx.obs.ranges else {
+        // A copy from an earlier poll may have ended long ago.
+        work.stalled = None;
+        return;
+    };
+    work.factors = count_by_factor(ranges);
+    let Some(copies) = &mut work.stalled else { return };
+
+    // In a busy cluster, copies between old members never stop.
+    let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
+    let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
+    let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
+    copies.update(ctx.at, watched);
+}
+
+/// Records the unevenness of the counts, and returns the time since the last progress.
+///
+/// In a busy cluster the counts keep changing as ranges split and merge. So progress is a more even spread, or a
+/// watched copy that has finished.
+fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
+    let (least, since) = work.best.get_or_insert((uneven, ctx.at));
+    if uneven + RANGE_TOLERANCE < *least || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
+        *least = least.min(uneven);
+        *since = ctx.at;
+        work.stalled = None;
+    }
+
+    let idle = ctx.at.duration_since(*since);
+    if idle >= SETTLES_AFTER.min(ctx.state.policy().settled_after) {
+        work.stalled.get_or_insert_default();
+    }
+    idle
+}
+
+/// Describes the copies to a new node that have failed since the last progress.
+fn failed_copies(ctx: &Ctx<'_>, work: &Balancing) -> Option<String> {
+    let copies = work.stalled.as_ref()?;
+    let (range, store) = copies.failed()?;
+    let node = name(&ctx.state.ledger, ctx.obs.node_of_store(store)?.id);
+    Some(format!("copies to {node} fail, such as that of {range} (failures seen: {})", copies.failures()))
+}
+
+/// Appends the number of time-series ranges on each new node to `note`, if the cluster has any. The step does
+/// not wait for these, because KWDB balances only the total number of ranges.
+#[allow(clippy::cast_precision_loss)]
+fn append_series_counts(ctx: &Ctx<'_>, note: String) -> String {
+    let ranges = match &ctx.obs.ranges {
+        Fact::Known(ranges) => ranges,
+        Fact::Unknown(why) => {
+            return format!("{note}; how many time-series ranges the new nodes have is unknown: {why}");
+        }
+    };
+    let series: Vec<_> =
+        ranges.iter().filter(|range| range.is_series() && !range.is_dropped_series()).collect();
+    if series.is_empty() {
+        return note;
+    }
+
+    let count = |id: &NodeId| {
+        let Some(node) = ctx.obs.nodes.get(id) else { return 0 };
+        series.iter().filter(|range| node.holds(range)).count() as u64
+    };
+    let members: Vec<u64> = ctx.obs.of_class(NodeClass::Member).map(|node| count(&node.id)).collect();
+    let share = mean(members.into_iter());
+
+    let ledger = &ctx.state.ledger;
+    let new: Vec<String> =
+        ledger.joined.values().map(|id| format!("{} has {}", name(ledger, *id), count(id))).collect();
+    let held = format!("of {} time-series ranges {}", series.len(), new.join(", "));
+
+    // KWDB picks ranges of either kind, so only half of an even share is expected.
+    let expected = (share / 2.0).floor();
+    if ledger.joined.values().any(|id| (count(id) as f64) < expected) {
+        return format!(
+            "time-series data is not balanced: {held}, and {share:.0} would be even; all ranges together: \
+             {note}"
+        );
+    }
+    format!("{note}; {held}")
+}
+
+/// Decides whether the spread is even, has settled, or needs more time.
+fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
+    let counts = match read_store_counts(ctx) {
+        Ok(counts) => counts,
+        Err(why) => {
+            work.samples.reset();
+            return Verdict::Wait(format!("every store to report its ranges and leases: {why}"));
+        }
+    };
+
+    let configured = Threshold::read(ctx.obs).unwrap_or_default();
+    let is_off = configured.is_off();
+    let Threshold(threshold) = if is_off { Threshold::default() } else { configured };
+    let figures = describe_counts(&counts);
+
+    let targets = target_range_counts(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
+    // Shift each count by its store's target, so that all counts can be compared with the mean.
+    let average = mean(counts.iter().map(|c| c.ranges));
+    let levels =
+        counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
+    let are_leases_even =
+        within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASE_TOLERANCE, f64::ceil);
+    let even = are_leases_even && within(levels.clone(), threshold, RANGE_TOLERANCE, f64::floor);
+
+    if !even {
+        work.samples.reset();
+    } else if let Some(agreeing) = confirm_even(ctx, work) {
+        return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
+    }
+
+    if let Some(copies) = &work.stalled {
+        stall::warn_of_failing_copies(ctx, copies);
+    }
+
+    let policy = ctx.state.policy();
+    let idle = time_without_progress(ctx, work, unevenness(levels.clone()));
+    let failure = failed_copies(ctx, work);
+    let is_near = is_near(levels, threshold);
+    let patience = if is_near { policy.settled_after.min(SETTLES_AFTER) } else { policy.settled_after };
+    let is_late = ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline;
+
+    if !even && idle >= patience && !is_late {
+        // A large copy can outlast the patience.
+        let promising = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
+        if let Some((range, store)) = promising.and_then(Copies::under_way) {
+            return Verdict::Wait(format!(
+                "{range} to be copied to {store:#}, for an even spread: {figures}"
+            ));
+        }
+        if let Some(failure) = failure {
+            return end_unbalanced(ctx, &format!("{failure}; check its disks and its log"), &figures);
+        }
+        if is_off && !is_near {
+            return end_unbalanced(ctx, &format!("{REBALANCE_THRESHOLD} is {}", configured.0), &figures);
+        }
+
+        let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
+        let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
+        let text = format!("{state} unchanged for {patience:#}: {figures}{leases}");
+        if !is_near {
+            ctx.warn_without_note(Warning::new(WarningKind::NotBalanced, &text));
+        }
+        return Verdict::Done(text);
+    }
+
+    if is_late {
+        let text = format!("uneven after {:#}, and KWDB keeps balancing: {figures}", policy.balance_deadline);
+        ctx.warn_without_note(Warning::new(WarningKind::NotBalanced, &text));
+        return Verdict::Done(text);
+    }
+    if let Some(failure) = failure {
+        return Verdict::Wait(format!("an even spread, but {failure}"));
+    }
+    match report_spread_progress(ctx, &counts, &targets) {
+        Some(reason) => Verdict::Moving(reason),
+        None => Verdict::Wait(format!("an even spread ({figures})")),
+    }
+}
+
+fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
+    let warning = Warning::new(WarningKind::NotBalanced, format!("not balanced, because {cause}: {figures}"));
+    ctx.warn_without_note(warning.clone());
+    Verdict::Done(warning.to_string())
+}
+
+/// Records an even spread as a sample. Returns the number of samples once there are enough, and otherwise
+/// schedules the next one.
+fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
+    let now = *ctx.obs.server_time.known()?;
+    let policy = ctx.state.policy();
+    let spacing = policy.sample_spacing.max(STATUS_INTERVAL);
+    let agreeing = work.samples.add(now, spacing);
+    if agreeing >= policy.samples.max(1) {
+        return Some(agreeing);
+    }
+
+    let due = work.samples.next_in(now, spacing);
+    ctx.wake(later(ctx.at, due));
+    None
+}
+
+fn describe_counts(counts: &[Count]) -> String {
+    let stores = counts
+        .iter()
+        .map(|count| format!("{}: {} ranges {} leases", count.label, count.ranges, count.leases));
+    stores.collect::<Vec<_>>().join(", ")
+}
+
+/// Reports how many ranges the new nodes have, and how many they should get.
+#[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
+fn report_spread_progress(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitReason> {
+    let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
+    let new: Vec<_> = counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
+    let ranges: u64 = new.iter().map(|(count, _)| count.ranges).sum();
+    let of = new.iter().map(|(_, target)| **target).sum::<f64>().round() as u64;
+    if new.is_empty() || of == 0 {
+        return None;
+    }
+
+    ctx.notify.push(Progress::Spread { ranges, of });
+    Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
+}
+
+/// Returns the counts of every store of the live members, or the reason why they are unavailable.
+fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
+    let now = match &ctx.obs.server_time {
+        Fact::Known(now) => *now,
+        Fact::Unknown(why) => return Err(why.clone()),
+    };
+    let limit = ctx.state.policy().max_status_age;
+
+    // A failed query says nothing about any one node.
+    if ctx.obs.nodes.values().all(|node| node.stores.is_empty())
+        && let Some(error) = ctx.looked.replies.iter().find_map(|reply| reply.result.as_ref().err())
+    {
+        return Err(format!("they cannot be read, as happens for a while after any node is lost ({error})"));
+    }
+
+    let mut list = Vec::new();
+    for node in ctx.obs.of_class(NodeClass::Member) {
+        if node.stores.is_empty() {
+            return Err(format!("the status of {} is unknown", name(&ctx.state.ledger, node.id)));
+        }
+        for store in node.stores.values() {
+            let mut label = name(&ctx.state.ledger, node.id);
+            if node.stores.len() > 1 {
+                label.push_str(&format!(" {}", store.id));
+            }
+
+            let is_fresh = store.status.updated_at.is_some_and(|t| now.duration_since(t) <= limit);
+            if !is_fresh {
+                return Err(format!("the status of {} is stale", store.id));
+            }
+            let Some((ranges, leases)) = store.status.range_count.zip(store.status.lease_count) else {
+                return Err(format!("the counts of {} are NULL", store.id));
+            };
+            list.push(Count { node: node.id, label, ranges, leases });
+        }
+    }
+    if list.is_empty() { Err("no live member is known".into()) } else { Ok(list) }
+}
+
+#[allow(clippy::cast_precision_loss)]
+fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
+    values.clone().sum::<u64>() as f64 / values.count().max(1) as f64
+}
+
+/// Returns `true` if every value is within `threshold` times the mean, or within `least`, of the mean.
+///
+/// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for ranges, and up for leases.
+#[allow(clippy::cast_precision_loss)]
+fn within(
+    values: impl Iterator<Item = u64> + Clone,
+    threshold: f64,
+    least: f64,
+    round: fn(f64) -> f64,
+) -> bool {
+    let mean = mean(values.clone());
+    let tolerance = (mean * threshold).max(least);
+    let low = round(mean - tolerance);
+    let high = (mean + tolerance).ceil();
+    values.into_iter().all(|v| (low..=high).contains(&(v as f64)))
+}
+
+/// Returns `true` within twice the allocator's limits. KWDB often stops a little short of those.
+fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
+    within(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE, f64::floor)
+}
+
+/// Returns the sum of the distances of all values from the mean.
+#[allow(clippy::cast_precision_loss)]
+fn unevenness(values: impl Iterator<Item = u64> + Clone) -> f64 {
+    let mean = mean(values.clone());
+    values.map(|v| (v as f64 - mean).abs()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn tolerance_is_the_larger_of_two_ranges_and_the_threshold() {
+        let even = |values: [u64; 3]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
+        assert!(even([10, 12, 11]) && even([1000, 1040, 1020]));
+        assert!(!even([10, 16, 11]));
+    }
+
+    /// KWDB rounds its limits to whole numbers and moves nothing at these counts, so the step must not wait
+    /// for more.
+    #[test]
+    fn counts_within_the_allocators_limits_are_balanced() {
+        let ranges = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
+        // With a mean of 9.25, the allocator accepts 7 to 12 ranges.
+        assert!(ranges([10, 10, 10, 7]) && !ranges([11, 10, 10, 6]));
+        let leases = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 5.0, f64::ceil);
+        // With a mean of 15.25, it accepts 11 to 21 leases.
+        assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
+    }
+
+    /// A real V3.2.1 cluster stayed at 71, 71, 71 and 63 ranges for five minutes.
+    #[test]
+    fn counts_at_which_kwdb_stops_are_nearly_balanced() {
+        let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);
+        assert!(is_near([71, 71, 71, 63]) && !is_near([75, 75, 75, 51]));
+    }
+
+    #[test]
+    fn equal_growth_of_all_stores_does_not_reduce_unevenness() {
+        let uneven = |values: [u64; 3]| super::unevenness(values.into_iter());
+        assert!(uneven([100, 100, 40]) > uneven([98, 98, 44]), "moved");
+        assert!(uneven([130, 130, 70]) >= uneven([100, 100, 40]), "grown");
+    }
+}

@@ -1,0 +1,181 @@
+//! Waits until marked nodes are empty, while the [guard] protects the ranges that drop replicas.
+
+use jiff::Timestamp;
+
+use super::support::emptiness::{self, Count, Counts, planned_stores};
+use super::support::guard;
+use super::support::names::{name, names, verb};
+use super::support::rivals;
+use super::support::stall;
+use super::support::verdict::{Ctx, Verdict};
+use super::support::view::{gateway_views, health_queries, poll_gateways, remaining_members};
+use crate::execute::event::Look;
+use crate::execute::moves::nudge::{MAX_LISTED, Moving};
+use crate::execute::state::State;
+use crate::execute::work::Emptying;
+use crate::fact::Fact;
+use crate::request::Pace;
+use crate::rows::{Query, RangeRow};
+use crate::topology::{NodeClass, NodeId, StoreId};
+use crate::warning::{Warning, WarningKind};
+
+pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let mut look = if state.ledger.withdrawn.is_empty() {
+        build_emptying_poll(state, work, at, nodes)
+    } else {
+        poll_gateways(state, at, &health_queries(), &[Query::Liveness])
+    };
+    guard::add_queries(state, &work.guard, at, &mut look);
+    look
+}
+
+fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
+    let mut first = vec![Query::Liveness, Query::Nodes];
+    if work.removal.moves.watch.scan_due(at) && work.lists_ranges {
+        first.push(Query::RangesOn { stores: stores.clone(), limit: MAX_LISTED });
+    }
+    let mut look = emptiness::build_poll(state, &work.removal, at, nodes, first);
+
+    // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
+    // on one that has no quorum.
+    if let Some(via) = state.gateways(at).first()
+        && !work.guard.is_urgent()
+        && !work.is_hindered
+    {
+        work.removal.moves.nudges.add_list_queries(at, via, stores, &[], &mut look);
+        if let Some(query) = work.removal.sizes.next_query() {
+            look.add(&via.sql_address, query);
+        }
+    }
+    look
+}
+
+pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+    if !ctx.state.ledger.withdrawn.is_empty() {
+        return guard::decide_while_recommissioned(ctx, work, nodes);
+    }
+    if let Some(verdict) = guard::await_visible_mark(ctx, nodes) {
+        return verdict;
+    }
+
+    guard::follow_shrinking_ranges(ctx, &mut work.guard, nodes);
+    if let Some(verdict) = rivals::resolve_race(ctx, &mut work.guard, nodes) {
+        return verdict;
+    }
+
+    let verdict = decide_emptying(ctx, work, nodes);
+    if work.guard.is_over {
+        return verdict;
+    }
+
+    // Until the nodes are empty, their replicas are the measure of progress.
+    let verdict = match verdict {
+        Verdict::Done(_) => guard::stop_if_stalled(ctx, &work.guard).unwrap_or(verdict),
+        verdict => verdict,
+    };
+    guard::hold_while_guarding(&work.guard, verdict)
+}
+
+fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+    if let Some(verdict) = emptiness::block_unless_marked(ctx, &mut work.removal, nodes) {
+        return verdict;
+    }
+    note_outages_and_restarts(ctx, nodes);
+
+    let plan = ctx.plan();
+    let stores = planned_stores(&plan, nodes);
+    let counts = Counts::read(ctx, &mut work.removal, &stores);
+    work.is_hindered = remaining_members(ctx).any(|node| node.is_healthy() == Fact::Known(false));
+
+    let moves = &mut work.removal.moves;
+    let drain = Moving {
+        // KWDB moves replicas off a leaving node before it repairs those of a dead one, so do not speed up
+        // the moves while a member is down.
+        pace: if work.is_hindered { Pace::Server } else { plan.request.options.pace },
+        left: counts.left().unwrap_or(moves.watch.left()),
+        watch: &moves.watch,
+        leaving: nodes,
+        filling: &[],
+        only_drops: false,
+        wanted: &|row| row.range.replicas.iter().any(|store| stores.contains(store)),
+    };
+    if !work.guard.is_urgent() {
+        ctx.send(|sender| moves.nudges.send_due(sender, &drain));
+    }
+
+    let server_time = match counts.record_progress(ctx, &mut work.removal, nodes) {
+        Count::Skipped => {
+            return stall::wait_for_replicas(
+                ctx,
+                &work.removal.moves,
+                nodes,
+                work.removal.moves.watch.left(),
+            );
+        }
+        Count::Failed(verdict) => return verdict,
+        Count::Left(left) => return wait_unless_stalled(ctx, work, left, nodes),
+        Count::Zero(server_time) => server_time,
+    };
+    work.lists_ranges = false;
+    let samples = match counts.confirm(ctx, &mut work.removal, nodes, server_time) {
+        Ok(samples) => samples,
+        Err(verdict) => return verdict,
+    };
+
+    ctx.detail(work.removal.moves.nudges.summary());
+    let list = names(&ctx.state.ledger, nodes);
+    let hold = verb(nodes, "holds", "hold");
+    let members = ctx.state.views_needed();
+    Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))
+}
+
+/// Waits while the remaining replicas are moving. If they stall, stops the operation with an explanation.
+fn wait_unless_stalled(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -> Verdict {
+    let moves = &mut work.removal.moves;
+    let listed = gateway_views(ctx.looked).iter().find_map(|v| v.ranges_left().map(<[RangeRow]>::to_vec));
+    if let Some(ranges) = &listed {
+        if ranges.len() < MAX_LISTED as usize {
+            moves.watch.record_copies(ctx.at, ranges);
+        } else {
+            moves.watch.record_some_copies(ctx.at, ranges);
+        }
+    }
+
+    let wants_list = stall::wants_list(ctx, moves);
+    let was_wanted = std::mem::replace(&mut work.lists_ranges, wants_list);
+    let is_stalled = moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
+    // Ask for the ranges once before stopping, so that the stop can name them.
+    let awaits_list = listed.is_none() && !was_wanted;
+    if !is_stalled || awaits_list {
+        return stall::wait_for_replicas(ctx, moves, nodes, left);
+    }
+
+    let ranges = listed.unwrap_or_else(|| {
+        ctx.note("the ranges that are left could not be listed");
+        Vec::new()
+    });
+    stall::stop_with_diagnosis(ctx, moves, left, nodes, &ranges, "moved")
+}
+
+/// Reports nodes that went down or restarted. Neither ends the wait.
+fn note_outages_and_restarts(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
+    let plan = ctx.plan();
+    for node in ctx.obs.nodes.values() {
+        let name = name(&ctx.state.ledger, node.id);
+        if nodes.contains(&node.id) {
+            if node.is_available == Fact::Known(false) {
+                let text = format!("{name}, which is leaving, is down; KWDB still moves its replicas");
+                ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node.id));
+            }
+            if let Some(now) = node.started_at.known()
+                && let Some(planned) = plan.leaving(node.id)
+                && *now != planned.started_at
+            {
+                ctx.note(format!("{name}, which is leaving, was restarted at {now}"));
+            }
+        } else if node.class == NodeClass::Dead && plan.fingerprint.nodes.contains_key(&node.id) {
+            ctx.warn(Warning::new(WarningKind::NodeDown, format!("{name} is down")).with_node(node.id));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Changes a cluster setting.
+
+use super::support::setting::current_value;
+use super::support::verdict::{self, Ctx, Verdict};
+use super::support::view::gateway_views;
+use crate::journal::{Act, ActResult, Record, StopReason};
+use crate::policy::{RATE_SETTINGS, is_default};
+use crate::version::Version;
+use crate::warning::{Warning, WarningKind};
+
+pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
+    let Some(now) = current_value(ctx, name) else {
+        return Verdict::Wait(format!("the value of {name}"));
+    };
+    let Some(now) = now else {
+        return Verdict::stop(StopReason::ActFailed, format!("the server does not know the setting {name}"));
+    };
+
+    if now == value {
+        return Verdict::Done(format!("{name} is {value}"));
+    }
+    if let Some((Act::SetSetting { name: set, .. }, ActResult::Done(_))) = &ctx.state.ledger.last
+        && set == name
+    {
+        return Verdict::Wait(format!("{name} to be {value}"));
+    }
+    warn_of_rate_raised_since_plan(ctx, name, &now);
+
+    let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
+    let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
+    if matches!(verdict, Verdict::Act(_))
+        && let Some(stored) = gateway_views(ctx.looked).iter().find_map(|view| view.stored_setting(name))
+    {
+        ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
+    }
+    verdict
+}
+
+/// Warns if the value to restore may be the temporary one of another operation, which no plan has shown.
+fn warn_of_rate_raised_since_plan(ctx: &mut Ctx<'_>, name: &str, found: &str) {
+    let plan = ctx.plan();
+    let was_default = plan.findings.iter().all(|finding| finding.check != "rate-not-default");
+    let mut releases = plan.fingerprint.nodes.values().map(|node| Version::parse(node.build.known()?).ok());
+    if !RATE_SETTINGS.contains(&name)
+        || !was_default
+        || releases.any(|release| is_default(name, found, release))
+    {
+        return;
+    }
+
+    let text = format!(
+        "someone has set {name} to {found} since the plan was made, and this operation restores that value; if it \
+         is another operation's, run RESET CLUSTER SETTING {name}; when both have ended"
+    );
+    ctx.warn(Warning::new(WarningKind::OtherOperation, text).with_setting(name));
+}

@@ -1,0 +1,180 @@
+//! Verifies before the first action that the plan still matches the cluster and that the checks still pass.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use crate::assess::{Change, Finding, When};
+use crate::details::Details;
+use crate::execute::event::{Checks, Look};
+use crate::execute::state::State;
+use crate::execute::steps::clear_data::difference_from_consent;
+use crate::execute::steps::support::names::host;
+use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::support::view::gateway_views;
+use crate::fact::Fact;
+use crate::host_facts::StoreContent;
+use crate::journal::{Ledger, StopReason};
+use crate::observation::{Observation, full_survey, view_survey};
+use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
+use crate::request::Request;
+use crate::topology::{Address, HostName, NodeClass, NodeId};
+
+/// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
+/// span the 10 s by which the nodes' own gauges lag.
+const POLLS_TO_REFUSE: u32 = 8;
+/// The smaller number of polls that suffices once half of the preflight's time limit has passed.
+const MIN_POLLS_TO_REFUSE: u32 = 2;
+
+/// Returns the hosts that planning inspected, so that the checks get the same inputs: the joining hosts, the
+/// hosts of the nodes, and the control host.
+pub(in crate::execute) fn hosts_to_inspect(plan: &Plan) -> Vec<HostName> {
+    let inventory = &plan.request.inventory;
+    let mut hosts: BTreeSet<HostName> = plan.change.add.iter().chain(&inventory.control).cloned().collect();
+
+    let addresses: BTreeSet<Address> =
+        plan.fingerprint.nodes.values().filter_map(|n| n.address.known().map(Address::new)).collect();
+    let of_nodes = inventory.hosts.iter().filter(|(_, entry)| addresses.contains(&entry.address));
+    hosts.extend(of_nodes.map(|(name, _)| name.clone()));
+    hosts.into_iter().collect()
+}
+
+pub(in crate::execute) fn checks(ledger: &Ledger) -> Checks {
+    let request = Request { operation: ledger.goal.clone(), ..ledger.plan.request.clone() };
+    // The planner has already confirmed from the journals that these nodes were stopped gracefully.
+    let cleared = ledger.plan.steps.iter().flat_map(|step| match step {
+        Step::ClearData { nodes, .. } => nodes.as_slice(),
+        _ => &[],
+    });
+    Checks { when: When::Start, request, stopped: cleared.copied().collect() }
+}
+
+/// Returns a poll that reads the whole cluster for `checks`.
+pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
+    let first = [full_survey(), Details::QUERIES.into()].concat();
+    let mut look = crate::execute::steps::support::view::poll_gateways(state, at, &first, &view_survey());
+    let plan = &state.ledger.plan;
+    look.hosts = hosts_to_inspect(plan);
+    look.checks = Some(Box::new(checks));
+
+    if plan.request.operation.is_repair() {
+        crate::execute::steps::mark_gone::ask_every_member(state, &mut look);
+
+        // Planning has waited for these hosts in full. A new machine may have taken the name of one.
+        let hosts = plan.gone().into_iter().filter_map(|node| host(&state.ledger, node));
+        look.gone_hosts.extend(hosts.filter(|host| !plan.change.add.contains(host)).cloned());
+    }
+    if plan.request.concerns_authority() {
+        look.authority = Some(plan.gateways.iter().filter_map(|g| g.host.clone()).take(2).collect());
+    }
+    look
+}
+
+pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
+    let answered = gateway_views(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
+    if answered < ctx.state.views_needed() && *polls < verdict::TRIES {
+        *polls += 1;
+        return Verdict::Wait(format!("{} remaining members to answer", ctx.state.views_needed()));
+    }
+
+    let plan = ctx.plan();
+    let assessment = ctx.assess(&checks(&ctx.state.ledger));
+    let now = Fingerprint::of(ctx.obs, &[]);
+    let mut drift = plan.fingerprint.drift(&now);
+    drift.extend(drift_from_restarts(&plan, ctx.obs));
+    let refusing: Vec<&Finding> = assessment.refusals().collect();
+    let refusals: Vec<String> =
+        refusing.iter().map(ToString::to_string).chain(changes_in_old_data(&plan, ctx.obs)).collect();
+    if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
+        crate::execute::steps::support::streams::record_gaps(ctx);
+        ctx.state.run.checked_members = Some(ctx.state.unmarked_by_others(ctx.obs));
+        return Verdict::Done("the cluster is as it was when the plan was made".into());
+    }
+
+    // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
+    if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) {
+        *polls += 1;
+        return Verdict::Wait("the cluster to be as it was when the plan was made".into());
+    }
+
+    let first = refusing.first().map(|finding| finding.message.clone());
+    let why = first.or_else(|| drift.first().map(ToString::to_string));
+    let mut evidence = refusals;
+    evidence.extend(drift.iter().map(|d| format!("drift: {d}")));
+    if assessment.change != plan.change {
+        let now = describe_change(&assessment.change);
+        let was = describe_change(&plan.change);
+        evidence.push(format!("drift: the request means {now} now, the plan says {was}"));
+    }
+
+    let why = why.map_or_else(String::new, |why| format!(": {why}"));
+    let message = format!("the plan no longer matches the cluster{why}; nothing was done");
+    let advice = advice_after_refusal(&plan, ctx.obs);
+    Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
+}
+
+/// Accepts fewer polls if they are slow, so that the refusal comes before the deadline.
+fn polls_before_refusal(ctx: &Ctx<'_>) -> u32 {
+    let spent = ctx.at.duration_since(ctx.entered());
+    let deadline = ctx.state.ledger.plan.policy.join_deadline;
+    let is_in_first_half = spent.checked_mul(2).is_some_and(|twice| twice < deadline);
+    if is_in_first_half { POLLS_TO_REFUSE } else { MIN_POLLS_TO_REFUSE }
+}
+
+fn advice_after_refusal(plan: &Plan, obs: &Observation) -> &'static str {
+    // While another removal is in progress a new plan would be refused too, so do not advise one.
+    if is_marked_since(plan, obs) && obs.of_class(NodeClass::Leaving).next().is_some() {
+        "let the operation that marked a node finish, or resume it; then make a new plan"
+    } else {
+        "fix the listed problems, then make a new plan"
+    }
+}
+
+/// Returns `true` if a member has been marked as decommissioning since the plan was made. This comes from its
+/// liveness record, so it is not transient.
+fn is_marked_since(plan: &Plan, obs: &Observation) -> bool {
+    let was_member =
+        |id: &NodeId| plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Member);
+    obs.nodes.values().any(|node| node.decommissioning == Fact::Known(true) && was_member(&node.id))
+}
+
+/// Returns the leaving nodes that have restarted since the plan was made.
+fn drift_from_restarts(plan: &Plan, obs: &Observation) -> Vec<Drift> {
+    plan.leaving
+        .iter()
+        .filter_map(|leaving| {
+            let now = obs.nodes.get(&leaving.node)?.started_at.known()?;
+            (*now != leaving.started_at).then(|| Drift {
+                what: format!("node {}: start time", leaving.node.0),
+                was: leaving.started_at.to_string(),
+                now: now.to_string(),
+            })
+        })
+        .collect()
+}
+
+/// Describes old data that differs from what the user consented to clear. The clearing step checks this too,
+/// but only after earlier steps have changed things.
+fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
+    let mut lines = Vec::new();
+    for step in &plan.steps {
+        let Step::ClearData { host, directories, .. } = step else { continue };
+        let Some(Fact::Known(facts)) = obs.hosts.get(host) else { continue };
+
+        for store in &facts.stores {
+            let Fact::Known(StoreContent::InUse(names)) = &store.content else { continue };
+            let none = OldDirectory { path: store.path.clone(), aside: None, entries: Vec::new() };
+            let planned = directories.iter().find(|d| d.path == store.path).unwrap_or(&none);
+            lines.extend(
+                difference_from_consent(planned, names, false).map(|why| format!("host {host}: {why}")),
+            );
+        }
+    }
+    lines
+}
+
+fn describe_change(change: &Change) -> String {
+    let add: Vec<String> = change.add.iter().map(ToString::to_string).collect();
+    let remove: Vec<String> = change.remove.iter().map(|n| n.0.to_string()).collect();
+    format!("{} (add [{}], remove [{}])", change.kind, add.join(", "), remove.join(", "))
+}

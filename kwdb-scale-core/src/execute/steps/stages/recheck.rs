@@ -1,0 +1,63 @@
+//! Checks that the remaining members can still take over, before a new mark if the operation was resumed or
+//! the members have changed.
+//!
+//! Other operations may have removed members, and disks may have filled, since the preflight.
+
+use std::collections::BTreeSet;
+
+use crate::assess::When;
+use crate::execute::event::Checks;
+use crate::execute::state::State;
+use crate::execute::steps::support::verdict::{Ctx, Verdict};
+use crate::fact::Fact;
+use crate::journal::StopReason;
+use crate::observation::Observation;
+use crate::topology::NodeId;
+
+/// Number of polls in which the checks must fail before the operation stops. They span the time by which the
+/// nodes' gauges lag.
+pub(in crate::execute) const POLLS: u32 = 8;
+
+/// Returns `true` if the checks must run again before `to_mark` are marked.
+pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[NodeId]) -> bool {
+    let is_marked = |id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true));
+    if to_mark.iter().all(is_marked) {
+        return false;
+    }
+
+    let have_members_changed =
+        state.run.checked_members.as_ref().is_some_and(|checked| *checked != state.unmarked_by_others(obs));
+    have_members_changed || (state.run.is_resumed && !state.run.is_rechecked)
+}
+
+pub(in crate::execute) fn checks(state: &State) -> Checks {
+    let mut nodes = state.ledger.leaving_next();
+    nodes.retain(|node| !state.roster.is_marked(*node));
+    Checks { when: When::Mark, request: state.ledger.removal_of(nodes), stopped: BTreeSet::new() }
+}
+
+pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
+    let obs = ctx.obs;
+    let unknown = [obs.membership.why_unknown(), obs.ranges.why_unknown(), obs.zones.why_unknown()];
+    if let Some(why) = unknown.into_iter().flatten().next() {
+        return Verdict::Wait(format!("the members, ranges and zones to be read: {why}"));
+    }
+
+    let assessment = ctx.assess(&checks(ctx.state));
+    let refusals = Vec::from_iter(assessment.refusals());
+    let Some(first) = refusals.first() else {
+        ctx.state.run.checked_members = Some(ctx.state.unmarked_by_others(obs));
+        return Verdict::Done("the remaining members can still take over the data".to_owned());
+    };
+
+    *polls += 1;
+    if *polls < POLLS {
+        return Verdict::Wait(format!("the checks to pass: {}", first.message));
+    }
+    Verdict::stop_with(
+        StopReason::GateClosed,
+        format!("the cluster has changed since the plan was made, so no node was marked: {}", first.message),
+        refusals.iter().map(ToString::to_string).collect(),
+        vec!["undo the operation, or fix the listed problems and then resume".to_owned()],
+    )
+}

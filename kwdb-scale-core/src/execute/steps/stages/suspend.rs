@@ -1,0 +1,217 @@
+//! Suspends an operation so that no more data moves, and continues it later.
+//!
+//! Recommissioning alone is not enough, because KWDB would then balance replicas back onto the node. So balancing is switched off first.
+//! Nodes that are proven empty stay marked, because nothing of theirs moves any more.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::preflight;
+use super::recheck::POLLS;
+use super::undo;
+use crate::assess::{Finding, When};
+use crate::execute::event::{Checks, Look};
+use crate::execute::state::{Stage, State};
+use crate::execute::steps::restore_setting::ensure_restored;
+use crate::execute::steps::set_setting::ensure_set;
+use crate::execute::steps::support::guard;
+use crate::execute::steps::support::setting::{current_value, queries, unless_done};
+use crate::execute::steps::support::verdict::{Ctx, Verdict};
+use crate::execute::steps::support::view::{
+    GatewayView, MarkState, gateway_views, mark_state, poll_gateways,
+};
+use crate::execute::work::Work;
+use crate::journal::{Act, StopReason};
+use crate::plan::Step;
+use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
+use crate::request::NodeRef;
+use crate::rows::Query;
+use crate::topology::NodeId;
+use crate::util::time::later;
+
+/// Returns `true` if the operation can be suspended instead of following `verdict`.
+pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
+    if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend) || !state.run.hooks.is_empty() {
+        return false;
+    }
+
+    match verdict {
+        Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }) => return false,
+        // An operation whose node was recommissioned can only be undone.
+        Verdict::Stop(stopped) => return stopped.reason != StopReason::Recommissioned,
+        Verdict::Act(Act::Mark { .. }) => return true,
+        _ if guard::is_needed(state) || is_proving_empty(state, at) => return false,
+        _ if state.stage != Stage::Step => return true,
+        _ => {}
+    }
+
+    let ledger = &state.ledger;
+    match state.current_step() {
+        // Do not pause just after a mark: the next step must first protect the ranges that are dropping
+        // replicas.
+        Some(Step::Mark { nodes }) => !nodes.iter().any(|node| ledger.marked.contains(node)),
+        Some(Step::SetSetting { .. }) => ledger.adopted.is_empty(),
+        Some(Step::Drain { node } | Step::Stop { node } | Step::Hook { node: NodeRef::Id(node), .. }) => {
+            !state.run.finishing.contains(node)
+        }
+        // No data is left to move.
+        Some(Step::RestoreSetting { .. } | Step::Verify { .. }) | None => false,
+        _ => true,
+    }
+}
+
+/// Returns `true` for a short time while nodes are being confirmed empty. Recommissioning them now would make
+/// ranges regain replicas needlessly.
+fn is_proving_empty(state: &State, at: Timestamp) -> bool {
+    let Work::Empty(work) = &state.work else { return false };
+    if !work.removal.is_confirming || !state.ledger.withdrawn.is_empty() {
+        return false;
+    }
+
+    let policy = state.policy();
+    let proof = policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
+    state.ending.pause_time().is_some_and(|due| at < later(due, proof.saturating_mul(2)))
+}
+
+pub(in crate::execute) fn build_poll(state: &State, at: Timestamp) -> Look {
+    let names = BALANCING_OFF.iter().map(|(name, _)| *name).chain(RATE_SETTINGS).map(str::to_owned);
+    let first = Vec::from_iter([Query::Liveness].into_iter().chain(queries(names.collect())));
+    poll_gateways(state, at, &first, &[Query::Liveness])
+}
+
+pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>) -> Verdict {
+    for (name, value) in BALANCING_OFF {
+        // Skip a setting that this release of KWDB does not have.
+        if current_value(ctx, name) != Some(None)
+            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
+        {
+            return verdict;
+        }
+    }
+
+    if let Some(verdict) = recommission(ctx) {
+        return verdict;
+    }
+    if let Some(verdict) = RATE_SETTINGS.iter().rev().find_map(|name| unless_done(ensure_restored(ctx, name)))
+    {
+        return verdict;
+    }
+
+    if let Some(verdict) = undo::await_late_mark(ctx, &nodes_being_emptied(ctx.state)) {
+        return verdict;
+    }
+
+    let message = "paused; balancing is off, but KWDB still repairs ranges, and moves relational ones for \
+                   constraints, localities or full disks";
+    Verdict::stop(StopReason::Suspended, message)
+}
+
+/// Returns the nodes of the current step whose mark a suspension may clear.
+fn nodes_being_emptied(state: &State) -> Vec<NodeId> {
+    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = state.current_step() else {
+        return Vec::new();
+    };
+    let ours = state.ledger.withdrawable();
+    nodes.iter().copied().filter(|node| ours.contains(node)).collect()
+}
+
+/// Recommissions the live nodes that are being emptied.
+fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let views = gateway_views(ctx.looked);
+    let needed = ctx.state.views_needed();
+    let ledger = &ctx.state.ledger;
+
+    // A node that is down stays marked, because otherwise nothing would repair its ranges.
+    let mut marked = nodes_being_emptied(ctx.state);
+    marked.retain(|node| {
+        !is_seen_down(&views, *node) && mark_state(ctx.looked, *node, needed) != MarkState::Clear
+    });
+    if marked.is_empty() {
+        return None;
+    }
+
+    if let Some(note) = ledger.plan.regrowth() {
+        ctx.note(note);
+    }
+    Some(undo::clear_marks(ctx, marked))
+}
+
+fn is_seen_down(views: &[GatewayView<'_>], node: NodeId) -> bool {
+    let mut rows = views.iter().filter_map(|view| view.liveness_of(node));
+    rows.any(|(row, now)| row.expiration.is_some_and(|expiration| expiration <= now))
+}
+
+/// Returns the checks for the end of a suspension, if nodes are marked next.
+fn checks(state: &State) -> Option<Checks> {
+    Some(Checks { when: When::Start, request: state.ledger.next_removal()?, stopped: BTreeSet::new() })
+}
+
+pub(in crate::execute) fn build_continuation_poll(state: &State, is_checked: bool, at: Timestamp) -> Look {
+    if !is_checked && let Some(checks) = checks(state) {
+        return preflight::build_poll(state, checks, at);
+    }
+    build_poll(state, at)
+}
+
+/// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is needed.
+fn is_still_marked(ctx: &Ctx<'_>) -> bool {
+    let is_marked = |node: &NodeId| mark_state(ctx.looked, *node, ctx.state.views_needed()) == MarkState::Set;
+    ctx.state
+        .ledger
+        .begun
+        .iter()
+        .any(|act| matches!(act, Act::Recommission { nodes } if nodes.iter().all(is_marked)))
+}
+
+/// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
+pub(in crate::execute) fn decide_continuation(
+    ctx: &mut Ctx<'_>,
+    polls: &mut u32,
+    is_checked: &mut bool,
+) -> Verdict {
+    if !*is_checked && let Some(checks) = checks(ctx.state) {
+        if let Some(verdict) = await_passing_checks(ctx, &checks, polls) {
+            return verdict;
+        }
+        *is_checked = true;
+        return Verdict::Again;
+    }
+
+    let plan = ctx.plan();
+    for step in plan.steps.iter().take(ctx.state.ledger.cursor) {
+        if let Step::SetSetting { name, value } = step
+            && RATE_SETTINGS.contains(&name.as_str())
+            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
+        {
+            return verdict;
+        }
+    }
+
+    for name in ctx.state.ledger.switched_off.clone() {
+        if let Some(verdict) = unless_done(ensure_restored(ctx, &name)) {
+            return verdict;
+        }
+    }
+    Verdict::Done("the pause has ended, and balancing is as before".to_owned())
+}
+
+/// Returns a wait while the checks refuse a new mark, and a stop if they keep refusing.
+fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> Option<Verdict> {
+    let assessment = ctx.assess(checks);
+    let first = assessment.refusals().next()?;
+    if is_still_marked(ctx) {
+        return None;
+    }
+
+    *polls += 1;
+    // Ranges may still be regaining the replicas that they dropped before the suspension.
+    let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
+    if *polls < POLLS || (has_time && assessment.refusals().all(Finding::may_pass)) {
+        return Some(Verdict::Wait(format!("the checks to pass: {}", first.message)));
+    }
+
+    let message = format!("still paused: {}", first.message);
+    let evidence = assessment.refusals().map(ToString::to_string).collect();
+    Some(Verdict::stop_with(StopReason::Suspended, message, evidence, Vec::new()))
+}

@@ -1,0 +1,319 @@
+//! The proof that marked nodes are empty, whether they are live or dead.
+//!
+//! Nodes are empty if two remaining members count no replica on their stores in several samples, spaced by
+//! the server's clock, while the nodes stay marked. If the port can read the decommission status, that must
+//! also show zero through both members in each sample. A node's own gauges are never used.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::names::{name, names, verb};
+use super::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
+use super::view::{self, MarkState, gateway_views, mark_state};
+use crate::execute::event::{Look, Progress};
+use crate::execute::moves::nudge::{self, MAX_LISTED};
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::Removal;
+use crate::journal::StopReason;
+use crate::observation::volume::{Logical, mixed_speed};
+use crate::plan::{Plan, Step};
+use crate::policy::RECOVERY_RATE;
+use crate::rows::Query;
+use crate::topology::{NodeId, StoreId};
+use crate::util::time::later;
+
+/// The replica counts of one poll.
+pub(in crate::execute) struct Counts {
+    /// `false` if no count was due.
+    pub(in crate::execute) was_asked: bool,
+    /// The count and the server's time of each member that answered.
+    answers: Vec<(u64, Timestamp)>,
+}
+
+/// The result of one poll.
+pub(in crate::execute) enum Count {
+    /// No count was due.
+    Skipped,
+    /// No member answered.
+    Failed(Verdict),
+    /// At least one member counts replicas. Contains the first member's count.
+    Left(u64),
+    /// No member counts a replica. Contains the server's time. Call [`Counts::confirm`] next.
+    Zero(Timestamp),
+}
+
+/// Returns the stores that the nodes had when the plan was made.
+pub(in crate::execute) fn planned_stores(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
+    nodes.iter().filter_map(|n| plan.leaving(*n)).flat_map(|l| l.stores.iter().copied()).collect()
+}
+
+/// Returns a poll with the queries of the proof. `first` goes to the first member, and must include the liveness.
+pub(in crate::execute) fn build_poll(
+    state: &State,
+    work: &Removal,
+    at: Timestamp,
+    nodes: &[NodeId],
+    mut first: Vec<Query>,
+) -> Look {
+    let count = Query::ReplicaCounts(planned_stores(&state.ledger.plan, nodes).into_iter().collect());
+    let is_due = work.moves.watch.scan_due(at);
+    let asks_both = is_due && work.is_confirming;
+
+    if is_due {
+        first.push(count.clone());
+    }
+    let mut further = vec![Query::Liveness];
+    if asks_both {
+        further.push(count);
+    }
+
+    let mut look = view::poll_gateways(state, at, &first, &further);
+    if asks_both {
+        look.statuses = state.gateways(at).into_iter().map(|via| (via.clone(), nodes.to_vec())).collect();
+    }
+    look
+}
+
+/// Returns a wait or a stop unless two members report that all nodes are still marked.
+pub(in crate::execute) fn block_unless_marked(
+    ctx: &mut Ctx<'_>,
+    work: &mut Removal,
+    nodes: &[NodeId],
+) -> Option<Verdict> {
+    let needed = ctx.state.views_needed();
+    let mut marks = nodes.iter().map(|id| (*id, mark_state(ctx.looked, *id, needed)));
+    let (id, mark) = marks.find(|(_, mark)| *mark != MarkState::Set)?;
+    if mark == MarkState::Clear {
+        return Some(stop_for_recommission(ctx, id));
+    }
+
+    work.samples.reset();
+    let name = name(&ctx.state.ledger, id);
+    Some(verdict::wait_or_time_out(ctx, format!("{needed} members to confirm that {name} is still marked")))
+}
+
+/// Returns a verdict if one of `nodes` had our mark in an earlier run, and has none now. It must not be marked again.
+pub(in crate::execute) fn block_if_recommissioned(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+    let needed = ctx.state.views_needed();
+    let mut marked = nodes.iter().copied().filter(|node| ctx.state.ledger.confirmed_marks.contains(node));
+    let node = marked.find(|node| mark_state(ctx.looked, *node, needed) == MarkState::Clear)?;
+
+    // The earlier run may have ended a moment ago.
+    if ctx.at.duration_since(ctx.entered()) < ACT_SHOWS_WITHIN {
+        return Some(Verdict::Wait(format!(
+            "{needed} members to see the mark of {}",
+            name(&ctx.state.ledger, node)
+        )));
+    }
+    Some(stop_for_recommission(ctx, node))
+}
+
+pub(in crate::execute) fn stop_for_recommission(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
+    Verdict::stop_with(
+        StopReason::Recommissioned,
+        format!("{} was recommissioned by someone else during the operation", name(&ctx.state.ledger, node)),
+        vec!["its mark is cleared, and the journal has no record of that".to_owned()],
+        vec![
+            "find out who did it; undo this operation, then make a new plan if the node should still leave"
+                .to_owned(),
+        ],
+    )
+}
+
+impl Counts {
+    /// Reads the counts of this poll, and schedules the next one.
+    pub(in crate::execute) fn read(
+        ctx: &mut Ctx<'_>,
+        work: &mut Removal,
+        stores: &BTreeSet<StoreId>,
+    ) -> Self {
+        let was_asked = ctx.looked.replies.iter().any(|r| matches!(r.query, Query::ReplicaCounts(_)));
+        if was_asked {
+            let pause = scan_pause(ctx.state);
+            work.moves.watch.record_scan(ctx.at, pause);
+        }
+        Self {
+            was_asked,
+            answers: gateway_views(ctx.looked).iter().filter_map(|view| view.replica_count(stores)).collect(),
+        }
+    }
+
+    /// Returns the count of the first member that answered.
+    pub(in crate::execute) fn left(&self) -> Option<u64> {
+        self.answers.first().map(|(left, _)| *left)
+    }
+
+    /// Reports progress, and starts the proof again unless every count is zero.
+    pub(in crate::execute) fn record_progress(
+        &self,
+        ctx: &mut Ctx<'_>,
+        work: &mut Removal,
+        nodes: &[NodeId],
+    ) -> Count {
+        report_bytes(ctx, work, nodes, self.left().unwrap_or(work.moves.watch.left()));
+
+        let Some(&(left, server_time)) = self.answers.first() else {
+            if !self.was_asked {
+                return Count::Skipped;
+            }
+            work.samples.reset();
+            let names = names(&ctx.state.ledger, nodes);
+            return Count::Failed(verdict::wait_or_time_out(
+                ctx,
+                format!("a member to count the replicas on {names}"),
+            ));
+        };
+
+        if left > 0 || status_objection(ctx, nodes).is_none() {
+            ctx.state.pacing.gate_since = None;
+        }
+        report_replicas(ctx, work, nodes, left);
+
+        if self.answers.iter().any(|(left, _)| *left > 0) {
+            work.samples.reset();
+            work.is_confirming = false;
+            return Count::Left(left);
+        }
+        Count::Zero(server_time)
+    }
+
+    /// Records a count of zero as a sample. Returns the number of samples if they prove that the nodes are
+    /// empty, and otherwise a wait or a stop.
+    pub(in crate::execute) fn confirm(
+        &self,
+        ctx: &mut Ctx<'_>,
+        work: &mut Removal,
+        nodes: &[NodeId],
+        server_time: Timestamp,
+    ) -> Result<u32, Verdict> {
+        let needed = ctx.state.views_needed();
+        if self.answers.len() < needed {
+            work.samples.reset();
+            work.is_confirming = true;
+            wake_for_count(ctx, work, ctx.at);
+            let names = names(&ctx.state.ledger, nodes);
+            return Err(Verdict::Wait(format!("{needed} members to count the replicas on {names}")));
+        }
+        if let Some(waiting) = status_objection(ctx, nodes) {
+            work.samples.reset();
+            return Err(verdict::wait_or_time_out(ctx, waiting));
+        }
+
+        let wanted = ctx.state.policy().samples.max(1);
+        let spacing = ctx.state.policy().sample_spacing;
+        let agreeing = work.samples.add(server_time, spacing);
+        if agreeing >= wanted {
+            return Ok(agreeing);
+        }
+
+        let due = later(ctx.at, work.samples.next_in(server_time, spacing));
+        wake_for_count(ctx, work, due);
+        let names = names(&ctx.state.ledger, nodes);
+        let is = verb(nodes, "is", "are");
+        Err(Verdict::Wait(format!("confirmation that {names} {is} empty ({agreeing} of {wanted})")))
+    }
+}
+
+/// Records a count, and reports it if it has changed.
+fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
+    // After a resume the first count is below the total, so also use the count from the time of the mark.
+    let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
+    let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
+
+    // Most ranges may be waiting for the mark, so the rate so far does not predict the end.
+    let awaits_mark = matches!(ctx.state.current_step(), Some(Step::MarkGone { .. }));
+
+    let drain = &mut work.moves.watch;
+    let has_changed = drain.left() != left;
+    drain.record_count(ctx.at, left);
+    if has_changed {
+        let (per_minute, eta) = drain.rate_and_eta();
+        let eta = if awaits_mark { None } else { eta };
+        ctx.notify.push(Progress::Replicas { left, of: drain.highest_count().max(held), per_minute, eta });
+    }
+}
+
+/// Records the size of the `replicas` that are left, if this poll has read it, and reports it if it has changed.
+fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replicas: u64) {
+    let plan = ctx.plan();
+    let has_blocks = work.sizes.record_blocks(ctx.looked, nodes);
+    match logical_bytes_left(ctx, &planned_stores(&plan, nodes), replicas) {
+        Some(logical) => work.sizes.record_list(logical),
+        None if has_blocks => {}
+        None => return,
+    }
+
+    // An upper bound would remain as the total, so wait for the measurements. A repair takes none.
+    let are_dead = nodes.iter().any(|node| plan.gone().contains(node));
+    if work.sizes.next_query().is_some() && !are_dead {
+        return;
+    }
+
+    let left = work.sizes.left();
+    let speed = mixed_speed(ctx.obs.rate(RECOVERY_RATE), left.series_share());
+    let watch = &mut work.moves.watch;
+    let Some(of) = watch.record_bytes(ctx.at, left.total(), speed.round() as u64) else { return };
+    ctx.notify.push(Progress::Bytes { left: left.total(), of, eta: watch.rate_and_eta().1 });
+
+    let of = work.sizes.most_series(left.series);
+    if of > 0 {
+        ctx.notify.push(Progress::TimeSeriesBytes {
+            left: left.series,
+            of,
+            is_upper_bound: left.is_upper_bound,
+        });
+    }
+}
+
+/// Returns the logical bytes of the `replicas` that are left on `stores`, if this poll has read them.
+fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
+    let rows = nudge::listed_moves(ctx.looked)?;
+    let sizes = ctx.details().sizes?.known()?.clone();
+    let mut logical = Logical::sum(rows, |range| {
+        range.replicas.iter().filter(|store| stores.contains(store)).count() as f64
+    })?;
+    if rows.len() < MAX_LISTED as usize {
+        return Some(logical);
+    }
+
+    // A store's own figures lag, and those of a dead store never change. Scale its size by the share of its
+    // replicas that are left.
+    let bytes: Option<u64> =
+        sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
+    let reported: Option<u64> =
+        stores.iter().map(|store| ctx.obs.node_of_store(*store)?.stores.get(store)?.status.range_count).sum();
+    let share_left = (replicas as f64 / reported?.max(1) as f64).min(1.0);
+    logical.scale_to(bytes? as f64 * share_left);
+    Some(logical)
+}
+
+/// Schedules the next poll for `due`, or for the next allowed scan if that is later.
+fn wake_for_count(ctx: &mut Ctx<'_>, work: &Removal, due: Timestamp) {
+    let next = work.moves.watch.next_scan().unwrap_or(ctx.at);
+    ctx.wake(due.max(next));
+}
+
+/// Describes what to wait for, unless the decommission status from every queried member shows the nodes as
+/// marked and empty. Also returns `None` if the port cannot read the status.
+fn status_objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
+    ctx.looked.statuses.iter().find_map(|(gateway, answer)| {
+        let statuses = match answer {
+            Ok(None) => return None,
+            Ok(Some(statuses)) => statuses,
+            Err(why) => return Some(format!("{gateway} to report its decommission status ({why})")),
+        };
+
+        nodes.iter().find_map(|node| match statuses.iter().find(|s| s.node == *node) {
+            Some(status) if status.decommissioning && status.replicas == 0 => None,
+            Some(status) if status.decommissioning => Some(format!(
+                "the decommission status of {} to show no replicas ({gateway} reports {left})",
+                name(&ctx.state.ledger, *node),
+                left = status.replicas
+            )),
+            _ => {
+                Some(format!("{gateway} to confirm that {} is still marked", name(&ctx.state.ledger, *node)))
+            }
+        })
+    })
+}

@@ -1,0 +1,142 @@
+//! Tests whether the members can connect to a node that has started.
+//!
+//! The node joins over connections that it opens itself. And before it listens, a firewall that rejects the
+//! members looks the same as a free port.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::verdict::{Ctx, Verdict};
+use crate::execute::event::Look;
+use crate::execute::state::State;
+use crate::execute::work::Joining;
+use crate::fact::Fact;
+use crate::host_facts::{HostFacts, PortState};
+use crate::observation::{Reach, Service};
+use crate::topology::{Address, HostName};
+use crate::version::Capabilities;
+use crate::warning::{Warning, WarningKind};
+
+/// Adds the connections from the members' hosts to a poll, until they are proven.
+pub(in crate::execute) fn add_connection_tests(
+    state: &State,
+    work: &Joining,
+    at: Timestamp,
+    host: &HostName,
+    look: &mut Look,
+) {
+    if !work.reads_health || work.is_inbound_done {
+        return;
+    }
+    let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host) else { return };
+
+    let sources: BTreeSet<HostName> =
+        state.rested_gateways(at).filter_map(|gateway| gateway.host.clone()).collect();
+    let mut targets = vec![(Service::Rpc, entry.address.clone())];
+    targets.extend(entry.brpc_address.clone().map(|address| (Service::Brpc, address)));
+
+    if !sources.is_empty() && !look.hosts.contains(host) {
+        look.hosts.push(host.clone());
+    }
+    look.inbound = sources.into_iter().map(|source| (source, targets.clone())).collect();
+}
+
+/// Returns a wait from when a port is seen blocked until it is seen open. A repair only warns.
+pub(in crate::execute) fn await_open(
+    ctx: &mut Ctx<'_>,
+    work: &mut Joining,
+    host: &HostName,
+) -> Option<Verdict> {
+    if work.is_inbound_done {
+        return None;
+    }
+
+    let facts = ctx.looked.hosts.get(host).and_then(Fact::known);
+    if let Some(facts) = facts {
+        record_connections(ctx, work, facts);
+    }
+    if let Some(wait) = work.blocked.values().next()
+        && !ctx.state.is_repair()
+    {
+        return Some(Verdict::Wait(wait.clone()));
+    }
+
+    let mut connections = facts.into_iter().flat_map(|facts| &facts.setup.inbound);
+    if !connections.any(|connection| connection.state.known().is_some()) {
+        let text = format!("it could not be tested whether the members can connect to host {host}");
+        ctx.warn(Warning::new(WarningKind::Untested, text));
+    }
+    work.is_inbound_done = true;
+    None
+}
+
+/// Updates the blocked connections. One that could not be tested keeps its state.
+fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) {
+    let has_brpc = Capabilities::of(ctx.obs.version().known().copied()).brpc_addr;
+
+    for connection in
+        facts.setup.inbound.iter().filter(|connection| has_brpc || connection.service != Service::Brpc)
+    {
+        let Reach { from, to, service, state } = connection;
+        let key = (from.clone(), to.clone());
+
+        if *state == Fact::Known(PortState::Open) {
+            work.blocked.remove(&key);
+        } else if let Some(symptom) = symptom(facts, connection) {
+            let port = format!("the {service} port {to} ({symptom})");
+            let text = format!(
+                "host {from} cannot reach {port}, so {}; open that port",
+                effect_of_blocked_port(*service)
+            );
+            ctx.warn(Warning::new(WarningKind::PortBlocked, text));
+            work.blocked.insert(key, format!("host {from} to reach {port}"));
+        }
+    }
+}
+
+/// Describes how a connection failed, if that proves that its port is blocked.
+fn symptom(facts: &HostFacts, connection: &Reach) -> Option<&'static str> {
+    // A live node listens on its RPC port, but the configured brpc address may just be wrong.
+    let listens = connection.service == Service::Rpc || node_listens(facts, &connection.to);
+    match connection.state.known()? {
+        PortState::NoAnswer => Some("no answer"),
+        PortState::Closed if listens => Some("refused"),
+        PortState::Open | PortState::Closed => None,
+    }
+}
+
+fn effect_of_blocked_port(service: Service) -> &'static str {
+    match service {
+        Service::Brpc => "time-series queries can hang or fail",
+        _ => "the node gets no range, and queries through it fail",
+    }
+}
+
+/// Returns `true` if the node is known to listen on the port of `address`. Docker listens on a published port even if the node does not.
+fn node_listens(facts: &HostFacts, address: &Address) -> bool {
+    let mut ports = facts.setup.mapping.iter().flat_map(|mapping| &mapping.ports);
+    let is_published = ports.any(|(outside, _)| Some(*outside) == address.port());
+    let is_inside = facts.machine.as_deref().is_some_and(|machine| machine.inside);
+    (is_inside || !is_published)
+        && facts.listening.known().is_some_and(|all| all.iter().any(|at| at.port() == address.port()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::start_command::Mapping;
+
+    #[test]
+    fn a_port_that_docker_publishes_does_not_prove_that_the_node_listens() {
+        let listens = |published: Option<Vec<(u16, u16)>>| {
+            let mut facts = HostFacts::new("db4", false);
+            facts.listening = Fact::Known(vec![Address::new("0.0.0.0:27257")]);
+            facts.setup.mapping = published.map(|ports| Mapping { ports, mounts: Vec::new() });
+            node_listens(&facts, &Address::new("10.0.0.4:27257"))
+        };
+        assert!(listens(None));
+        assert!(listens(Some(Vec::new())), "network_mode: host");
+        assert!(!listens(Some(vec![(27257, 27257)])));
+    }
+}

@@ -1,0 +1,41 @@
+//! Waits for imports and exports before a drain or a stop. They may use any node, and fail if it stops.
+
+use super::names::name;
+use super::verdict::{Ctx, Verdict};
+use super::view::remaining_members;
+use crate::fact::Fact;
+use crate::journal::StopReason;
+use crate::rows::JobRow;
+
+/// Returns a wait or a stop while an import or an export is known to be running.
+///
+/// The wait ends at once if a member is down, because a repair needs the lock that this operation holds.
+pub(in crate::execute) fn await_transfers(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let obs = ctx.obs;
+    let jobs: Vec<&JobRow> = obs.jobs.known()?.iter().filter(|job| job.is_live_transfer()).collect();
+    if jobs.is_empty() {
+        return None;
+    }
+    let list =
+        jobs.iter().map(|job| format!("{} {}", job.job_type, job.job_id)).collect::<Vec<_>>().join(", ");
+
+    if let Some(down) = remaining_members(ctx).find(|node| node.is_healthy() == Fact::Known(false)) {
+        let name = name(&ctx.state.ledger, down.id);
+        let message = format!("stopped waiting for {list}, because {name} is down");
+        let advice =
+            format!("restart {name} and resume the operation; if its machine is lost, remove it with --gone");
+        return Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
+    }
+
+    let limit = ctx.state.policy().stall_after;
+    if ctx.gate_closed_for() >= limit {
+        let message = format!("timed out after {limit:#} while waiting for {list} to end");
+        let advice = "resume the operation when no import or export is running".to_owned();
+        return Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
+    }
+
+    ctx.note(format!(
+        "waiting for {list} to end, because the stop of a node can fail an import or an export"
+    ));
+    Some(Verdict::Wait(format!("{list} to end")))
+}

@@ -1,0 +1,28 @@
+//! Reads the cluster settings that steps change.
+
+use jiff::Timestamp;
+
+use super::verdict::{Ctx, Verdict};
+use super::view::{gateway_views, poll_gateways};
+use crate::execute::event::Look;
+use crate::execute::state::State;
+use crate::rows::Query;
+
+pub(in crate::execute) fn build_poll(state: &State, at: Timestamp, name: &str) -> Look {
+    poll_gateways(state, at, &queries(vec![name.to_owned()]), &[])
+}
+
+/// Returns the queries that changing these settings needs.
+pub(in crate::execute) fn queries(names: Vec<String>) -> [Query; 2] {
+    [Query::Settings(names.clone()), Query::StoredSettings(names)]
+}
+
+/// Returns the current value of a setting. The outer `None` means that no member answered.
+pub(in crate::execute) fn current_value(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
+    gateway_views(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
+}
+
+/// Returns `None` for [`Verdict::Done`], and any other verdict unchanged.
+pub(in crate::execute) fn unless_done(verdict: Verdict) -> Option<Verdict> {
+    Some(verdict).filter(|verdict| !matches!(verdict, Verdict::Done(_)))
+}

@@ -1,0 +1,298 @@
+//! Requests that move ranges to new nodes during the wait for balance.
+//!
+//! Each scan of the ranges begins a round of requests, for a sample of the ranges that a new node
+//! lacks. The allocator decides what a request does, and may only move a lease or do nothing. The requests
+//! end after several consecutive rounds that move no replica.
+//!
+//! KWDB balances the number of ranges, regardless of their kind or size, and stops when that is even. Ranges
+//! that arrive early therefore keep others out permanently. Three rules keep the data of a new node a fair
+//! sample:
+//!
+//! * The order of the ranges is pseudo-random, and small ranges do not overtake more than a few large ones.
+//! * Time-series ranges come first, up to their exact share. There may be only five, which hold most of the data.
+//! * If those cannot be requested, [`Pace::Tail`] requests nothing until KWDB has moved them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+
+use super::targets::{Threshold, count_by_factor, target_range_counts};
+use super::verdict::Ctx;
+use crate::execute::event::Look;
+use crate::execute::moves::nudge::{Moving, listed_moves};
+use crate::execute::moves::permission::is_balancing_series;
+use crate::execute::moves::receivers::Speed;
+use crate::execute::state::{State, scan_pause};
+use crate::execute::work::{Balancing, Rounds};
+use crate::fact::Fact;
+use crate::observation::volume::shuffled;
+use crate::observation::{Node, Observation};
+use crate::plan::Plan;
+use crate::policy::TS_REBALANCE;
+use crate::request::Pace;
+use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
+use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
+
+/// Maximum number of ranges in the first round, and in a round after one that moved no replica.
+const TRIAL_RANGES: usize = 16;
+/// Number of consecutive rounds without a move after which requests end. At the default interval they outlast
+/// the 5 s for which KWDB avoids a store after a failed copy.
+const MAX_FUTILE_ROUNDS: u32 = 5;
+/// Number of large ranges for each new store that small ones may overtake, including those that are being copied.
+const LARGE_AHEAD: usize = 2;
+
+/// Returns `true` if the next poll has to list the ranges for a new round.
+pub(in crate::execute) fn is_scan_due(work: &Balancing, at: Timestamp) -> bool {
+    work.rounds.is_on && work.moves.watch.scan_due(at)
+}
+
+/// Adds the queries that requests depend on to a poll.
+pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
+    let gateways = state.gateways(at);
+    if let Some(via) = gateways.first()
+        && work.rounds.is_on
+    {
+        look.add(&via.sql_address, Query::Settings(vec![TS_REBALANCE.to_owned()]));
+    }
+    work.moves.query_lease_holders(at, &gateways, &state.run.sleepers, Vec::new(), look);
+}
+
+/// Processes the result of a poll, and sends the requests that are due.
+pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
+    let Balancing { moves, rounds, .. } = work;
+    for (range, _) in &ctx.looked.nudged {
+        moves.to_request.retain(|other| other != range);
+        rounds.answered.push(*range);
+    }
+
+    let pace = ctx.state.ledger.plan.request.options.pace;
+    let was_on = rounds.is_on;
+    rounds.is_on = pace != Pace::Server && !rounds.is_over && are_requests_harmless(ctx);
+    if !rounds.is_on {
+        moves.to_request.clear();
+    } else if was_on && let Some((left, offered)) = next_round(ctx, rounds, pace) {
+        moves.watch.record_count(ctx.at, left);
+        moves.nudges.keep_only(&offered);
+        moves.to_request = offered;
+    }
+
+    if was_on && ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges) {
+        moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
+    }
+    if rounds.is_on {
+        ctx.wake(moves.watch.next_scan().unwrap_or(ctx.at));
+    }
+
+    let window = requestable_now(
+        &moves.to_request,
+        listed_moves(ctx.looked).unwrap_or_default(),
+        ctx.obs,
+        &rounds.filling,
+    );
+    let moving = Moving {
+        pace: if moves.to_request.is_empty() { Pace::Server } else { pace },
+        left: moves.watch.left(),
+        watch: &moves.watch,
+        leaving: &[],
+        filling: &rounds.filling,
+        only_drops: false,
+        wanted: &|row| window.contains(&row.range.range_id),
+    };
+    ctx.send(|sender| moves.nudges.send_due(sender, &moving));
+}
+
+/// Returns `true` if requests are known to be harmless. They bypass the switches of the replicate queue (`ManuallyEnqueue`, store.go).
+fn are_requests_harmless(ctx: &Ctx<'_>) -> bool {
+    let obs = ctx.obs;
+    let ledger = &ctx.state.ledger;
+    let plan = &ledger.plan;
+
+    ctx.state.run.requests.are_possible(ctx.looked)
+        && !ledger.is_suspending()
+        && plan.start_mode == StartMode::MultiReplica
+        && obs.membership.why_unknown().is_none()
+        && obs.nodes.values().all(|node| node.is_healthy() == Fact::Known(true) || has_left(plan, node))
+        && Threshold::read(obs).is_some_and(|threshold| !threshold.is_off())
+}
+
+/// Returns `true` for a marked node that was removed earlier, or that this operation removes.
+///
+/// Most polls do not list the ranges, without which a removed node looks like one that died while it was leaving.
+fn has_left(plan: &Plan, node: &Node) -> bool {
+    let was_removed = plan.fingerprint.nodes.get(&node.id).is_none_or(|n| n.class == NodeClass::Removed);
+    node.decommissioning == Fact::Known(true) && (was_removed || plan.leaving(node.id).is_some())
+}
+
+/// Evaluates the last round. Returns the number of replicas that requests can still bring to the new nodes, and
+/// the ranges to request next.
+///
+/// Returns `None` if the poll has not listed the ranges, or a new node has not reported its stores.
+fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64, Vec<RangeId>)> {
+    let obs = ctx.obs;
+    let ranges = obs.ranges.known()?;
+    let joined =
+        ctx.state.ledger.joined.values().map(|id| obs.nodes.get(id).filter(|node| !node.stores.is_empty()));
+    let new: Vec<&Node> = joined.collect::<Option<_>>()?;
+    score_last_round(rounds, ranges, &new);
+
+    let relational = Shortfall::new(obs, ranges, &new, RangeKind::Relational);
+    let series = Shortfall::new(obs, ranges, &new, RangeKind::TimeSeries);
+    let awaits_series = series.replicas > 0 && is_balancing_series(obs);
+    let requests_series = awaits_series && ctx.state.ledger.plan.may_request_series();
+    let left = relational.replicas + if requests_series { series.replicas } else { 0 };
+
+    let is_futile = rounds.futile >= Some(MAX_FUTILE_ROUNDS);
+    rounds.is_over = left == 0 || is_futile;
+    if is_futile && !is_near_share(left, ranges, &new) {
+        ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
+    }
+    let kwdb_moves_series_first = awaits_series && !requests_series && pace == Pace::Tail;
+    if rounds.is_over || kwdb_moves_series_first {
+        return Some((left, Vec::new()));
+    }
+
+    let shortfall = if requests_series { series } else { relational };
+    let chosen = choose_ranges(ranges, &shortfall, rounds);
+    rounds.filling = shortfall.nodes.iter().flat_map(|node| node.stores.keys().copied()).collect();
+    rounds.before.retain(|range, _| ctx.state.run.requests.is_open(*range));
+    for range in &chosen {
+        rounds.before.entry(range.range_id).or_insert(replicas_on(&new, range));
+    }
+    Some((left, chosen.iter().map(|range| range.range_id).collect()))
+}
+
+/// The ranges of one kind that the new nodes lack.
+struct Shortfall<'a> {
+    kind: RangeKind,
+    /// The new nodes that lack any.
+    nodes: Vec<&'a Node>,
+    replicas: u64,
+}
+
+impl<'a> Shortfall<'a> {
+    fn new(obs: &Observation, ranges: &[RangeRow], new: &[&'a Node], kind: RangeKind) -> Self {
+        let mut lacking = lacking_ranges_by_node(obs, ranges, kind);
+        lacking.retain(|id, count| *count > 0 && new.iter().any(|node| node.id == *id));
+
+        let nodes = new.iter().copied().filter(|node| lacking.contains_key(&node.id)).collect();
+        Self { kind, nodes, replicas: lacking.values().sum() }
+    }
+}
+
+/// Records whether the requests that were answered since the last scan have moved a replica to a new node.
+fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
+    let answered = BTreeSet::from_iter(std::mem::take(&mut rounds.answered));
+    if answered.is_empty() {
+        return;
+    }
+    for range in &answered {
+        *rounds.tries.entry(*range).or_default() += 1;
+    }
+
+    let has_moved = ranges.iter().filter(|range| answered.contains(&range.range_id)).any(|range| {
+        rounds.before.get(&range.range_id).is_some_and(|before| replicas_on(new, range) > *before)
+    });
+    rounds.futile = Some(if has_moved { 0 } else { rounds.futile.unwrap_or(0) + 1 });
+}
+
+/// Returns `true` if the new nodes lack no more than KWDB itself leaves. It compares a holder only with the stores
+/// that could replace it, so a fourth node stops at 93 % of its share (allocator_scorer.go).
+fn is_near_share(lacking: u64, ranges: &[RangeRow], new: &[&Node]) -> bool {
+    let held: usize = ranges.iter().map(|range| replicas_on(new, range)).sum();
+    lacking <= TRIAL_RANGES.max(held / 10) as u64
+}
+
+fn choose_ranges<'a>(
+    ranges: &'a [RangeRow],
+    shortfall: &Shortfall<'_>,
+    rounds: &Rounds,
+) -> Vec<&'a RangeRow> {
+    let idle = movable(ranges, shortfall.kind).filter(|range| range.learners.is_empty());
+    let mut wanted: Vec<&RangeRow> =
+        idle.filter(|range| replicas_on(&shortfall.nodes, range) < shortfall.nodes.len()).collect();
+
+    // Request a range twice before moving on to others, because the first request often only transfers its
+    // lease.
+    wanted.sort_by_cached_key(|range| {
+        let failures = rounds.tries.get(&range.range_id).map_or(0, |tries| tries / 2);
+        (failures, shuffled(range.range_id))
+    });
+
+    // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
+    wanted.truncate(usize::try_from(shortfall.replicas.div_ceil(2)).unwrap_or(usize::MAX));
+    if rounds.futile != Some(0) {
+        wanted.truncate(TRIAL_RANGES);
+    }
+    wanted
+}
+
+/// Returns the ranges of one kind that a new node can receive.
+fn movable(ranges: &[RangeRow], kind: RangeKind) -> impl Iterator<Item = &RangeRow> + Clone {
+    ranges.iter().filter(move |range| range.kind == kind && !range.is_dropped_series())
+}
+
+/// Counts those of `nodes` that have a replica of a range, or are receiving one.
+fn replicas_on(nodes: &[&Node], range: &RangeRow) -> usize {
+    nodes.iter().filter(|node| holders(range).any(|store| node.stores.contains_key(&store))).count()
+}
+
+fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
+    range.replicas.iter().chain(&range.learners).copied()
+}
+
+/// Returns for each member how many more ranges of one kind it needs. KWDB's tolerance is for all ranges
+/// together, so it is applied once, to the relational ones.
+fn lacking_ranges_by_node(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
+    let ranges = movable(ranges, kind);
+    let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
+    for store in ranges.clone().flat_map(holders) {
+        *counts.entry(store).or_default() += 1;
+    }
+
+    let mut stores: Vec<(NodeId, u64)> = Vec::new();
+    for node in obs.of_class(NodeClass::Member) {
+        stores.extend(node.stores.keys().map(|store| (node.id, counts.get(store).copied().unwrap_or(0))));
+    }
+
+    let threshold = Threshold::read(obs).unwrap_or_default();
+    let mut lacking = BTreeMap::new();
+    for ((node, count), target) in
+        stores.iter().zip(target_range_counts(obs, &count_by_factor(ranges), stores.iter().copied()))
+    {
+        let needed = if kind == RangeKind::TimeSeries {
+            target.round() as u64
+        } else {
+            threshold.fewest_tolerated(target)
+        };
+        *lacking.entry(*node).or_default() += needed.saturating_sub(*count);
+    }
+    lacking
+}
+
+/// Returns the ranges of `offered` that may be requested now: those up to the first few large ones in `rows`.
+fn requestable_now(
+    offered: &[RangeId],
+    rows: &[MoveRow],
+    obs: &Observation,
+    filling: &[StoreId],
+) -> BTreeSet<RangeId> {
+    let speed = Speed::from_settings(obs, filling);
+    let sizes: BTreeMap<RangeId, bool> =
+        rows.iter().map(|row| (row.range.range_id, speed.is_large(row))).collect();
+    let is_arriving = |row: &&MoveRow| row.range.learners.iter().any(|store| filling.contains(store));
+    let arriving = rows.iter().filter(is_arriving).filter(|row| speed.is_large(row)).count();
+    let mut room = (LARGE_AHEAD * filling.len()).saturating_sub(arriving);
+
+    let mut allowed = BTreeSet::new();
+    for range in offered {
+        if room == 0 {
+            break;
+        }
+        let Some(&is_large) = sizes.get(range) else { continue };
+        allowed.insert(*range);
+        if is_large {
+            room -= 1;
+        }
+    }
+    allowed
+}
