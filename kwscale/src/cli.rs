@@ -1,9 +1,11 @@
 //! The command line of `kwscale`.
 
+#[cfg(feature = "bench")]
 mod bench;
 mod help;
 mod hint;
 mod init;
+#[cfg(feature = "lab")]
 mod lab;
 mod operation;
 #[cfg(test)]
@@ -18,12 +20,13 @@ use jiff::SignedDuration;
 use crate::ui::Format;
 use request::wait;
 
+#[cfg(feature = "bench")]
 pub(crate) use bench::{BenchArgs, BenchCommand};
 pub(crate) use init::{CompletionsArgs, InitArgs};
-pub(crate) use lab::{HostsArg, LoginArg, MethodArg, UpArgs};
-pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};
+#[cfg(feature = "lab")]
+pub(crate) use lab::{HostsArg, LabAdd, LabCommand, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
 pub(crate) use operation::{EventsArg, HistoryArgs, PauseArgs, RunArgs, WatchArgs};
-pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, effective_options, names_in};
+pub(crate) use request::{ChangeCommand, RequestOptions, change_line, effective_options, names_in};
 
 /// Add, remove and replace nodes of a KWDB cluster safely.
 #[derive(Debug, Parser)]
@@ -143,9 +146,11 @@ pub(crate) enum Command {
     /// Run a script or a command on every host, or copy a file to them.
     Exec(ExecArgs),
     /// Create and manage local clusters for practice and tests.
+    #[cfg(feature = "lab")]
     #[command(subcommand)]
     Lab(LabCommand),
     /// Compare the speed of kwscale with that of KWDB's documented commands, on a temporary real cluster.
+    #[cfg(feature = "bench")]
     #[command(subcommand)]
     Bench(BenchCommand),
     /// Print a completion script for a shell.

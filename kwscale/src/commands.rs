@@ -1,6 +1,7 @@
 //! The implementations of the subcommands.
 
 pub(crate) mod apply;
+#[cfg(feature = "bench")]
 pub(crate) mod bench;
 mod detach;
 pub(crate) mod exec;
@@ -8,6 +9,7 @@ pub(crate) mod history;
 pub(crate) mod hosts;
 mod hosts_file;
 pub(crate) mod init;
+#[cfg(feature = "lab")]
 pub(crate) mod lab;
 pub(crate) mod pause;
 pub(crate) mod plan;

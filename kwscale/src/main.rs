@@ -8,6 +8,7 @@ mod choices;
 mod cli;
 mod commands;
 mod failure;
+#[cfg(feature = "lab")]
 mod lab;
 mod open;
 mod outcome;
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     // Simulated nodes run this same executable. In such a process, this call does not return.
+    #[cfg(feature = "lab")]
     kwdb_scale_sim::process::hook();
     run::main()
 }

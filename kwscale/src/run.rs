@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use serde_json::json;
 
-use crate::cli::{self, Cli, Command, LabCommand};
+use crate::cli::{self, Cli, Command};
 use crate::commands;
 use crate::failure::{Exit, Failure};
 use crate::ui::Ui;
@@ -79,18 +79,9 @@ fn report_failure(ui: &Ui, command: &Command, failure: &Failure) {
 async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
     let global = &cli.global;
     match &cli.command {
-        Command::Lab(LabCommand::Up(args)) => commands::lab::up(ui, args).await,
-        Command::Lab(LabCommand::Add(args)) => commands::lab::add(ui, args).await,
-        Command::Lab(LabCommand::Status(args)) => commands::lab::status(ui, &args.dir),
-        Command::Lab(LabCommand::Run(args)) => commands::lab::run(args),
-        Command::Lab(LabCommand::Cut(args)) => commands::lab::cut(ui, args).await,
-        Command::Lab(LabCommand::Heal(args)) => commands::lab::heal(ui, args).await,
-        Command::Lab(LabCommand::StopSshd(args)) => commands::lab::stop_sshd(ui, args).await,
-        Command::Lab(LabCommand::StartSshd(args)) => commands::lab::start_sshd(ui, args).await,
-        Command::Lab(LabCommand::Rekey(args)) => commands::lab::rekey(ui, args).await,
-        Command::Lab(LabCommand::Kill(args)) => commands::lab::kill(ui, &args.dir, &args.name).await,
-        Command::Lab(LabCommand::Restart(args)) => commands::lab::restart(ui, &args.dir, &args.name).await,
-        Command::Lab(LabCommand::Down(args)) => commands::lab::down(ui, &args.dir).await,
+        #[cfg(feature = "lab")]
+        Command::Lab(command) => commands::lab::dispatch(ui, command).await,
+        #[cfg(feature = "bench")]
         Command::Bench(command) => commands::bench::run(ui, command).await,
 
         Command::Status { deploy, journal } => {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use kwdb_scale_core::request::Rate;
 use kwdb_scale_core::words::parse_size;
 
-use super::PaceArg;
+use super::request::PaceArg;
 
 /// What is measured.
 #[derive(Debug, Subcommand)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kwdb_scale_sim::lab::{Hosts, Lab, LabError, LabHost, LabOptions, Login, NetnsOptions};
 use serde_json::json;
 
-use crate::cli::{HostsArg, LabAdd, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
+use crate::cli::{HostsArg, LabAdd, LabCommand, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
 use crate::failure::{Exit, Failure};
 use crate::lab;
 use crate::screen::quoted;
@@ -50,7 +50,24 @@ pub(super) async fn blocking<T: Send + 'static>(
     }
 }
 
-pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
+pub(crate) async fn dispatch(ui: &Ui, command: &LabCommand) -> Result<Exit, Failure> {
+    match command {
+        LabCommand::Up(args) => up(ui, args).await,
+        LabCommand::Add(args) => add(ui, args).await,
+        LabCommand::Status(args) => status(ui, &args.dir),
+        LabCommand::Run(args) => run(args),
+        LabCommand::Cut(args) => cut(ui, args).await,
+        LabCommand::Heal(args) => heal(ui, args).await,
+        LabCommand::StopSshd(args) => stop_sshd(ui, args).await,
+        LabCommand::StartSshd(args) => start_sshd(ui, args).await,
+        LabCommand::Rekey(args) => rekey(ui, args).await,
+        LabCommand::Kill(args) => kill(ui, &args.dir, &args.name).await,
+        LabCommand::Restart(args) => restart(ui, &args.dir, &args.name).await,
+        LabCommand::Down(args) => down(ui, &args.dir).await,
+    }
+}
+
+async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     check_up_args(args)?;
     let options = lab_options(args)?;
     let mut flags = args.flags.clone();
@@ -219,7 +236,7 @@ pub(super) async fn make(
     }
 }
 
-pub(crate) async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
+async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
     let mut lab = Lab::open(&args.dir)?;
     let certs = !args.without_certs;
     let host =
@@ -236,21 +253,21 @@ pub(crate) async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-pub(crate) async fn kill(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
+async fn kill(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     let target = name.to_owned();
     blocking(move || lab.kill(&target)).await?;
     report_done(ui, name, "killed")
 }
 
-pub(crate) async fn restart(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
+async fn restart(ui: &Ui, dir: &Path, name: &str) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     let target = name.to_owned();
     blocking(move || lab.restart(&target)).await?;
     report_done(ui, name, "started")
 }
 
-pub(crate) async fn down(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
+async fn down(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     blocking(move || lab::down(lab)).await?;
     report_done(ui, &dir.display().to_string(), "ended")
@@ -258,7 +275,7 @@ pub(crate) async fn down(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
 
 /// Lists the hosts and whether each runs a node. Uses only the lab's files and this machine's processes, and
 /// contacts no node.
-pub(crate) fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
+fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     let info = lab.info();
     let mut hosts = Vec::new();
@@ -300,7 +317,7 @@ pub(crate) fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
 }
 
 /// Replaces this process with a command that runs on a host of the lab.
-pub(crate) fn run(args: &LabRun) -> Result<Exit, Failure> {
+fn run(args: &LabRun) -> Result<Exit, Failure> {
     use std::os::unix::process::CommandExt;
     let mut command = Lab::open(&args.dir)?.command_on(&args.name)?;
     if let Some(term) = std::env::var_os("TERM") {
@@ -310,23 +327,23 @@ pub(crate) fn run(args: &LabRun) -> Result<Exit, Failure> {
     Err(Failure::other(format!("nsenter cannot be run: {error}")))
 }
 
-pub(crate) async fn cut(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
+async fn cut(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
     act_on_host(ui, args, "cut", Lab::cut).await
 }
 
-pub(crate) async fn heal(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
+async fn heal(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
     act_on_host(ui, args, "healed", Lab::heal).await
 }
 
-pub(crate) async fn stop_sshd(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
+async fn stop_sshd(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
     act_on_host(ui, args, "sshd_stopped", Lab::stop_sshd).await
 }
 
-pub(crate) async fn start_sshd(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
+async fn start_sshd(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
     act_on_host(ui, args, "sshd_started", Lab::start_sshd).await
 }
 
-pub(crate) async fn rekey(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
+async fn rekey(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
     act_on_host(ui, args, "rekeyed", Lab::rekey).await
 }
 
