@@ -148,17 +148,17 @@ pub(super) fn estimate(
         Fact::Unknown(_) => moves.series,
     };
     let speed_under = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series_fraction);
+    // Moves cannot be requested without the admin RPC.
+    let possible =
+        |pace| if matches!(obs.means, Some(Means::CommandLine { .. })) { Pace::Server } else { pace };
     let speed = Speed {
-        // Moves cannot be requested without the admin RPC.
-        pace: match obs.means {
-            Some(Means::CommandLine { .. }) => Pace::Server,
-            _ => plan.request.options.pace,
-        },
+        pace: possible(plan.removal_pace()),
         rate: speed_under(RECOVERY_RATE),
         bytes_per_replica: copied / moves.replicas().max(1.0),
         hurry_after: hurry_after(drops_replicas(plan), measured),
     };
-    let balance_speed = Speed { rate: speed_under(REBALANCE_RATE), ..speed };
+    let balance_speed =
+        Speed { pace: possible(plan.request.options.pace), rate: speed_under(REBALANCE_RATE), ..speed };
     let (factor, basis) = correction_from_history(&speed, moves, drops_replicas(plan), measured)
         .unwrap_or_else(|| {
             let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };

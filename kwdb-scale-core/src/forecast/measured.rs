@@ -158,7 +158,7 @@ impl Former {
             at: emptied_at?,
             replicas,
             took,
-            pace: plan.request.options.pace,
+            pace: plan.removal_pace(),
             drops: drops_replicas(plan),
             samples: sampling_time(&plan.policy) * i32::try_from(batches).ok()?,
         })

@@ -2,6 +2,7 @@
 
 use super::{Leaving, Plan, Step};
 use crate::policy::TIME_UNTIL_DEAD;
+use crate::request::Pace;
 use crate::topology::{Address, NodeId, format_node_ids};
 
 impl Step {
@@ -24,6 +25,15 @@ impl Plan {
     /// Returns `true` if the plan has [`gone`](Self::gone) nodes. A repair has none if they are removed already.
     pub fn marks_dead_nodes(&self) -> bool {
         !self.gone().is_empty()
+    }
+
+    /// Returns the pace at which replicas leave nodes. The ranges of a dead node lack a replica, so a repair has the full
+    /// pace unless the caller has chosen the server's.
+    pub(crate) fn removal_pace(&self) -> Pace {
+        match self.request.options.pace {
+            Pace::Tail if self.marks_dead_nodes() => Pace::Full,
+            chosen => chosen,
+        }
     }
 
     pub(crate) fn lowers_dead_time(&self) -> bool {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kwdb_scale::core::forecast::{self, Forecast};
-use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster, Plan};
+use kwdb_scale::sim::{SimHost, TableSpec, World};
+use kwdb_scale::{Change, Cluster, Pace, Plan};
 
 async fn plan_and_forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
     let review = cluster.review(change).await.unwrap();
@@ -52,4 +52,21 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     assert!(nothing.is_empty());
     let forecast = forecast::forecast(&cluster.observe().await.unwrap(), &nothing, None);
     assert_eq!(forecast.to_string(), "moves nothing, and takes no time\n");
+}
+
+#[tokio::test]
+async fn repair_is_estimated_at_the_pace_at_which_it_runs() {
+    let world = World::started(5);
+    world.cluster().create_table(TableSpec::new("app", "small", 400)).unwrap();
+    world.advance(Duration::from_secs(900));
+    world.kill("n5");
+    world.advance(Duration::from_secs(60));
+
+    let cluster = Cluster::simulated(&world);
+    let estimate = async |pace| {
+        let review = cluster.review(Change::remove(["n5"]).gone().pace(pace)).await.unwrap();
+        *review.forecast.unwrap().duration.known().unwrap()
+    };
+    assert_eq!(estimate(Pace::Tail).await, estimate(Pace::Full).await);
+    assert!(estimate(Pace::Tail).await < estimate(Pace::Server).await);
 }

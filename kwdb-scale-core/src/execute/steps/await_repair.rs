@@ -260,13 +260,7 @@ fn request_repairs(
         moves.need_aware_holder = on_dead.filter(|range| ranges.surplus.contains(range)).collect();
     }
 
-    // These ranges have permanently lost a replica, so use the full pace unless the caller chose the
-    // server's.
-    let pace = if hindered || ctx.state.ledger.plan.request.options.pace == Pace::Server {
-        Pace::Server
-    } else {
-        Pace::Full
-    };
+    let pace = if hindered { Pace::Server } else { ctx.state.ledger.plan.removal_pace() };
     let moving = Moving {
         pace,
         left: counts.left().unwrap_or(moves.watch.left()),
