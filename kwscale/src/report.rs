@@ -14,7 +14,7 @@ use crate::screen::{NO_LABEL, safe, width, wrap};
 use crate::ui::{stdout_size, table};
 
 /// The columns of the table of nodes.
-const COLUMNS: [&str; 11] = [
+const COLUMNS: [&str; 13] = [
     "id",
     "host",
     "address",
@@ -24,11 +24,13 @@ const COLUMNS: [&str; 11] = [
     "draining",
     "replicas",
     "leases",
+    "disk",
+    "free",
     "build",
     "locality",
 ];
 /// Columns that move below the table if the terminal is too narrow, in the order in which they move.
-const MOVABLE_COLUMNS: [&str; 4] = ["build", "locality", "draining", "available"];
+const MOVABLE_COLUMNS: [&str; 5] = ["build", "locality", "draining", "available", "free"];
 
 /// Renders a status as text.
 pub(crate) struct Report<'a>(pub(crate) &'a Status);
@@ -175,19 +177,6 @@ impl Report<'_> {
         text
     }
 
-    /// Returns a line for the disks of each node that is not removed.
-    fn describe_disks(&self) -> String {
-        let mut text =
-            "disks of the stores (the hosts command also shows a separate time-series disk):\n".to_owned();
-        for node in self.0.nodes.iter().filter(|node| node.class != NodeClass::Removed) {
-            let free = or_unknown(node.free_bytes.map(size));
-            let capacity = or_unknown(node.capacity_bytes.map(size));
-            let percent = or_unknown(node.disk_usage().map(|usage| (usage * 100.0).round()));
-            text.push_str(&format!("  {}: {percent} % full, {free} of {capacity} free\n", node_name(node)));
-        }
-        text
-    }
-
     /// Returns the text below the table: advice, idle hosts, ranges, settings, jobs and unknown facts.
     fn summary(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         let mut text = String::new();
@@ -209,7 +198,7 @@ impl Report<'_> {
             text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }
 
-        text.push_str(&self.describe_disks());
+        text.push_str("disk: as KWDB reports it; the hosts command shows df, and time-series disks\n");
         match &self.0.ranges {
             Some(ranges) => text.push_str(&describe_ranges(ranges)),
             None => text.push_str("ranges: unknown\n"),
@@ -287,6 +276,11 @@ fn fit_node_table(nodes: &[&NodeStatus], max_width: Option<usize>) -> (String, S
 
 /// Returns a node's cell for each of the [`COLUMNS`].
 fn node_row(node: &NodeStatus) -> Vec<String> {
+    // A removed node reports nothing.
+    let reported = |figure: Option<String>| {
+        if node.class == NodeClass::Removed { "-".to_owned() } else { or_unknown(figure) }
+    };
+
     vec![
         node.id.0.to_string(),
         node.host.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
@@ -296,10 +290,17 @@ fn node_row(node: &NodeStatus) -> Vec<String> {
         yes_or_no(node.available),
         yes_or_no(node.draining),
         or_unknown(node.replicas),
-        if node.class == NodeClass::Removed { "-".to_owned() } else { or_unknown(node.leases) },
+        reported(node.leases.map(|leases| leases.to_string())),
+        reported(node.disk_usage().map(percent_as_in_df)),
+        reported(node.free_bytes.map(size)),
         or_unknown(node.build.as_ref()),
         or_unknown(node.locality.as_ref()),
     ]
+}
+
+/// Rounds up, as `df` and a plan do.
+fn percent_as_in_df(usage: f64) -> String {
+    format!("{}%", (usage * 100.0).ceil())
 }
 
 /// Groups the nodes by their value in a column. Removed nodes are ignored.

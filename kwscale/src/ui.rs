@@ -166,7 +166,7 @@ pub(crate) fn stdout_size() -> Option<Size> {
     terminal_size(std::io::stdout())
 }
 
-fn terminal_size(stream: impl AsFd) -> Option<Size> {
+pub(crate) fn terminal_size(stream: impl AsFd) -> Option<Size> {
     let size = tcgetwinsize(stream).ok()?;
     // Assume 80 by 24 if the terminal reports a size of zero.
     let columns = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) };

@@ -123,6 +123,8 @@ pub(super) struct Balancing {
     pub stalled: Option<Copies>,
     pub moves: Moves,
     pub rounds: Rounds,
+    /// The number of ranges that the new nodes should get, as it was last reported.
+    pub share: Option<u64>,
 }
 
 /// The rounds of requests that move ranges to new nodes. See `steps::support::spread`.

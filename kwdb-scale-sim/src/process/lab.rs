@@ -121,6 +121,18 @@ pub(crate) fn main(dir: &Path) -> i32 {
     }
 }
 
+/// Returns the bytes that make a simulated store as full as the real disk under the lab, which its hosts report. A store
+/// keeps some room, however full that disk is.
+fn foreign_bytes_as_on_disk_of(dir: &Path) -> u64 {
+    const FULLEST: f64 = 0.85;
+
+    let defaults = Config::default();
+    let Ok(disk) = rustix::fs::statvfs(dir) else { return defaults.store_foreign };
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree) as f64;
+    let usage = used / (used + disk.f_bavail as f64).max(1.0);
+    (usage.min(FULLEST) * defaults.store_capacity as f64) as u64
+}
+
 async fn run(dir: &Path) -> io::Result<()> {
     let config: LabConfig = serde_json::from_slice(&fs::read(dir.join(CONFIG))?)?;
     let listener = TcpListener::bind(("127.0.0.1", config.port)).await?;
@@ -130,6 +142,7 @@ async fn run(dir: &Path) -> io::Result<()> {
         cluster_id: Some(config.cluster_id),
         base_time: Timestamp::now(),
         security: config.ca.map_or(Security::Insecure, Security::Ca),
+        store_foreign: foreign_bytes_as_on_disk_of(dir),
         ..Config::default()
     })));
     let lab = Arc::new(Lab {

@@ -6,6 +6,8 @@ use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::topology::{Address, PORT};
 
 use super::{Cli, Command};
+use crate::screen::wrap;
+use crate::ui::terminal_size;
 
 /// Flags of `apply`, `kwbase` and other tools that are dropped from a suggested `plan` command.
 const IRRELEVANT_FLAGS: [&str; 8] =
@@ -45,10 +47,18 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
         for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
             error.remove(guess);
         }
-        let tips = tips.into_iter().map(Into::into).collect();
+        let tips = tips.into_iter().map(|tip| fit_tip(tip).into()).collect();
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error
+}
+
+/// Wraps a tip for the terminal, which would otherwise break it in the middle of a word.
+fn fit_tip(tip: String) -> String {
+    const LABEL: &str = "  tip: ";
+
+    let Some(size) = terminal_size(std::io::stderr()) else { return tip };
+    wrap(&format!("{LABEL}{tip}"), size.columns).replacen(LABEL, "", 1)
 }
 
 /// Returns `true` if the arguments include `plan` or `check`.

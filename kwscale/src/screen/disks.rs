@@ -10,11 +10,12 @@ const MOST_LINES: usize = 6;
 const BAR: usize = 30;
 const LONGEST_NAME: usize = 18;
 
-/// Returns one line for each node that joins or leaves, and for the fullest of the others.
+/// Returns one line for each node that joins or leaves, and for the fullest of the others. A disk whose figure does not
+/// change is left out.
 ///
 /// In a bar, `#` is used now and afterwards, `+` is added, and `-` is freed.
 pub(crate) fn disks(disks: &[DiskUse]) -> Vec<String> {
-    let mut shown: Vec<&DiskUse> = disks.iter().collect();
+    let mut shown: Vec<&DiskUse> = disks.iter().filter(|disk| disk.now != disk.after).collect();
     shown.sort_by_key(|disk| (disk.role == Role::Stays, Reverse(disk.after)));
 
     // The fullest remaining disk is always shown.
@@ -70,6 +71,7 @@ mod tests {
             disk("db1", "stays", 40, 50),
             disk("db2", "stays", 73, 90),
             disk("db3", "stays", 10, 20),
+            disk("db4", "leaves", 29, 29),
             disk("db10", "leaves", 40, 10),
         ];
         assert_eq!(

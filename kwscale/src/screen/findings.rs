@@ -67,7 +67,9 @@ impl Checked<'_> {
     /// terminal, warnings are only counted if there is a refusal.
     fn append_findings(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
-        let findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
+        let mut findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
+        let total = findings.len();
+        findings.retain(|finding| self.verbose || !self.only_repeats_another(finding));
 
         // Omit findings for lack of room only after all evidence has been omitted.
         let room = if evidence == 0 { self.room } else { None };
@@ -84,9 +86,17 @@ impl Checked<'_> {
             !is_only_counted && room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
         });
 
+        let omitted = omitted + total - findings.len();
         if omitted > 0 {
-            text.push_str(&omitted_findings_line(severity, omitted, findings.len()));
+            text.push_str(&omitted_findings_line(severity, omitted, total));
         }
+    }
+
+    /// With fewer than three members, every zone lacks nodes too.
+    fn only_repeats_another(&self, finding: &Finding) -> bool {
+        let has_too_few_members =
+            |other: &Finding| other.check == "members-remain" && other.severity == Severity::Refuse;
+        finding.check == "zone-need" && self.findings.iter().any(has_too_few_members)
     }
 }
 

@@ -282,7 +282,7 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     if let Some(failure) = failure {
         return Verdict::Wait(format!("an even spread, but {failure}"));
     }
-    match report_spread_progress(ctx, &counts, &targets) {
+    match report_spread_progress(ctx, work, &counts, &targets) {
         Some(reason) => Verdict::Moving(reason),
         None => Verdict::Wait(format!("an even spread ({figures})")),
     }
@@ -319,7 +319,12 @@ fn describe_counts(counts: &[Count]) -> String {
 
 /// Reports how many ranges the new nodes have, and how many they should get.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
-fn report_spread_progress(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitReason> {
+fn report_spread_progress(
+    ctx: &mut Ctx<'_>,
+    work: &mut Balancing,
+    counts: &[Count],
+    targets: &[f64],
+) -> Option<WaitReason> {
     let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
     let new: Vec<_> = counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
     let ranges: u64 = new.iter().map(|(count, _)| count.ranges).sum();
@@ -328,8 +333,20 @@ fn report_spread_progress(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) 
         return None;
     }
 
+    let of = steady_share(work.share, of, ranges);
+    work.share = Some(of);
     ctx.notify.push(Progress::Spread { ranges, of });
     Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
+}
+
+/// Returns the share to report. That is the last one, until the new nodes have passed it or it is off by more than an eighth.
+///
+/// A store counts a replica for a while after it has moved, so the computed share wavers.
+fn steady_share(reported: Option<u64>, computed: u64, ranges: u64) -> u64 {
+    match reported {
+        Some(reported) if ranges <= reported && reported.abs_diff(computed) <= reported / 8 => reported,
+        _ => computed,
+    }
 }
 
 /// Returns the counts of every store of the live members, or the reason why they are unavailable.
@@ -438,5 +455,12 @@ mod tests {
         let uneven = |values: [u64; 3]| super::unevenness(values.into_iter());
         assert!(uneven([100, 100, 40]) > uneven([98, 98, 44]), "moved");
         assert!(uneven([130, 130, 70]) >= uneven([100, 100, 40]), "grown");
+    }
+
+    #[test]
+    fn reported_share_ignores_a_waver_but_follows_a_change() {
+        assert_eq!(super::steady_share(Some(76), 83, 68), 76);
+        assert_eq!(super::steady_share(Some(38), 47, 20), 47);
+        assert_eq!(super::steady_share(Some(76), 83, 78), 83);
     }
 }
