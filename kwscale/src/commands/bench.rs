@@ -134,13 +134,20 @@ fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
 }
 
 fn latencies(theirs: Percentiles, ours: Percentiles) -> String {
+    let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |count| count.to_string());
     format!(
         "99th percentile of a client's reads: {} with the documented commands, {} with kwscale\n\
-         99th percentile of its writes: {} with the documented commands, {} with kwscale",
+         99th percentile of its writes: {} with the documented commands, {} with kwscale\n\
+         its longest statement: {} with the documented commands, {} with kwscale\n\
+         its statements over a second: {} with the documented commands, {} with kwscale",
         milliseconds(theirs.read_p99_ms),
         milliseconds(ours.read_p99_ms),
         milliseconds(theirs.write_p99_ms),
         milliseconds(ours.write_p99_ms),
+        milliseconds(theirs.longest_ms),
+        milliseconds(ours.longest_ms),
+        count(theirs.over_a_second),
+        count(ours.over_a_second),
     )
 }
 

@@ -92,19 +92,29 @@ pub(super) struct Latencies {
     reads: Vec<Sample>,
 }
 
-/// The 99th percentiles of the client's latency. They are not measured on a secure cluster.
+/// The 99th percentiles of the client's latency, and its slowest statements. They are not measured on a secure cluster.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Percentiles {
     /// Of reads and writes together.
     client_p99_ms: Option<f64>,
     pub read_p99_ms: Option<f64>,
     pub write_p99_ms: Option<f64>,
+    /// Unlike a percentile, these two can be compared between runs of different lengths.
+    pub longest_ms: Option<f64>,
+    pub over_a_second: Option<usize>,
 }
 
 impl Latencies {
     /// Returns the percentiles of the statements that began before `end`.
     pub(super) fn until(&self, end: Option<Instant>) -> Percentiles {
+        let in_time = self.reads.iter().chain(&self.writes).filter(|(at, _)| end.is_none_or(|end| *at < end));
+        let durations = Vec::from_iter(in_time.map(|(_, took)| *took));
+        let longest = durations.iter().max();
+        let slow = durations.iter().filter(|took| **took > Duration::from_secs(1));
+
         Percentiles {
+            longest_ms: longest.map(|took| took.as_secs_f64() * 1000.0),
+            over_a_second: longest.map(|_| slow.count()),
             client_p99_ms: p99_ms(self.reads.iter().chain(&self.writes), end),
             read_p99_ms: p99_ms(self.reads.iter(), end),
             write_p99_ms: p99_ms(self.writes.iter(), end),
@@ -143,4 +153,24 @@ pub(super) async fn client(
         rounds += 1;
     }
     Ok((rounds, latencies))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_statements_are_counted_although_the_percentile_hides_them() {
+        let now = Instant::now();
+        let mut latencies =
+            Latencies { reads: vec![(now, Duration::from_millis(10)); 1000], writes: Vec::new() };
+        latencies.writes.extend([2, 3].map(|seconds| (now, Duration::from_secs(seconds))));
+
+        let figures = latencies.until(None);
+        assert_eq!(
+            (figures.client_p99_ms, figures.longest_ms, figures.over_a_second),
+            (Some(10.0), Some(3000.0), Some(2))
+        );
+        assert_eq!(Latencies::default().until(None).over_a_second, None);
+    }
 }
