@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hook::Hook;
 use crate::topology::NodeId;
+use crate::util::name::write_json_name;
 
 /// Something that a person should know about an operation, even if the operation succeeds.
 ///
@@ -79,6 +80,13 @@ pub enum WarningKind {
     /// A kind from a newer release.
     #[serde(other)]
     Unknown,
+}
+
+/// Prints its stable name in JSON, such as `hook_failed`, which suits the label of a metric.
+impl fmt::Display for WarningKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_json_name(self, f)
+    }
 }
 
 impl Warning {

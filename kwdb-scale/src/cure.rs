@@ -47,8 +47,18 @@ impl Cure {
     /// The cure while another operation is running.
     pub(crate) const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
 
-    /// Returns the cures for a finding. Runs the checks again, so prefer [`of_assessed`](Self::of_assessed).
+    /// Returns the cures for a finding. Runs the checks again, without all their inputs.
+    #[deprecated(since = "0.1.4", note = "use `Review::cures` or `Cure::of_assessed`")]
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
+        Self::of_unassessed(finding, observation, request)
+    }
+
+    /// Returns the cures for a finding whose assessment is not at hand, by running the checks again.
+    pub(crate) fn of_unassessed(
+        finding: &Finding,
+        observation: &Observation,
+        request: &Request,
+    ) -> Vec<Self> {
         let assessment = assess_with(observation, &Details::default(), request, &Policy::default());
         let same = assessment
             .findings

@@ -1,6 +1,7 @@
 //! The records of a journal.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use crate::installation::InstallAction;
 use crate::plan::{OldDirectory, Plan};
 use crate::request::Certificates;
 use crate::topology::{Address, HostName, NodeId, StartMode};
+use crate::util::name::write_json_name;
 use crate::util::port_error::PortErrorKind;
 
 /// An action that changes the cluster or a host. It is recorded before it is performed.
@@ -252,6 +254,13 @@ impl StopReason {
                 | Self::Hook
                 | Self::Shutdown
         )
+    }
+}
+
+/// Prints its stable name in JSON, such as `gate_closed`, which suits the label of a metric.
+impl fmt::Display for StopReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_json_name(self, f)
     }
 }
 

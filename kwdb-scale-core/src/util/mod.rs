@@ -1,5 +1,6 @@
 //! Small tools that every stage uses.
 
+pub(crate) mod name;
 pub(crate) mod port_error;
 pub(crate) mod quote;
 pub(crate) mod time;

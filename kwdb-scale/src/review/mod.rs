@@ -15,6 +15,7 @@ use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::plan_assessed;
 use kwdb_scale_core::request::Request;
+use serde_json::{Value, json};
 
 use crate::change::Change;
 use crate::cluster::Cluster;
@@ -58,6 +59,20 @@ impl Review {
     /// Returns the refusals, warnings and notes of all checks.
     pub fn findings(&self) -> &[Finding] {
         &self.assessment.findings
+    }
+
+    /// Returns a JSON object with `refused`, `findings`, `cures`, `first`, `gives_way` (the ids of those operations), `plan` and
+    /// `forecast`. The observation is left out, because it can be very large.
+    pub fn to_json(&self) -> Value {
+        json!({
+            "refused": self.plan.is_none(),
+            "findings": self.findings(),
+            "cures": self.cures,
+            "first": self.first,
+            "gives_way": Vec::from_iter(self.gives_way.iter().map(Past::id)),
+            "plan": self.plan.as_deref(),
+            "forecast": self.forecast,
+        })
     }
 
     /// Returns the plan.

@@ -172,3 +172,20 @@ async fn scale_in_warns_if_the_remaining_members_cannot_take_the_clients() {
     world.cluster().set_setting("server.sql_connections.max_limit", "214").unwrap();
     assert_eq!(warning().await, None);
 }
+
+#[tokio::test]
+async fn json_of_a_review_has_a_plan_that_can_be_started() {
+    let cluster = Cluster::simulated(&World::started(4));
+    let json = cluster.review(Change::remove(["n4"])).await.unwrap().to_json();
+    assert!(json["refused"] == false && json["forecast"].is_object(), "{json}");
+    cluster
+        .start(kwdb_scale::Plan::from_json(&json["plan"].to_string()).unwrap())
+        .await
+        .unwrap()
+        .wait()
+        .await
+        .unwrap();
+
+    let json = cluster.review(Change::remove(["n3"])).await.unwrap().to_json();
+    assert!(json["refused"] == true && json["plan"].is_null() && json["cures"][0].is_object(), "{json}");
+}
