@@ -79,6 +79,9 @@ pub struct CertificateFacts {
 }
 
 /// Inspects, installs and restores the certificates of hosts that join a secure cluster.
+///
+/// # Wrapping it
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait CertificateControl: Debug + Send + Sync {

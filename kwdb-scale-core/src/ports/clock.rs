@@ -7,6 +7,9 @@ use jiff::Timestamp;
 
 /// The caller's clock, which measures the executor's deadlines. The age of facts is measured on the server's
 /// clock instead, whose time every answer includes.
+///
+/// # Wrapping it
+/// Forward all three methods. Without [`await_deadline`](Self::await_deadline), calls time out at once on a simulated clock.
 #[async_trait]
 pub trait Clock: Debug + Send + Sync {
     /// Returns the current time. It must never go backwards: read the wall clock once, then add monotonic time.

@@ -59,6 +59,9 @@ pub struct BegunMark {
 }
 
 /// Sets and clears the decommissioning bit.
+///
+/// # Wrapping it
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait DecommissionControl: Debug + Send + Sync {
@@ -173,6 +176,9 @@ pub enum Enqueued {
 }
 
 /// Asks servers to process a range before their scanner reaches it.
+///
+/// # Wrapping it
+/// Forward the call without waiting for other calls, because many run at once and each lasts as long as a copy.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait ReplicateQueue: Debug + Send + Sync {
@@ -190,6 +196,9 @@ pub trait ReplicateQueue: Debug + Send + Sync {
 }
 
 /// Reads and sets cluster settings.
+///
+/// # Wrapping it
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
 #[async_trait]
 pub trait SettingsControl: Debug + Send + Sync {
     /// Returns the implementation that this one wraps. The default returns `None`.

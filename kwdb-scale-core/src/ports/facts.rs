@@ -9,6 +9,9 @@ use crate::rows::{Answer, Query};
 use crate::topology::Address;
 
 /// Runs a fixed set of [queries](Query) and returns typed rows.
+///
+/// # Wrapping it
+/// Forward both methods, also for queries that you do not know. Never cache an answer, and keep the kind of each error.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait FactSource: Debug + Send + Sync {

@@ -115,6 +115,9 @@ pub enum Spawned {
 }
 
 /// Runs commands on named hosts. A lost connection has its own error kind, distinct from a failed command.
+///
+/// # Wrapping it
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait HostTransport: Debug + Send + Sync {

@@ -9,6 +9,10 @@ use super::PortError;
 use crate::journal::JournalRecord;
 
 /// An append-only record of one operation.
+///
+/// # Wrapping it
+/// Return from `append` only when the inner call has returned. Pass its error on unchanged, because that decides whether the
+/// operation waits or stops.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Journal: Debug + Send + Sync {
@@ -30,6 +34,9 @@ pub trait Journal: Debug + Send + Sync {
 }
 
 /// Stores the journals of operations. Each has an id that begins with a timestamp.
+///
+/// # Wrapping it
+/// Forward all four methods. Without [`first`](Self::first) and [`recent`](Self::recent), a long history makes every status slow.
 #[async_trait]
 pub trait Journals: Debug + Send + Sync {
     /// Lists the ids of all journals in byte order, which is oldest first. Empty journals may be omitted.

@@ -139,6 +139,9 @@ impl fmt::Display for Readiness {
 ///   [`write_start_mode`](Self::write_start_mode).
 /// * An unknown host and an empty join list fail with [`Config`](PortErrorKind::Config). The former error names the host.
 /// * A process that fails to start is [`StartOutcome::Failed`], and not an error.
+///
+/// # Wrapping it
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait NodeLifecycle: Debug + Send + Sync {

@@ -3,6 +3,8 @@
 //! Each method documents what is durable when it returns, whether it may be repeated, and the effect of dropping its future. All traits are
 //! object-safe ([`macro@async_trait`]), so they can be wrapped for dry runs, auditing or fault injection. Every method that performs I/O is
 //! bounded by its own deadline.
+//!
+//! Each trait says what a wrapper of it must do. With the feature `mock`, each also has a `mockall` mock here, such as `MockFactSource`.
 
 mod certificates;
 mod clock;
@@ -44,10 +46,12 @@ pub use {
     clock::MockClock,
     control::{MockDecommissionControl, MockReplicateQueue, MockSettingsControl},
     facts::MockFactSource,
+    hooks::MockHookRunner,
     host::MockHostTransport,
     journal::{MockJournal, MockJournals},
     lifecycle::MockNodeLifecycle,
-    lock::MockOperationLock,
+    lock::{MockLockGuard, MockOperationLock},
+    store::MockSharedStore,
 };
 
 /// The implementations of all ports that an operation needs.

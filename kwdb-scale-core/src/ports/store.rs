@@ -13,6 +13,10 @@ use super::{Journals, OperationLock, PortError};
 /// Errors that an outage causes must be [transient](super::PortErrorKind::is_transient). The methods of this
 /// trait should fail quickly, because their callers repeat them. An operation waits out such an error of its
 /// journal or lock for up to `stall_after`, and repeats the append.
+///
+/// # Wrapping it
+/// Forward every method of this trait, of [`Journals`] and of [`OperationLock`], including the provided ones. Pass errors on
+/// unchanged.
 #[async_trait]
 pub trait SharedStore: Journals + OperationLock {
     /// Appends lines of the running operation's event log, all or none. They need not be durable.
@@ -38,6 +42,33 @@ pub trait SharedStore: Journals + OperationLock {
     #[doc(hidden)]
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         Ok(StoreDescription::default())
+    }
+}
+
+#[cfg(feature = "mock")]
+mockall::mock! {
+    /// A mock of [`SharedStore`]. It keeps the provided methods of all three traits.
+    #[derive(Debug)]
+    pub SharedStore {}
+
+    #[async_trait]
+    impl Journals for SharedStore {
+        async fn list(&self) -> Result<Vec<String>, PortError>;
+        async fn open(&self, id: &str) -> Result<std::sync::Arc<dyn super::Journal>, PortError>;
+    }
+
+    #[async_trait]
+    impl OperationLock for SharedStore {
+        async fn acquire(&self, label: &str) -> Result<Box<dyn super::LockGuard>, PortError>;
+    }
+
+    #[async_trait]
+    impl SharedStore for SharedStore {
+        async fn append_events(&self, lines: &[String]) -> Result<(), PortError>;
+        async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError>;
+        async fn is_running(&self) -> Result<bool, PortError>;
+        async fn request_pause(&self) -> Result<(), PortError>;
+        async fn is_pause_requested(&self) -> Result<bool, PortError>;
     }
 }
 

@@ -17,6 +17,7 @@ mod large;
 mod lock;
 mod long_history;
 mod lost_machines;
+mod mocks;
 mod network;
 mod ok_to_stop;
 mod outage;
