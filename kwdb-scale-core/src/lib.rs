@@ -20,6 +20,9 @@
 //! | `kwdb-scale-tls` | `Secure` | the credentials for SQL and the RPC |
 //! | `kwdb-scale-sim` | `World` | all of them, in tests. Its module `contract` tests a port of your own |
 //!
+//! The checks that compare a configuration with the cluster, or that read the journals of other operations, then run without those
+//! inputs, and find nothing. Fill in [`Details`](details::Details) yourself if you need them.
+//!
 //! [`Ports`]: ports::Ports
 //!
 //! # Overview
@@ -70,6 +73,7 @@
 //! | [`safety`] | checks, with evidence, that a node is safe to stop or its disks are safe to wipe |
 //! | [`assess`] | the checks, which produce findings with a severity, evidence and a remedy |
 //! | [`mod@plan`] | the planner, plans, their fingerprint, and an independent plan checker |
+//! | [`forecast`] | the estimate of a plan: bytes, duration and disk usage |
 //! | [`journal`] | the records of an operation, and the state derived from them |
 //! | [`execute`] | the pure state machine and its driver |
 //! | [`kwbase`] | the `kwbase` command line as an implementation of the ports |
@@ -81,6 +85,9 @@
 //! | [`canonical`], [`schema`] | canonical JSON (equal values give equal bytes), and format compatibility |
 //! | [`hook`] | the moments of an operation at which its caller acts |
 //! | [`warning`] | what a person should know about an operation, even if it succeeds |
+//! | [`start_command`] | the flags with which a node was started |
+//! | [`secret`] | text that never prints |
+//! | [`words`] | sizes and durations as messages show them |
 //! | [`ports`] | the I/O traits that other crates implement |
 //!
 //! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] → [`topology`]. The modules that run

@@ -45,6 +45,7 @@ impl fmt::Debug for ClusterBuilder {
     }
 }
 
+/// # Opening a cluster
 impl Cluster {
     /// Opens the cluster configured in a `cluster.toml`. Does not connect to it.
     ///

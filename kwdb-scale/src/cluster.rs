@@ -9,7 +9,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
-use kwdb_scale_core::execute::{Awaited, ObserveError, ObserveOptions, Ports, observe, observe_nodes};
+use kwdb_scale_core::details::Details;
+use kwdb_scale_core::execute::{
+    Awaited, ObserveError, ObserveOptions, Ports, observe, observe_details, observe_nodes,
+};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::KwbaseHost;
@@ -47,9 +50,24 @@ pub(crate) struct Extras {
     pub(crate) store: Option<Store>,
 }
 
-/// A handle of a KWDB cluster, used to observe it, plan changes, and start or resume operations.
+/// A handle of a KWDB cluster, through which you change its members, and follow or resume those changes.
 ///
-/// Connections are opened on first use. Clones share them.
+/// | to | call |
+/// |---|---|
+/// | get a handle | [`open`](Self::open) for a `cluster.toml`, or [`builder`](Self::builder) for a configuration in code |
+/// | add, remove or replace nodes | [`plan`](Self::plan) a [`Change`](crate::Change), then [`start`](Self::start) the plan |
+/// | see the warnings and the cost of a change first | [`review`](Self::review) |
+/// | resume after a restart | [`unfinished`](Self::unfinished), then [`Unfinished::resume`](crate::Unfinished::resume) |
+/// | do what a person has asked for | [`resume`](Self::resume), [`suspend`](Self::suspend), [`suspend_running`](Self::suspend_running), [`undo`](Self::undo) |
+/// | keep a node that is being decommissioned | [`Recommission`](crate::Recommission) |
+/// | exit | [`close`](Self::close) |
+/// | follow the progress of an operation | [`Operation::events`](crate::Operation::events) for your own, and [`follow`](Self::follow) or [`progress`](Self::progress) for any |
+/// | see the nodes, their disks and the health of ranges | [`status`](Self::status) |
+/// | list past operations | [`history`](Self::history) |
+/// | ask before you reboot or wipe a machine | [`ok_to_stop`](Self::ok_to_stop), [`safe_to_wipe`](Self::safe_to_wipe) |
+/// | leave all changes to a loop | [`Controller`](crate::controller::Controller) |
+///
+/// The handle is cheap to clone. Connections are opened on first use, and clones share them.
 #[derive(Clone, Debug)]
 pub struct Cluster(pub(crate) Arc<Inner>);
 
@@ -69,6 +87,9 @@ impl fmt::Debug for Inner {
     }
 }
 
+/// # The configuration, the ports and raw facts
+///
+/// Most services need none of these.
 impl Cluster {
     pub(crate) fn new(access: Access, journals: Arc<dyn Journals>, extras: Extras) -> Self {
         Self(Arc::new(Inner {
@@ -153,13 +174,21 @@ impl Cluster {
         Err(self.0.access.unreadable(kind, format!("the cluster cannot be read: {}", tried.join("; "))))
     }
 
-    /// Reads the current state of the cluster.
+    /// Reads every fact about the cluster, including each range. For a summary, use [`status`](Self::status).
     ///
     /// # Errors
     /// Returns [`Error::Unreadable`] if no node answers or the user lacks the admin role. Other failures become unknown facts in the
     /// observation.
     pub async fn observe(&self) -> Result<Observation, Error> {
         self.observe_with(None, &Awaited::default()).await
+    }
+
+    /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
+    pub async fn details(&self, observation: &Observation) -> Details {
+        let mut details = observe_details(&*self.ports().facts, observation).await;
+        self.add_own_details(observation, &mut details).await;
+        self.add_stopped_nodes(observation, &mut details).await;
+        details
     }
 
     /// Observes the cluster, or returns `None` if that fails or is slow.

@@ -14,8 +14,22 @@ use crate::progress::{Reader, remote};
 const RECENT_OPERATIONS: usize = 20;
 
 impl Cluster {
-    /// Reads all journals without contacting the cluster. If clusters share a journal location, the result includes the operations of all
-    /// of them.
+    /// Reads all operations of this cluster, newest first.
+    ///
+    /// Use this to show the history to a person. In a loop, use [`recent_history`](Self::recent_history), which costs less. While the
+    /// cluster is down, use [`journalled`](Self::journalled).
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.
+    pub async fn history(&self) -> Result<History, Error> {
+        let id = self.id().await?;
+        self.identify_store().await;
+        Ok(self.with_running(self.history_of(&id).await?).await)
+    }
+
+    /// Reads all journals without contacting the cluster. Use this in place of [`history`](Self::history) while the cluster is down.
+    ///
+    /// If clusters share a journal location, the result includes the operations of all of them.
     ///
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
@@ -23,7 +37,7 @@ impl Cluster {
         Ok(self.with_running(self.read_history(&FinishedOperations::new()).await?).await)
     }
 
-    /// Like [`journalled`](Self::journalled), but cheap enough to call often. It may omit finished operations that are
+    /// Like [`journalled`](Self::journalled), but cheap enough to call in every round of a loop. It may omit finished operations that are
     /// older than the newest 20, and this handle reads the journal of a finished operation only once.
     ///
     /// The [outlook](History::outlook) of an older unfinished operation lacks the obstacles from omitted ones.
@@ -46,16 +60,6 @@ impl Cluster {
 
         *cache() = history.finished().into();
         Ok(history)
-    }
-
-    /// Reads the operations of this cluster.
-    ///
-    /// # Errors
-    /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.
-    pub async fn history(&self) -> Result<History, Error> {
-        let id = self.id().await?;
-        self.identify_store().await;
-        Ok(self.with_running(self.history_of(&id).await?).await)
     }
 
     /// Marks the running operation, whose journal looks like that of an interrupted one.

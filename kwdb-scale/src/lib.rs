@@ -1,48 +1,234 @@
 //! Adds, removes and replaces nodes of [KWDB](https://github.com/KWDB/KWDB) clusters from a Rust service, without losing data or quorum.
 //!
-//! ```no_run
-//! use kwdb_scale::{Change, Cluster};
+//! | to | see |
+//! |---|---|
+//! | add, remove or replace a node | [Change a cluster](#change-a-cluster), and [`Change`] |
+//! | follow the progress of an operation | [Follow progress](#follow-progress) |
+//! | resume an operation after a restart | [Resume after a restart](#resume-after-a-restart) |
+//! | let a service do all of that unattended | [Run a controller](#run-a-controller) |
+//! | test with a dead node or a failing host | [Test a service](#test-a-service) |
+//! | reach hosts in your own way, or wrap a port | [Plug in a transport](#plug-in-a-transport), [Wrap a port](#wrap-a-port) |
+//! | find any other method | the table of [`Cluster`] |
+//! | learn about warnings, secrets and several replicas | the [`guide`] |
 //!
-//! #[tokio::main]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let cluster = Cluster::open("cluster.toml").await?;
-//!     let plan = cluster.plan(Change::add(["n5"])).await?;          // Err: a refusal, with reasons and cures
-//!     println!("{plan}");
-//!     let operation = cluster.start(plan).await?;                   // runs as a task
-//!     println!("{}", operation.wait().await?);
-//!     Ok(())
-//! }
-//! ```
-//!
-//! The crate is not on crates.io. With a clone of the repository beside your project:
+//! The crate needs Linux and a tokio runtime, and manages hosts that run Linux. It is not on crates.io, so depend on a clone of the
+//! repository:
 //!
 //! ```toml
 //! [dependencies]
-//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale" }
+//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale", features = ["sim"] }   # sim is only for tests
 //! tokio = { version = "1", features = ["full"] }
 //! ```
 //!
-//! It runs on Linux with a tokio runtime, and manages hosts that run Linux. Other Unix systems are untested, and Windows is not supported.
+//! The examples below run on a simulated cluster, whose hosts are `n1`, `n2` and so on. For a real one, write
+//! [`Cluster::open("cluster.toml").await?`](Cluster::open) in place of `Cluster::simulated`.
 //!
-//! Import [`Plan`] and [`Operation`] from this crate. They wrap the types of the same names in [`core`]. This crate's [`StoreSpec`] is the
-//! shared store in PostgreSQL; a node's data directory in a [`HostSpec`] is a [`core::kwbase::StoreSpec`].
+//! # Change a cluster
 //!
-//! **Read the [`guide`] next.** It covers review, warnings, errors, restarts, several replicas, secrets in memory, orchestrators and
-//! testing.
+//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning changes nothing, and a refusal names its cure. Starting the
+//! plan gives an [`Operation`], which runs as a task. This removes a node:
+//!
+//! ```
+//! use kwdb_scale::sim::World;
+//! use kwdb_scale::{Change, Cluster};
+//!
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let cluster = Cluster::simulated(&World::started(4));
+//!
+//! let plan = cluster.plan(Change::remove(["n4"])).await?;
+//! println!("{plan}");
+//!
+//! let operation = cluster.start(plan).await?;
+//! println!("{}", operation.wait().await?);
+//! assert_eq!(cluster.status().await?.members, 3);
+//! # Ok(()) }
+//! ```
+//!
+//! # Follow progress
+//!
+//! [`Operation::events`] reports after every poll, and an [`EventFilter`] picks the events that are worth a line in a log. To follow an
+//! operation that another process runs, use [`Cluster::follow`].
+//!
+//! ```
+//! # use kwdb_scale::{Change, Cluster, EventFilter, sim::World};
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let cluster = Cluster::simulated(&World::started(4));
+//! # let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await?).await?;
+//! let mut events = operation.events();
+//! let mut filter = EventFilter::default();
+//! while let Some(event) = events.next().await {
+//!     if filter.admits(&event) {
+//!         println!("{event}");
+//!     }
+//! }
+//! # operation.wait().await?;
+//! # Ok(()) }
+//! ```
+//!
+//! # Resume after a restart
+//!
+//! An operation records each action in a journal, so it survives your process. Await [`Cluster::close`] before you exit. After a restart
+//! or a crash, [`Cluster::unfinished`] lists what is left. Resume only what was interrupted, because a person may have paused the rest:
+//!
+//! ```
+//! # use kwdb_scale::{Change, Cluster, Why, sim::World};
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let world = World::started(4);
+//! # let before = Cluster::simulated(&world);
+//! # before.start(before.plan(Change::remove(["n4"])).await?).await?;
+//! # before.close().await;
+//! # let cluster = Cluster::simulated(&world);
+//! for operation in cluster.unfinished().await? {
+//!     if operation.why() == Why::Interrupted {
+//!         operation.resume().await?.wait().await?;
+//!     }
+//! }
+//! # assert_eq!(cluster.status().await?.members, 3);
+//! # Ok(()) }
+//! ```
+//!
+//! # Run a controller
+//!
+//! A [`Controller`](controller::Controller) does the planning, starting, resuming and retrying for you. You say which hosts should be
+//! members. With a way to switch a machine off, it also replaces lost ones. The [guide](guide#a-controller) has a whole service.
+//!
+//! ```
+//! use kwdb_scale::controller::{Controller, Desired, Overview, Platform};
+//! # use kwdb_scale::{Cluster, async_trait, sim::World};
+//! # use std::error::Error;
+//!
+//! struct Inventory;
+//!
+//! #[async_trait]
+//! impl Platform for Inventory {
+//!     async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+//!         Ok(Desired::members(["n1", "n2", "n3"]))
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn Error>> {
+//! let cluster = Cluster::simulated(&World::started(4));
+//! let mut controller = Controller::new(cluster.clone(), Inventory);
+//!
+//! // A service runs all rounds with `controller.run_until(signal)`.
+//! controller.round().await?;
+//! assert_eq!(cluster.status().await?.members, 3);
+//! # Ok(()) }
+//! ```
+//!
+//! # Test a service
+//!
+//! With the feature `sim`, a `sim::World` is a KWDB cluster in memory, on a virtual clock. `World::kill` ends a node, and `World::cut_off`
+//! separates one from its peers. This test has a host that fails, because it drops every packet:
+//!
+//! ```
+//! use kwdb_scale::sim::{Link, SimHost, World};
+//! # use kwdb_scale::{Change, Cluster};
+//!
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let world = World::started(3);
+//! let spare = SimHost::numbered(4);
+//! world.add_host(spare.clone());
+//! let cluster = Cluster::simulated(&world);
+//!
+//! world.cluster().cut(Link::Host(spare.address));
+//! let error = cluster.plan(Change::add(["n4"])).await.unwrap_err();
+//! assert!(error.is_transient());
+//!
+//! world.heal();
+//! cluster.start(cluster.plan(Change::add(["n4"])).await?).await?.wait().await?;
+//! # Ok(()) }
+//! ```
+//!
+//! `sim::Faulty` fails or delays single calls, such as the start of a node. The [guide](guide#testing) says more.
+//!
+//! # Plug in a transport
+//!
+//! The library reaches the cluster, the hosts and the journals only through traits, which it calls [*ports*](crate::core::ports). To run
+//! commands on hosts in another way than over SSH, implement [`HostTransport`](crate::core::ports::HostTransport), and describe those hosts with
+//! [`HostSpec::custom`]:
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use kwdb_scale::core::ports::HostTransport;
+//! use kwdb_scale::{Cluster, ClusterSpec, Error, HostSpec};
+//!
+//! async fn open(agent: Arc<dyn HostTransport>, journals: &std::path::Path) -> Result<Cluster, Error> {
+//!     let hosts = (1..=3).map(|n| HostSpec::custom(format!("n{n}"), format!("10.0.0.{n}:26257")));
+//!     let spec = ClusterSpec::insecure("north", hosts);
+//!     Cluster::builder(spec).directory(journals).transport(agent).build().await
+//! }
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! # open(Arc::new(kwdb_scale::core::ports::MockHostTransport::new()), directory.path()).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! If your hosts have no shell, implement [`NodeLifecycle`](crate::core::ports::NodeLifecycle) instead, as the
+//! [guide](guide#nodes-that-an-orchestrator-starts) describes.
+//!
+//! # Wrap a port
+//!
+//! [`ClusterBuilder::ports`] replaces or wraps any port. The page of each trait says what its wrapper must do. This one logs every query:
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use kwdb_scale::core::ports::{FactSource, PortError, Ports};
+//! use kwdb_scale::core::rows::{Answer, Query};
+//! # use kwdb_scale::{Address, ClusterBuilder, async_trait, sim::World};
+//!
+//! #[derive(Debug)]
+//! struct Logged(Arc<dyn FactSource>);
+//!
+//! #[async_trait]
+//! impl FactSource for Logged {
+//!     fn seeds(&self) -> Vec<Address> {
+//!         self.0.seeds()
+//!     }
+//!
+//!     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+//!         println!("{gateway}: {query:?}");
+//!         self.0.fetch(gateway, query).await
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let cluster = ClusterBuilder::simulated(&World::started(3))
+//!     .ports(|ports| Ports { facts: Arc::new(Logged(ports.facts)), ..ports })
+//!     .build()
+//!     .await?;
+//! assert_eq!(cluster.status().await?.members, 3);
+//! # Ok(()) }
+//! ```
 //!
 //! # Features
+//!
+//! These pages show what is behind a feature only if they were built with it: `cargo doc -p kwdb-scale --all-features --open`.
 //!
 //! | feature | default | enables |
 //! |---|---|---|
 //! | `ssh` | yes | access to hosts over SSH |
 //! | `rpc` | yes | decommissioning, replica counts, draining and stopping over KWDB's admin RPC, which is faster than `kwbase` on hosts |
-//! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the `sim` module |
+//! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the module `sim` |
+//! | `mock` | no | a `mockall` mock of each port, in [`core::ports`](crate::core::ports) |
 
 #![deny(clippy::match_bool)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-mod access;
+// The page of `Cluster` lists its methods in the order of these modules, so the everyday ones come first.
 mod builder;
+
+mod review;
+
+mod operation;
+mod status;
+
+mod journals;
+mod safety;
+
+mod access;
 mod change;
 mod cluster;
 mod compat;
@@ -53,16 +239,11 @@ mod error;
 mod history;
 mod hooks;
 mod identity;
-mod journals;
 #[cfg(test)]
 mod mutation;
-mod operation;
 mod plan;
 mod progress;
-mod review;
-mod safety;
 mod spec;
-mod status;
 mod store;
 mod text;
 

@@ -12,6 +12,8 @@ use crate::error::Error;
 ///
 /// Print it to show what [`Cluster::start`](crate::Cluster::start) would do. It can be saved as JSON and started later, even by another
 /// process. It is checked against the cluster again before anything is changed.
+///
+/// It dereferences to core's [`Plan`](CorePlan), which has the steps. Import this one, because only it can be started.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use = "a plan does nothing until it is started"]
 pub struct Plan(pub(crate) CorePlan);

@@ -14,8 +14,11 @@ use crate::progress::{Events, NOT_SHARED, Reader, Snapshot, remote};
 /// Time within which an operation notices that its store is down.
 const OUTAGE_NOTICED: Duration = Duration::from_secs(60);
 
+/// # Progress, status and history
 impl Cluster {
     /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this machine.
+    ///
+    /// Use this where you cannot await. Otherwise use [`progress`](Self::progress), which also sees other machines.
     ///
     /// # Errors
     /// Returns [`Error::Port`] if the event log beside the operation lock cannot be read.
@@ -26,8 +29,10 @@ impl Cluster {
         }
     }
 
-    /// Like [`running`](Self::running), but also finds an operation on another machine of the shared
-    /// [store](crate::ClusterBuilder::store).
+    /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this
+    /// machine, or on another machine of the shared [store](crate::ClusterBuilder::store).
+    ///
+    /// Use this to poll. To receive every change, use [`follow`](Self::follow).
     ///
     /// # Errors
     /// Returns [`Error::Port`] if the store cannot be read, unless the operation runs on this machine.

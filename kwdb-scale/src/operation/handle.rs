@@ -156,8 +156,10 @@ impl std::error::Error for Stopped {
 
 /// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does not stop it.
 ///
-/// Call [`shutdown`](Self::shutdown) before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
+/// Call [`Cluster::close`] before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
 /// the next start, and does so after a crash too.
+///
+/// Core's [`Operation`](CoreOperation) of the same name is the executor inside this task. A service does not need it.
 #[derive(Clone)]
 pub struct Operation(Arc<Handle>);
 

@@ -1,20 +1,26 @@
 //! Starts, follows, pauses, resumes and undoes operations.
 
+// The page of `Cluster` lists its methods in the order of these modules.
+mod start;
+
+mod unfinished;
+
+mod resume;
+
+mod pause;
+
 mod close;
+mod leftovers;
+mod marks;
+
 mod follow;
 mod handle;
-mod leftovers;
 mod lock;
 mod lost;
-mod marks;
-mod pause;
 mod pause_request;
 mod recommission;
 mod repair;
-mod resume;
-mod start;
 mod task;
-mod unfinished;
 
 pub(crate) use close::Gate;
 pub use handle::{Operation, Proof, Stopped};

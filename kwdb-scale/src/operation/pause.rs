@@ -18,6 +18,7 @@ const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no hook, drain or stop.
+    /// For one that is running, use [`suspend_running`](Self::suspend_running).
     ///
     /// The journal records the request before this returns. After a crash, resuming the operation completes the suspension.
     ///

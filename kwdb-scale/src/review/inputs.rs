@@ -5,7 +5,7 @@ use kwdb_scale_core::assess::resolve;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
-use kwdb_scale_core::execute::{Awaited, Caller, observe_details};
+use kwdb_scale_core::execute::{Awaited, Caller};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
@@ -82,22 +82,14 @@ impl Cluster {
         check_for_plan(&ports, observation, request, self.policy(), &caller).await
     }
 
-    /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
-    pub async fn details(&self, observation: &Observation) -> Details {
-        let mut details = observe_details(&*self.ports().facts, observation).await;
-        self.add_own_details(observation, &mut details).await;
-        self.add_stopped_nodes(observation, &mut details).await;
-        details
-    }
-
     /// Adds the details that come from the configuration and the recent journals.
-    pub(super) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
+    pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
         details.paused_by = self.paused_by(observation).await;
     }
 
     /// Adds the nodes that any operation in the whole history has stopped.
-    async fn add_stopped_nodes(&self, observation: &Observation, details: &mut Details) {
+    pub(crate) async fn add_stopped_nodes(&self, observation: &Observation, details: &mut Details) {
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         // If the journals cannot be read, assume that a removed node died and was not stopped by an
         // operation. That is the safe assumption.

@@ -84,7 +84,30 @@ impl Review {
     }
 }
 
+/// # Changing the members
 impl Cluster {
+    /// Plans a change without modifying the cluster. Pass the plan to [`start`](Self::start).
+    ///
+    /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to settle. To show a
+    /// person the warnings and the cost first, use [`review`](Self::review).
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with all reasons and their cures. See also [`review`](Self::review).
+    pub async fn plan(&self, change: impl Into<Change>) -> Result<Plan, Error> {
+        self.plan_within(change, Duration::ZERO).await
+    }
+
+    /// Plans a change, and retries for up to `patience` while all refusals are temporary, or no member answers.
+    ///
+    /// Checks often refuse right after another change. For example, nodes report their disk usage only every 10 seconds.
+    ///
+    /// # Errors
+    /// See [`plan`](Self::plan).
+    pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
+        let request = self.request_for(change.into())?;
+        self.review_within(&request, patience, |_| {}).await?.into_plan()
+    }
+
     /// Checks and plans a change, and estimates its cost, without modifying the cluster.
     ///
     /// Takes a [`Change`], or a [`ReviewRequest`] to wait for temporary refusals to clear. A refusal is part of the result, not an error.
@@ -123,27 +146,6 @@ impl Cluster {
 
         review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
         Ok(review)
-    }
-
-    /// Plans a change without modifying the cluster. This is the short form of [`review`](Self::review).
-    ///
-    /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to settle.
-    ///
-    /// # Errors
-    /// Returns [`Error::Refused`] with all reasons and their cures. See also [`review`](Self::review).
-    pub async fn plan(&self, change: impl Into<Change>) -> Result<Plan, Error> {
-        self.plan_within(change, Duration::ZERO).await
-    }
-
-    /// Plans a change, and retries for up to `patience` while all refusals are temporary, or no member answers.
-    ///
-    /// Checks often refuse right after another change. For example, nodes report their disk usage only every 10 seconds.
-    ///
-    /// # Errors
-    /// See [`plan`](Self::plan).
-    pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
-        let request = self.request_for(change.into())?;
-        self.review_within(&request, patience, |_| {}).await?.into_plan()
     }
 
     /// Adds the configuration to a change.

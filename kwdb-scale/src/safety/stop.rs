@@ -80,6 +80,7 @@ impl fmt::Debug for StopRequest<'_> {
     }
 }
 
+/// # Asking before a reboot or a wipe
 impl Cluster {
     /// Answers yes if every range can still commit writes when the nodes stop now, no stream is enabled, and no
     /// `VACUUM TS DATABASES` is known to run.

@@ -10,6 +10,9 @@ use super::password::password;
 use super::paths::path_to_read;
 
 /// The PostgreSQL database that holds the journals, the lock and the progress: `[store]` in `cluster.toml`.
+///
+/// A node's data directory in a [`HostSpec`](crate::HostSpec) is another type of this name, core's
+/// [`StoreSpec`](kwdb_scale_core::kwbase::StoreSpec).
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
