@@ -11,7 +11,7 @@ use crate::cure::Cure;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Alert {
-    /// These nodes are down at once. None of them is fenced.
+    /// These nodes have all been down for a minute or longer. None of them is fenced.
     SeveralDown(Vec<NodeId>),
     /// This node is lost, but a node has KWDB's upgrade flag, or the nodes are not known to run the same release.
     LostInUpgrade(NodeId),

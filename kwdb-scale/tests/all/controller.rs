@@ -199,6 +199,24 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
 }
 
 #[tokio::test]
+async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
+    let mut scene = Scene::on(World::started(7)).await;
+    scene.site.state().members.extend(["n5", "n6", "n7"]);
+    scene.world.cluster().set_setting("server.time_until_store_dead", "75s").unwrap();
+    scene.world.kill("n3");
+    scene.run_for(30 * MINUTE).await;
+
+    scene.world.kill("n4");
+    scene.world.advance(MINUTE / 2);
+    assert!(matches!(scene.controller.round().await.unwrap(), Decision::Wait(Wait::NodeDown { .. })));
+    assert_eq!(
+        scene.run_for(2 * HOUR).await,
+        Decision::CallPerson(Alert::SeveralDown(vec![NodeId(3), NodeId(4)]))
+    );
+    assert_eq!(scene.fenced(), "");
+}
+
+#[tokio::test]
 async fn time_that_this_controller_has_not_watched_does_not_count() {
     let mut scene = Scene::new().await;
     scene.world.kill("n3");

@@ -1,6 +1,7 @@
 //! Decides about nodes that are down.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Node;
@@ -8,21 +9,33 @@ use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::Situation;
 use super::journals::{Task, is_by_controller, is_repair};
+use crate::controller::limits::later;
 use crate::controller::memory::{Death, deaths, only_death};
 use crate::controller::{Alert, Decision, Wait};
 use crate::history::Past;
 
+/// When the holder of the liveness range dies, healthy nodes cannot renew their records for some seconds.
+const LONGEST_LAPSE: Duration = Duration::from_secs(60);
+
 impl Situation<'_> {
     pub(super) fn decide_on_nodes(&self) -> Decision {
         let down = deaths(self.observation);
-        if down.is_empty() {
+        let Some(first) = down.iter().min_by_key(|death| death.expired) else {
             return self.unknown_decommission().map_or(Decision::Nothing, Decision::CallPerson);
+        };
+        if let Some(death) = only_death(self.observation) {
+            return self.decide_on_death(death).unwrap_or_else(Decision::CallPerson);
         }
 
-        match only_death(self.observation) {
-            Some(death) => self.decide_on_death(death).unwrap_or_else(Decision::CallPerson),
-            None => Decision::CallPerson(Alert::SeveralDown(down.iter().map(|death| death.node).collect())),
+        let lasting = down.iter().filter(|death| self.has_lasted(death));
+        match Vec::from_iter(lasting.map(|death| death.node)) {
+            nodes if nodes.len() > 1 => Decision::CallPerson(Alert::SeveralDown(nodes)),
+            _ => Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after }),
         }
+    }
+
+    fn has_lasted(&self, death: &Death) -> bool {
+        self.observation.server_time.known().is_some_and(|now| *now >= later(death.expired, LONGEST_LAPSE))
     }
 
     fn unknown_decommission(&self) -> Option<Alert> {
