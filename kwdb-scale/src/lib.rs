@@ -94,7 +94,7 @@
 //!
 //! ```
 //! use kwdb_scale::controller::{Controller, Desired, Overview, Platform};
-//! # use kwdb_scale::{Cluster, async_trait, sim::World};
+//! # use kwdb_scale::{Cluster, async_trait, sim::{SimHost, World}};
 //! # use std::error::Error;
 //!
 //! struct Inventory;
@@ -102,17 +102,19 @@
 //! #[async_trait]
 //! impl Platform for Inventory {
 //!     async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
-//!         Ok(Desired::members(["n1", "n2", "n3"]))
+//!         Ok(Desired::members(["n1", "n2", "n3", "n4"]))
 //!     }
 //! }
 //!
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn Error>> {
-//! let cluster = Cluster::simulated(&World::started(4));
+//! let world = World::started(3);
+//! world.add_host(SimHost::numbered(4));
+//! let cluster = Cluster::simulated(&world);
 //! let mut controller = Controller::new(cluster.clone(), Inventory);
 //!
 //! // A service runs all rounds with `controller.run_until(signal)`.
 //! controller.round().await?;
-//! assert_eq!(cluster.status().await?.members, 3);
+//! assert_eq!(cluster.status().await?.members, 4);
 //! # Ok(()) }
 //! ```
 //!

@@ -95,6 +95,13 @@ pub enum Wait {
         /// The time for which this controller must still see it down.
         left: Duration,
     },
+    /// A member has only just vanished from the list.
+    Unlisted {
+        /// Its host.
+        host: HostName,
+        /// The time at which it is removed, unless it is listed again.
+        until: Timestamp,
+    },
     /// The last operation has ended too recently. The next change may begin at this time.
     BetweenChanges(Timestamp),
     /// The daily budget of additions is used up.
@@ -116,6 +123,9 @@ impl fmt::Display for Wait {
                     "{node} is down, and counts as lost in {:#}",
                     SignedDuration::from_secs(seconds.max(1))
                 )
+            }
+            Self::Unlisted { host, until } => {
+                write!(f, "{host} is not listed, and is removed at {} if that lasts", until.strftime(TIME))
             }
             Self::BetweenChanges(at) => write!(f, "the next change may begin at {}", at.strftime(TIME)),
             Self::Budget => f.write_str("a host is missing, but the daily budget of additions is used up"),

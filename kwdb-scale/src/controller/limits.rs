@@ -30,6 +30,9 @@ pub struct Limits {
     ///
     /// A pause between two rounds counts for at most four intervals, because nobody has watched the cluster then.
     pub lost_after: Duration,
+    /// The time for which this controller must have missed a member in the list, before it removes that node. The default is 10
+    /// minutes. A removed host cannot come back until a person has wiped it, so a brief fault of an inventory must not remove one.
+    pub remove_after: Duration,
     /// The time from the end of any operation to the next addition or removal. The default is 30 minutes.
     pub between_changes: Duration,
     /// The time after which failures become an alert. The default is 15 minutes. A failure that cannot pass by itself is an
@@ -49,6 +52,7 @@ impl Default for Limits {
         Self {
             interval: MINUTE / 2,
             lost_after: 60 * MINUTE,
+            remove_after: 10 * MINUTE,
             between_changes: 30 * MINUTE,
             alert_after: 15 * MINUTE,
             additions_per_day: 2,

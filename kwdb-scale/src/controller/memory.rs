@@ -1,5 +1,6 @@
-//! What one controller has seen for itself. It is lost in a restart, which can only delay a repair or an alert.
+//! What one controller has seen for itself. It is lost in a restart, which can only delay a repair, a removal or an alert.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -18,6 +19,8 @@ const LONGEST_GAP: u32 = 4;
 pub(super) struct Memory {
     watch: Option<Watch>,
     pub(super) fenced: Option<Death>,
+    /// The time since which each of these nodes has been missing from every list.
+    pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<Failure>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
@@ -73,6 +76,13 @@ impl Memory {
     /// Returns for how long the node has been seen down alone.
     pub(super) fn watched(&self, death: Death) -> Option<Duration> {
         self.watch.as_ref().filter(|watch| watch.death == death).map(|watch| watch.watched)
+    }
+
+    pub(super) fn note_unlisted(&mut self, nodes: &BTreeSet<NodeId>, now: Timestamp) {
+        self.unlisted_since.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            self.unlisted_since.entry(*node).or_insert(now);
+        }
     }
 
     pub(super) fn failure_of(&self, action: Option<&Decision>) -> Option<&Failure> {

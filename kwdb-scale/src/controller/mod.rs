@@ -175,7 +175,7 @@ impl Controller {
 
     /// Returns what a round would do now. It changes nothing and reports nothing.
     ///
-    /// Like a round, it counts the time for which a node has been down. So a service can try the controller out by calling
+    /// Like a round, it counts the time for which a node has been down or unlisted. So a service can try the controller out by calling
     /// only this. Dropping the future has no effect.
     ///
     /// ```no_run

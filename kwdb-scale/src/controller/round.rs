@@ -107,6 +107,8 @@ impl Controller {
             memory: &self.memory,
         });
 
+        self.memory.note_unlisted(&verdict.unlisted, self.now());
+
         // Only a resume does not depend on the desired members.
         match unknown {
             Some(error) if !matches!(verdict.decision, Decision::Resume(_)) => Err(error),

@@ -180,6 +180,8 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     scene.restart_controller();
     assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
     scene.site.state().members.retain(|host| *host != "n3");
+    scene.controller.decide().await.unwrap();
+    scene.world.advance(limits().remove_after);
     assert_eq!(
         scene.controller.decide().await.unwrap(),
         Decision::Remove { node: NodeId(5), host: "n6".into() }
@@ -315,6 +317,17 @@ async fn swap_adds_first_and_waits_before_it_removes() {
 }
 
 #[tokio::test]
+async fn member_that_is_only_briefly_unlisted_stays() {
+    let mut scene = Scene::new().await;
+    for _ in 0..3 {
+        scene.site.state().members.pop();
+        assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
+        scene.site.state().members.push("n4");
+        assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
+    }
+}
+
+#[tokio::test]
 async fn half_a_list_removes_nothing() {
     let mut scene = Scene::on(World::started(6)).await;
     let hosts = ["n5", "n6"].map(HostName::from).into();
@@ -400,7 +413,7 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
 #[tokio::test(start_paused = true)]
 async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     let mut scene = Scene::new().await;
-    scene.site.state().members.pop();
+    scene.site.state().members.push("n7");
 
     let cluster = scene.cluster.clone();
     let has_begun = async move {
@@ -418,7 +431,7 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     let began = scene.world.now();
     scene.controller.run_until(tokio::time::sleep(HOUR)).await;
     assert!(scene.world.now() >= began + 58 * MINUTE);
-    assert_eq!(scene.cluster.status().await.unwrap().members, 3);
+    assert_eq!(scene.cluster.status().await.unwrap().members, 5);
 }
 
 /// Counts the scans of the ranges.

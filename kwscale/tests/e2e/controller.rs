@@ -91,6 +91,7 @@ pub(crate) async fn replica(file: &str) {
     let mut limits = Limits::default();
     limits.interval = Duration::from_secs(1);
     limits.lost_after = LOST_AFTER;
+    limits.remove_after = Duration::from_secs(2);
     limits.between_changes = Duration::from_secs(2);
 
     let mut terminate = signal(SignalKind::terminate()).unwrap();

@@ -55,9 +55,19 @@ impl Situation<'_> {
         }
 
         Ok(match self.first_not_held(&surplus, |(node, _)| Task::Remove(*node))? {
-            Some((node, host)) => Decision::Remove { node: *node, host: host.clone() },
+            Some((node, host)) => self.remove_when_due(*node, host.clone()),
             None => Decision::Nothing,
         })
+    }
+
+    fn remove_when_due(&self, node: NodeId, host: HostName) -> Decision {
+        let since = self.memory.unlisted_since.get(&node).copied().unwrap_or(self.now);
+        let until = later(since, self.limits.remove_after);
+        if self.now < until {
+            Decision::Wait(Wait::Unlisted { host, until })
+        } else {
+            Decision::Remove { node, host }
+        }
     }
 
     /// Returns the first candidate that no person holds back. Fails if there are only held ones.

@@ -9,8 +9,11 @@ mod members;
 mod nodes;
 mod operations;
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::topology::NodeId;
 
 use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
@@ -42,6 +45,8 @@ pub(super) struct Verdict {
     pub(super) still_failing: Vec<Decision>,
     /// `true` if a lost node would be repaired now if no operation ran.
     pub(super) is_repair_due: bool,
+    /// The nodes that stand for no desired host.
+    pub(super) unlisted: BTreeSet<NodeId>,
 }
 
 pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
@@ -71,7 +76,8 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
     let is_repair_due = possible.iter().any(|decision| matches!(decision, Decision::Repair { .. }));
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
-    Verdict { decision, alerts, members_alert, still_failing, is_repair_due }
+    let unlisted = situation.compare_members().unlisted;
+    Verdict { decision, alerts, members_alert, still_failing, is_repair_due, unlisted }
 }
 
 fn alert_of(decision: &Decision) -> Option<Alert> {
