@@ -25,6 +25,8 @@ pub enum Alert {
     Fenced(HostName),
     /// This node runs at an address that no configured host has. It can be neither listed nor fenced.
     UnknownHost(NodeId),
+    /// This spare is no host of the configuration, so it cannot be used.
+    UnknownSpare(HostName),
     /// This node is being decommissioned, but by no operation in the journals.
     Decommissioning(NodeId),
     /// More members are missing from the list than the budget of removals allows.
@@ -86,6 +88,7 @@ impl Alert {
             Self::TooManyRepairs(_) => "too-many-repairs",
             Self::Fenced(_) => "fenced",
             Self::UnknownHost(_) => "unknown-host",
+            Self::UnknownSpare(_) => "unknown-spare",
             Self::Decommissioning(_) => "decommissioning",
             Self::TooManyRemovals { .. } => "too-many-removals",
             Self::Held { .. } => "held",
@@ -138,20 +141,23 @@ impl fmt::Display for Alert {
             Self::UnknownHost(node) => {
                 write!(f, "no configured host has the address of {node}; add its host to the configuration")
             }
+            Self::UnknownSpare(host) => {
+                write!(f, "the spare {host} is not in the configuration; correct its name, or add the host")
+            }
             Self::Decommissioning(node) => write!(
                 f,
                 "{node} is being decommissioned, but by no known operation; recommission it, or take its removal over"
             ),
             Self::TooManyRemovals { hosts, allowed } => write!(
                 f,
-                "the desired members lack {}, and the budget allows {allowed} more today; correct the list, or \
+                "the desired members lack {}, but only {allowed} may still be removed within 24 hours; correct the list, or \
                  remove the nodes by hand",
                 list(hosts)
             ),
             Self::Held { goal, token, .. } => write!(
                 f,
-                "a person has paused, stopped or undone the {goal}; to let the controller carry it out, release the \
-                 token {token}"
+                "a person has paused, stopped or undone the {goal}; to let the controller carry it out, have your \
+                 service release the token {token}"
             ),
             Self::Stuck { operation, message, .. } => {
                 write!(f, "operation {operation} keeps stopping: {message}; kwscale status says what to do")
@@ -165,7 +171,9 @@ impl fmt::Display for Alert {
                 f,
                 "the journal {id} cannot be read; check by hand what its operation has changed, then move it elsewhere"
             ),
-            Self::Failing { action: Some(action), error, .. } => write!(f, "cannot {action}: {error}"),
+            Self::Failing { action: Some(action), error, .. } => {
+                write!(f, "the decision '{action}' fails: {error}")
+            }
             Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
         }
     }

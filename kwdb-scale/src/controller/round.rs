@@ -99,6 +99,7 @@ impl Controller {
         let verdict = decide(&Situation {
             now: self.now(),
             observation: &observation,
+            inventory: &inventory,
             hosts: HostMap::new(&observation, &inventory),
             history: &history,
             desired: &desired,

@@ -101,8 +101,9 @@ impl Scene {
     }
 
     async fn on(world: World) -> Self {
-        let state =
-            State { members: vec!["n1", "n2", "n3", "n4"], spares: vec!["n5", "n6"], ..State::default() };
+        let spares =
+            Vec::from_iter(["n5", "n6"].into_iter().filter(|name| world.host(&(*name).into()).is_ok()));
+        let state = State { members: vec!["n1", "n2", "n3", "n4"], spares, ..State::default() };
         let site = Arc::new(Site(Mutex::new(state)));
         let store = MemStore::new(&world);
 
@@ -325,6 +326,14 @@ async fn member_that_is_only_briefly_unlisted_stays() {
         scene.site.state().members.push("n4");
         assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
     }
+}
+
+#[tokio::test]
+async fn mistyped_spare_is_an_alert_before_it_is_needed() {
+    let mut scene = Scene::new().await;
+    scene.site.state().spares = vec!["n55"];
+    assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
+    assert_eq!(scene.controller.alerts(), [Alert::UnknownSpare("n55".into())]);
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::NodeId;
 
 use super::memory::Memory;
@@ -26,6 +27,7 @@ pub(super) const INITIATOR: &str = "controller:";
 pub(super) struct Situation<'a> {
     pub(super) now: Timestamp,
     pub(super) observation: &'a Observation,
+    pub(super) inventory: &'a Inventory,
     pub(super) hosts: HostMap<'a>,
     /// All operations of the cluster.
     pub(super) history: &'a History,
@@ -70,6 +72,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let mut alerts = Vec::from_iter(needed.iter().filter_map(alert_of));
     alerts.extend(members_alert.clone());
     alerts.extend(situation.fenced_without_repair());
+    alerts.extend(situation.unknown_spares());
     alerts.extend(situation.stuck_operation());
     alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
 

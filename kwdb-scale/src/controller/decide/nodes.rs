@@ -151,10 +151,17 @@ impl Situation<'_> {
         }
 
         let mut spares = self.usable_hosts(&self.desired.spares);
+        spares.retain(|host| self.inventory.hosts.contains_key(host));
         spares.sort_by_key(|host| {
             (!self.hosts.removed_from(host).is_empty(), self.desired.members.contains(host))
         });
         (!spares.is_empty()).then_some(spares)
+    }
+
+    /// Returns an alert for each mistyped spare, so that it is not found only when a machine is lost.
+    pub(super) fn unknown_spares(&self) -> impl Iterator<Item = Alert> {
+        let unknown = self.desired.spares.iter().filter(|host| !self.inventory.hosts.contains_key(*host));
+        unknown.cloned().map(Alert::UnknownSpare)
     }
 
     fn usable_hosts(&self, hosts: &[HostName]) -> Vec<HostName> {
