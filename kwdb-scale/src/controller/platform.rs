@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use kwdb_scale_core::request::{ExtraOptions, OldData, Options};
@@ -75,6 +76,10 @@ pub struct Overview {
     pub nodes: Vec<NodeStatus>,
     /// The configured hosts that have never had a node, sorted by name.
     pub new_hosts: Vec<HostName>,
+    /// The time since the end of the last operation that added a node, other than a repair. `None` if the journals have none.
+    ///
+    /// The other nodes keep the files of the time-series ranges that they have handed over for up to 11 days.
+    pub since_last_addition: Option<Duration>,
 }
 
 impl Overview {

@@ -10,13 +10,13 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
-use super::decide::{INITIATOR, Situation, Verdict, decide};
+use super::decide::{INITIATOR, Situation, Verdict, decide, is_repair};
 use super::limits::later;
 use super::memory::only_death;
 use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, call_service, repair};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
-use crate::history::{History, Revision};
+use crate::history::{History, Past, Revision};
 use crate::operation::{Operation, ResumeOptions};
 use crate::status::Status;
 
@@ -87,7 +87,7 @@ impl Controller {
             history = history.only(cluster);
         }
 
-        let overview = self.overview(&observation);
+        let overview = self.overview(&observation, &history);
         let asking = self.platform.desired(&overview);
         let (desired, unknown) =
             match call_service("the desired members are unknown", PLATFORM_DEADLINE, asking).await {
@@ -117,13 +117,18 @@ impl Controller {
         }
     }
 
-    fn overview(&self, observation: &Observation) -> Overview {
+    fn overview(&self, observation: &Observation, history: &History) -> Overview {
         let cluster = &self.cluster;
         let Status { mut nodes, new_hosts, removed_running, .. } =
             Status::new(cluster.label(), &cluster.inventory(), observation, cluster.policy());
 
         nodes.retain(|node| node.class != NodeClass::Removed && !removed_running.contains(&node.id));
-        Overview { nodes, new_hosts }
+
+        let additions =
+            history.operations().filter(|past| !past.ledger().joined.is_empty() && !is_repair(past));
+        let since = |time| Duration::try_from(self.now().duration_since(time)).unwrap_or_default();
+        let since_last_addition = additions.map(Past::last_record).max().map(since);
+        Overview { nodes, new_hosts, since_last_addition }
     }
 
     /// Decides, brings the alerts up to date, and clears the way for a repair.

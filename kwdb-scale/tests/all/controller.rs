@@ -30,6 +30,7 @@ struct State {
     /// The fence, the inventory or the hook `joined` fails.
     broken: &'static str,
     fenced: Vec<String>,
+    since_last_addition: Option<Duration>,
     /// The kinds of the alerts, with `+` if raised and `-` if cleared.
     alerts: Vec<String>,
     /// Runs when a machine has been fenced.
@@ -48,7 +49,8 @@ impl Site {
 
 #[async_trait]
 impl Platform for Site {
-    async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+    async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+        self.state().since_last_addition = overview.since_last_addition;
         self.call("inventory")?;
         let state = self.state();
         let desired =
@@ -176,6 +178,8 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     assert!(matches!(decision, Decision::Wait(Wait::NodeDown { node: NodeId(3), .. })), "{decision}");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!((scene.fenced(), scene.hosts().await), ("n3".into(), "n1 n2 n4 n6".into()));
+
+    assert_eq!(scene.site.state().since_last_addition, None);
 
     // The relation comes from the journals, and ends when n3 is no longer listed.
     scene.restart_controller();
@@ -307,6 +311,9 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
     assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
     assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n7");
+    assert!(
+        scene.site.state().since_last_addition.is_some_and(|time| (20 * MINUTE..30 * MINUTE).contains(&time))
+    );
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
 
     // The platform's options ask to delete old data.

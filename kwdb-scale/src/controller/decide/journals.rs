@@ -36,7 +36,7 @@ pub(super) fn is_by_controller(past: &Past) -> bool {
     past.by().is_some_and(|by| by.starts_with(INITIATOR))
 }
 
-pub(super) fn is_repair(past: &Past) -> bool {
+pub(in crate::controller) fn is_repair(past: &Past) -> bool {
     past.ledger().plan.request.operation.is_repair()
 }
 

@@ -16,6 +16,7 @@ use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::NodeId;
 
+pub(super) use self::journals::is_repair;
 use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
 use crate::history::{History, Why};
