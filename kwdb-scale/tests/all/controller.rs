@@ -358,6 +358,19 @@ async fn half_a_list_removes_nothing() {
 }
 
 #[tokio::test]
+async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
+    let mut scene = Scene::on(World::started(6)).await;
+    scene.run_for(HOUR).await;
+    scene.world.kill("n2");
+    scene.run_for(5 * MINUTE).await;
+    assert_eq!(scene.alerts(), "+too-many-removals");
+
+    scene.site.state().members.extend(["n5", "n6"]);
+    assert!(matches!(scene.run_for(MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
+    assert_eq!(scene.alerts(), "+too-many-removals -too-many-removals");
+}
+
+#[tokio::test]
 async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
     for is_undone in [false, true] {
         let mut scene = Scene::new().await;

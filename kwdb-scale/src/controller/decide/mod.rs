@@ -62,7 +62,13 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let is_at_rest =
         nodes == Decision::Nothing && !is_running && !situation.is_operation_in_the_way(&operations);
     let members = is_at_rest.then(|| situation.decide_on_members());
-    let members_alert = members.as_ref().map_or_else(|| memory.members_alert.clone(), alert_of);
+    let unlisted = situation.compare_members().unlisted;
+    let members_alert = match (&members, &memory.members_alert) {
+        (Some(decision), _) => alert_of(decision),
+        // A list that names every node has been corrected, whatever else goes on.
+        (None, Some(Alert::TooManyRemovals { .. })) if unlisted.is_empty() => None,
+        (None, earlier) => earlier.clone(),
+    };
 
     let needed = Vec::from_iter([nodes].into_iter().chain(operations).chain(members));
     let may_be_needed =
@@ -80,7 +86,6 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
     let is_repair_due = possible.iter().any(|decision| matches!(decision, Decision::Repair { .. }));
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
-    let unlisted = situation.compare_members().unlisted;
     Verdict { decision, alerts, members_alert, still_failing, is_repair_due, unlisted }
 }
 
