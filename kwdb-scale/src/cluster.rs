@@ -58,7 +58,7 @@ pub(crate) struct Extras {
 /// | add, remove or replace nodes | [`plan`](Self::plan) a [`Change`](crate::Change), then [`start`](Self::start) the plan |
 /// | see the warnings and the cost of a change first | [`review`](Self::review) |
 /// | resume after a restart | [`unfinished`](Self::unfinished), then [`Unfinished::resume`](crate::Unfinished::resume) |
-/// | do what a person has asked for | [`resume`](Self::resume), [`suspend`](Self::suspend), [`suspend_running`](Self::suspend_running), [`undo`](Self::undo) |
+/// | resume, pause or undo one chosen operation | [`resume`](Self::resume), [`suspend`](Self::suspend), [`suspend_running`](Self::suspend_running), [`undo`](Self::undo) |
 /// | keep a node that is being decommissioned | [`Recommission`](crate::Recommission) |
 /// | exit | [`close`](Self::close) |
 /// | follow the progress of an operation | [`Operation::events`](crate::Operation::events) for your own, and [`follow`](Self::follow) or [`progress`](Self::progress) for any |
@@ -183,7 +183,9 @@ impl Cluster {
         self.observe_with(None, &Awaited::default()).await
     }
 
-    /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
+    /// Reads further facts about the cluster: start flags, streams, the sizes of stores and open connections.
+    ///
+    /// A query that fails gives an unknown fact.
     pub async fn details(&self, observation: &Observation) -> Details {
         let mut details = observe_details(&*self.ports().facts, observation).await;
         self.add_own_details(observation, &mut details).await;

@@ -16,8 +16,11 @@
 //!
 //! ```toml
 //! [dependencies]
-//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale", features = ["sim"] }   # sim is only for tests
+//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale" }
 //! tokio = { version = "1", features = ["full"] }
+//!
+//! [dev-dependencies]
+//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale", features = ["sim"] }
 //! ```
 //!
 //! The examples below run on a simulated cluster, whose hosts are `n1`, `n2` and so on. For a real one, write
@@ -50,7 +53,9 @@
 //! operation that another process runs, use [`Cluster::follow`].
 //!
 //! ```
-//! # use kwdb_scale::{Change, Cluster, EventFilter, sim::World};
+//! use kwdb_scale::EventFilter;
+//! # use kwdb_scale::{Change, Cluster, sim::World};
+//!
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let cluster = Cluster::simulated(&World::started(4));
 //! # let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await?).await?;
@@ -71,7 +76,9 @@
 //! or a crash, [`Cluster::unfinished`] lists what is left. Resume only what was interrupted, because a person may have paused the rest:
 //!
 //! ```
-//! # use kwdb_scale::{Change, Cluster, Why, sim::World};
+//! use kwdb_scale::Why;
+//! # use kwdb_scale::{Change, Cluster, sim::World};
+//!
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let world = World::started(4);
 //! # let before = Cluster::simulated(&world);
@@ -142,7 +149,30 @@
 //! # Ok(()) }
 //! ```
 //!
-//! `sim::Faulty` fails or delays single calls, such as the start of a node. The [guide](guide#testing) says more.
+//! `sim::Faulty` fails or delays single calls to a port. Here the host refuses to start its node:
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use kwdb_scale::core::ports::{PortErrorKind, Ports};
+//! use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
+//! # use kwdb_scale::{Change, ClusterBuilder};
+//!
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let world = World::started(3);
+//! world.add_host(SimHost::numbered(4));
+//!
+//! let hosts = Faulty::new(&world, world.ports().lifecycle);
+//! let hosts = Arc::new(hosts.with(Call::Start, Which::All, Fault::Fail(PortErrorKind::CommandFailed)));
+//! let builder = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lifecycle: hosts.clone(), ..ports });
+//! let cluster = builder.build().await?;
+//!
+//! let operation = cluster.start(cluster.plan(Change::add(["n4"])).await?).await?;
+//! assert!(operation.wait().await.is_err());
+//! # Ok(()) }
+//! ```
+//!
+//! The [guide](guide#testing) explains the clock, and how to simulate a crash of your service.
 //!
 //! # Plug in a transport
 //!
@@ -172,14 +202,16 @@
 //!
 //! # Wrap a port
 //!
-//! [`ClusterBuilder::ports`] replaces or wraps any port. The page of each trait says what its wrapper must do. This one logs every query:
+//! [`ClusterBuilder::ports`] replaces or wraps any of the [`Ports`](crate::core::ports::Ports). The page of each trait says what its wrapper
+//! must do. This wrapper of [`FactSource`](crate::core::ports::FactSource) logs every query:
 //!
 //! ```
 //! use std::sync::Arc;
 //!
 //! use kwdb_scale::core::ports::{FactSource, PortError, Ports};
 //! use kwdb_scale::core::rows::{Answer, Query};
-//! # use kwdb_scale::{Address, ClusterBuilder, async_trait, sim::World};
+//! use kwdb_scale::{Address, ClusterBuilder, async_trait};
+//! # use kwdb_scale::sim::World;
 //!
 //! #[derive(Debug)]
 //! struct Logged(Arc<dyn FactSource>);

@@ -1,7 +1,7 @@
 //! Keeps a cluster at its desired members, and replaces lost machines, without a person.
 //!
-//! A service implements [`Platform`], which names the desired members and receives the reports. If it also has a [`Fence`], lost
-//! machines are replaced. The [`Controller`] decides what to resume, when to retry, and when to call a person.
+//! A service implements [`Platform`], which names the desired members and receives the reports. If it also passes a [`Fence`] to
+//! [`Controller::fence`], lost machines are replaced. The [`Controller`] decides what to resume, when to retry, and when to call a person.
 //!
 //! ```no_run
 //! use std::error::Error;
@@ -22,9 +22,9 @@
 //!     }
 //! }
 //!
-//! # async fn example(sigterm: impl Future<Output = ()>) -> Result<(), Box<dyn Error>> {
+//! # async fn example() -> Result<(), Box<dyn Error>> {
 //! let cluster = Cluster::open("cluster.toml").await?;
-//! Controller::new(cluster, Inventory).run_until(sigterm).await;
+//! Controller::new(cluster, Inventory).run_until(tokio::signal::ctrl_c()).await;
 //! # Ok(()) }
 //! ```
 //!

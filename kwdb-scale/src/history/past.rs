@@ -22,6 +22,8 @@ pub enum Why {
     Interrupted,
     /// A person asked it to stop, and decides when it continues. **Data keeps moving**: its nodes stay marked, and KWDB empties them
     /// without the guard. To stop that too, [suspend](crate::Cluster::suspend) the operation.
+    ///
+    /// Ctrl-C and [`Operation::stop`](crate::Operation::stop) lead here. `kwscale pause` leads to [`Suspended`](Self::Suspended).
     Paused,
     /// It stopped by itself. Check the reason before you resume it.
     Stopped(StopReason),

@@ -19,8 +19,8 @@ use crate::error::{Error, ErrorReason};
 impl Cluster {
     /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
     ///
-    /// If an operation decommissioned the nodes, it keeps its changed settings. A resume does not mark them again, but stops with
-    /// [`StopReason::Recommissioned`].
+    /// If an operation decommissioned the nodes, its changes to cluster settings stay in force. A resume does not mark the nodes again,
+    /// but stops with [`StopReason::Recommissioned`].
     /// [`Recommission`](crate::Recommission) also undoes that operation, as `kwscale recommission` does.
     ///
     /// If the future is dropped, some marks may be cleared and some hooks not run. It is safe to call again.
