@@ -100,8 +100,8 @@ async fn live_node_on_same_machine(
     let hosts = HostMap::new(observation, &inventory);
     let machine = Machine::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
 
-    // Only a lab or a simulation has nodes on loopback addresses, and there each host stands for a machine.
-    if machine.addresses.iter().any(IpAddr::is_loopback) {
+    // In a lab or a simulation, each host stands for a machine.
+    if machine.is_of_a_lab() {
         return None;
     }
 
@@ -135,9 +135,33 @@ impl Machine {
         Self { name, addresses, login: configured.map(|(real, host)| real.resolved.machine_of(host)) }
     }
 
+    /// Returns `true` if the node advertises a loopback address. A name that only resolves to one does not count, because
+    /// Debian resolves a machine's own name to 127.0.1.1.
+    fn is_of_a_lab(&self) -> bool {
+        let Some(name) = &self.name else { return false };
+        name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
     fn is_same(&self, other: &Self) -> bool {
         (self.name.is_some() && self.name == other.name)
             || (self.login.is_some() && self.login == other.login)
             || !self.addresses.is_disjoint(&other.addresses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_that_resolves_to_loopback_is_a_real_machine() {
+        let machine = |name: &str| Machine {
+            name: Some(name.to_owned()),
+            addresses: BTreeSet::from([IpAddr::from([127, 0, 1, 1])]),
+            login: None,
+        };
+
+        assert!(machine("127.0.1.1").is_of_a_lab());
+        assert!(!machine("db1").is_of_a_lab());
     }
 }
