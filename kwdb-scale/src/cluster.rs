@@ -26,9 +26,9 @@ use kwdb_scale_core::topology::{ClusterId, HostName};
 
 use crate::access::{Access, no_journal};
 use crate::error::Error;
+use crate::gate::Gate;
 use crate::history::FinishedOperations;
 use crate::hooks::Runner;
-use crate::operation::Gate;
 use crate::progress::LastStarted;
 use crate::store::Store;
 use crate::text;

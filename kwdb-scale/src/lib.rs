@@ -270,6 +270,7 @@ pub mod controller;
 mod cure;
 mod draft;
 mod error;
+mod gate;
 mod history;
 mod hooks;
 mod identity;

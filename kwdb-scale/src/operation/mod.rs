@@ -22,7 +22,6 @@ mod recommission;
 mod repair;
 mod task;
 
-pub(crate) use close::Gate;
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
 pub use recommission::{Recommission, Recommissioned};

@@ -1,0 +1,39 @@
+//! Keeps a closed handle from running operations.
+
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+
+use crate::error::{Error, ErrorReason};
+
+/// Lets operations begin until the handle is closed.
+#[derive(Default)]
+pub(crate) struct Gate {
+    is_closed: watch::Sender<bool>,
+    /// Shared by the calls that are about to run an operation.
+    passing: RwLock<()>,
+}
+
+impl Gate {
+    /// Fails if the handle is closed. Otherwise, closing it waits until the guard is dropped.
+    pub(crate) async fn enter(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
+        let guard = self.passing.read().await;
+        if !*self.is_closed.borrow() {
+            return Ok(guard);
+        }
+
+        let error = PortError::new(PortErrorKind::Denied, "this handle was closed; build a new one");
+        Err(Error::port("no operation can run", error.with_tag(ErrorReason::Closed)))
+    }
+
+    /// Closes the handle, and waits for the calls that have already entered.
+    pub(crate) async fn close(&self) {
+        self.is_closed.send_replace(true);
+        drop(self.passing.write().await);
+    }
+
+    /// Waits until the handle is closed.
+    pub(crate) async fn closed(&self) {
+        // This fails only without a sender, and `self` has one.
+        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+    }
+}
