@@ -1,19 +1,15 @@
 //! Certificates of the simulated hosts, and the state of their installation.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use jiff::Timestamp;
 use kwdb_scale_core::canonical::hex;
-use kwdb_scale_core::certs::{CertificateIssuer, IssueOrder};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, CertificateState, CertifyHost, PortError,
     PortErrorKind,
 };
-use kwdb_scale_core::request::Certificates;
 use kwdb_scale_core::topology::HostName;
 
 use super::{SimHost, World};
@@ -21,7 +17,6 @@ use crate::model::Security;
 
 /// Virtual time that a call takes.
 const CALL: Duration = Duration::from_millis(60);
-const ISSUER_DEADLINE: Duration = Duration::from_secs(30);
 const FILES: [&str; 5] = ["ca.crt", "node.crt", "node.key", "client.root.crt", "client.root.key"];
 
 /// State of the installation of certificates on one host.
@@ -41,48 +36,17 @@ pub(crate) struct Installed {
 
 /// A `CertificateControl` that issues certificates of the cluster's CA to the simulated hosts.
 #[derive(Clone, Debug)]
-pub struct SimCertificates {
-    world: World,
-    issuer: Option<Arc<dyn CertificateIssuer>>,
-}
+pub struct SimCertificates(World);
 
 impl SimCertificates {
     pub(crate) fn new(world: &World) -> Self {
-        Self { world: world.clone(), issuer: None }
-    }
-
-    /// Creates a port that asks `issuer` for its CA and for each host's certificates, and fails where it fails.
-    ///
-    /// What the issuer returns is checked as for a real host, at the real time. The simulated nodes trust any CA.
-    pub fn issued_by(world: &World, issuer: Arc<dyn CertificateIssuer>) -> Self {
-        Self { world: world.clone(), issuer: Some(issuer) }
+        Self(world.clone())
     }
 
     fn finish(&self, host: &HostName) {
-        self.world.edit_host(host, |h| (h.node_certificate, h.root_certificate) = (true, true));
-        self.world.installed(host, |i| (i.half, i.left) = (false, false));
+        self.0.edit_host(host, |h| (h.node_certificate, h.root_certificate) = (true, true));
+        self.0.installed(host, |i| (i.half, i.left) = (false, false));
     }
-}
-
-/// Orders the certificates of a job, and checks them.
-async fn order_certificates(issuer: &dyn CertificateIssuer, job: &CertifyHost) -> Result<(), PortError> {
-    let order = IssueOrder {
-        names: job.names.clone(),
-        authority: issuer.authority(job.deadline).await?.certificate.fingerprint,
-        tag: job.tag.clone(),
-        now: Timestamp::now(),
-        deadline: job.deadline,
-    };
-    if job.method == Certificates::Archive {
-        return issuer.archive(&order).await.map(drop);
-    }
-
-    let faults = issuer.issue(&order).await?.faults(&order);
-    if faults.is_empty() {
-        return Ok(());
-    }
-    let text = format!("the certificates that {} made cannot be used: {}", issuer.place(), faults.join("; "));
-    Err(PortError::new(PortErrorKind::Malformed, text))
 }
 
 /// Returns a fake SHA-256 fingerprint of the CA's certificate.
@@ -95,44 +59,36 @@ fn fingerprint(security: &Security) -> Fact<String> {
 #[async_trait]
 impl CertificateControl for SimCertificates {
     fn issues(&self) -> bool {
-        matches!(self.world.cluster().config().security, Security::Ca(_))
+        matches!(self.0.cluster().config().security, Security::Ca(_))
     }
 
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError> {
-        self.world.advance(CALL);
-        let security = self.world.cluster().config().security.clone();
+        self.0.advance(CALL);
+        let security = self.0.cluster().config().security.clone();
         let Fact::Known(fingerprint_) = fingerprint(&security) else {
             return Err(PortError::new(PortErrorKind::Config, "the cluster is insecure"));
         };
         let mut trusted = BTreeMap::from([("the operator".to_owned(), fingerprint(&security))]);
         for host in members {
-            trusted.insert(format!("host {host}"), fingerprint(&self.world.host(host)?.security));
+            trusted.insert(format!("host {host}"), fingerprint(&self.0.host(host)?.security));
         }
-
-        let mut facts = AuthorityFacts {
+        Ok(AuthorityFacts {
             place: "host n1".to_owned(),
             fingerprint: fingerprint_,
-            not_after: self.world.now() + Duration::from_secs(10 * 365 * 86_400),
+            not_after: self.0.now() + Duration::from_secs(10 * 365 * 86_400),
             can_sign: Fact::Known(true),
             key: None,
             build: None,
             key_file: None,
             trusted,
             archive_only: BTreeSet::new(),
-        };
-        if let Some(issuer) = &self.issuer {
-            let found = issuer.authority(ISSUER_DEADLINE).await?;
-            facts.place = issuer.place();
-            facts.can_sign = found.can_sign;
-            facts.key = found.key;
-        }
-        Ok(facts)
+        })
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        self.world.advance(CALL);
-        let host = self.world.host(&job.host)?;
-        let installed = self.world.installed(&job.host, |i| i.clone());
+        self.0.advance(CALL);
+        let host = self.0.host(&job.host)?;
+        let installed = self.0.installed(&job.host, |i| i.clone());
         let (node, root) = (host.node_certificate, host.root_certificate);
         let empty = installed.made && !node && !root;
         let missing = |there: bool, file: &str| (!there).then(|| format!("{file} is not there"));
@@ -162,13 +118,9 @@ impl CertificateControl for SimCertificates {
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.world.advance(CALL);
-        let host = self.world.host(&job.host)?;
-        if let Some(issuer) = &self.issuer {
-            order_certificates(&**issuer, job).await?;
-        }
-
-        let cut = self.world.installed(&job.host, |i| {
+        self.0.advance(CALL);
+        let host = self.0.host(&job.host)?;
+        let cut = self.0.installed(&job.host, |i| {
             i.made |= i.before.is_none() && !host.node_certificate && !host.root_certificate;
             i.before.get_or_insert((host.node_certificate, host.root_certificate));
             let cut = std::mem::take(&mut i.cut);
@@ -185,23 +137,23 @@ impl CertificateControl for SimCertificates {
     }
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.world.advance(CALL);
-        let before = self.world.installed(&job.host, |i| {
+        self.0.advance(CALL);
+        let before = self.0.installed(&job.host, |i| {
             let made = i.made && job.made.is_none();
             std::mem::replace(i, Installed { made, ..Installed::default() }).before
         });
         if let Some(before) = before {
-            self.world.edit_host(&job.host, |h| (h.node_certificate, h.root_certificate) = before);
+            self.0.edit_host(&job.host, |h| (h.node_certificate, h.root_certificate) = before);
         }
         Ok(())
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.world.advance(CALL);
-        if self.world.installed(&job.host, |i| i.half) {
+        self.0.advance(CALL);
+        if self.0.installed(&job.host, |i| i.half) {
             self.finish(&job.host);
         }
-        self.world.installed(&job.host, |i| i.left = false);
+        self.0.installed(&job.host, |i| i.left = false);
         Ok(())
     }
 }

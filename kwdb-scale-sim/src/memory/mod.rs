@@ -27,6 +27,7 @@
 
 mod certificates;
 mod fault;
+mod issuer;
 mod ports;
 mod record;
 mod silence;

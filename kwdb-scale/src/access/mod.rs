@@ -469,7 +469,7 @@ mod simulated {
         pub(super) fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
             let mut ports = Ports { journal, lock: Arc::new(self.world.lock()), ..self.world.ports() };
             if let Some(issuer) = self.issuer.clone() {
-                ports.certificates = Some(Arc::new(SimCertificates::issued_by(&self.world, issuer)));
+                ports.certificates = Some(SimCertificates::issued_by(&self.world, issuer));
             }
             ports
         }
