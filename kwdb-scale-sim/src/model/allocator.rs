@@ -301,7 +301,7 @@ impl Cluster {
     /// Returns `true` if a store accepts new replicas. `full` is the limit of its disk usage.
     fn is_open(&self, store: StoreId, full: f64) -> bool {
         let Some(m) = self.owner(store) else { return false };
-        let used = self.store(store).map_or(0, |s| s.bytes) + self.config.store_foreign;
+        let used = self.store(store).map_or(0, |s| s.disk_bytes(self.now)) + self.config.store_foreign;
         m.liveness.expiration > self.now
             && !m.liveness.decommissioning
             && !m.liveness.draining

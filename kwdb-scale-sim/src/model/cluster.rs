@@ -85,6 +85,8 @@ pub struct Cluster {
     pub(crate) streams: BTreeMap<String, StreamRow>,
     /// The declared size of time-series rows divided by the size of their blocks.
     pub(crate) series_compression: u64,
+    /// How long a store keeps the files of a time-series range that has left it.
+    pub(crate) series_files_kept_for: Nanos,
     /// The time until which `VACUUM TS DATABASES` runs.
     pub(crate) vacuum_until: Nanos,
     pub(crate) connections_per_node: u64,
@@ -131,6 +133,7 @@ impl Cluster {
             interrupted_exports: Vec::new(),
             streams: BTreeMap::new(),
             series_compression: 1,
+            series_files_kept_for: 0,
             vacuum_until: 0,
             connections_per_node: 0,
             start_flags: BTreeMap::new(),
@@ -371,8 +374,8 @@ impl Cluster {
                 node_id: node,
                 store_id: s.id,
                 capacity: Some(capacity),
-                available: Some(capacity.saturating_sub(foreign).saturating_sub(s.bytes)),
-                used: Some(if sized { s.bytes } else { 0 }),
+                available: Some(capacity.saturating_sub(foreign).saturating_sub(s.disk_bytes(self.now))),
+                used: Some(if sized { s.disk_bytes(self.now) } else { 0 }),
                 range_count: Some(s.replicas.len() as u64 + u64::from(s.leftovers)),
                 lease_count: gauge(s.leases),
                 ranges_unavailable: gauge(s.unavailable),

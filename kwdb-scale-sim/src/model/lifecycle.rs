@@ -416,6 +416,7 @@ impl Cluster {
             under_replicated: 0,
             unavailable: 0,
             leftovers: 0,
+            old_files: Vec::new(),
             gossiped: None,
             gossip_pending: false,
             last_gossip: None,

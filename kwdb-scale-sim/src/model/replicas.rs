@@ -319,12 +319,14 @@ impl Cluster {
 
     fn forget_replica(&mut self, range: usize, store: StoreId) {
         let bytes = self.ranges.get(range).map_or(0, |r| r.bytes);
+        let old_files = self.ranges.get(range).and_then(|r| self.files_left_by(r));
         let (up, now) = (self.store_up(store), self.now);
         if let Some(s) = self.store_mut(store)
             && s.replicas.remove(&range)
         {
             s.gave_up_at = now;
             s.bytes = s.bytes.saturating_sub(bytes);
+            s.old_files.extend(old_files);
             s.queue.remove(range);
             s.purgatory.remove(&range);
             // The old replica's data is deleted later, and until then it counts in the node's own metrics.

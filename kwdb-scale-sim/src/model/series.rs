@@ -7,7 +7,7 @@ use kwdb_scale_core::topology::{NodeId, StoreId};
 use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
-use super::state::{Member, Range};
+use super::state::{Member, OldFiles, Range};
 use super::types::QueryError;
 
 impl Cluster {
@@ -20,6 +20,21 @@ impl Cluster {
     /// Real sensor rows with a `VARCHAR` have about 30.
     pub fn set_series_compression(&mut self, ratio: NonZeroU64) {
         self.series_compression = ratio.get();
+    }
+
+    /// Lets a store keep the files of each time-series range that leaves it from now on, for this long.
+    ///
+    /// A real node keeps them for between one and 11 days, so its disk stays full after a scale-out. By default, the
+    /// simulator frees their space at once.
+    pub fn keep_series_files(&mut self, time: std::time::Duration) {
+        self.series_files_kept_for = super::time::nanos(time);
+    }
+
+    /// Returns the files that stay on a store if the range leaves it now.
+    pub(super) fn files_left_by(&self, range: &Range) -> Option<OldFiles> {
+        let are_kept = range.kind == RangeKind::TimeSeries && self.series_files_kept_for > 0;
+        let freed_at = self.now.saturating_add(self.series_files_kept_for);
+        are_kept.then_some(OldFiles { bytes: range.bytes, freed_at })
     }
 
     /// `DROP DATABASE … CASCADE` of a time-series database. Its ranges remain, as they do for 25 hours on a real

@@ -106,6 +106,8 @@ pub(crate) struct Store {
     pub(crate) unavailable: u32,
     /// Replicas moved away whose data is not yet deleted.
     pub(crate) leftovers: u32,
+    /// The files of time-series ranges that have moved away.
+    pub(crate) old_files: Vec<OldFiles>,
     pub(crate) gossiped: Option<Gossiped>,
     pub(crate) gossip_pending: bool,
     /// Time of its last gossip. This survives a restart of its node.
@@ -124,6 +126,21 @@ pub(crate) struct Store {
     pub(crate) receives_until: Nanos,
     /// Time at which each replica has caught up after the last restart, by range id.
     pub(crate) catches_up_at: BTreeMap<u64, Nanos>,
+}
+
+impl Store {
+    /// Returns the bytes of its replicas, and of the old files that are not yet freed.
+    pub(crate) fn disk_bytes(&self, now: Nanos) -> u64 {
+        let kept = self.old_files.iter().filter(|files| files.freed_at > now);
+        self.bytes + kept.map(|files| files.bytes).sum::<u64>()
+    }
+}
+
+/// The files of a time-series range that has left a store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OldFiles {
+    pub(crate) bytes: u64,
+    pub(crate) freed_at: Nanos,
 }
 
 /// A scanner's progress through one cycle. Each cycle covers the replicas that existed when it began, in a

@@ -43,6 +43,11 @@ fn logical_on_n4(world: &World, kind: RangeKind) -> u64 {
     ranges_on_n4(world, kind).iter().filter_map(|row| row.bytes).sum()
 }
 
+fn used_on_old_nodes(world: &World) -> u64 {
+    let Rows::Stores(stores) = rows(world, &Query::Stores) else { panic!() };
+    stores.iter().filter(|row| row.node_id != NodeId(4)).map(|row| row.used.unwrap()).sum()
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
     BlocksHang,
@@ -218,6 +223,23 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
         assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
         assert_eq!(ending.contains("Even out bytes by hand"), is_advised, "{ending}");
     }
+}
+
+#[tokio::test]
+async fn simulated_node_frees_the_files_of_moved_ranges_only_after_the_set_time() {
+    let kept_for = Duration::from_secs(2 * 3600);
+    let world = sensors(3, 20);
+    world.cluster().keep_series_files(kept_for);
+    let before = used_on_old_nodes(&world);
+
+    apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+    world.advance(kept_for / 2);
+    let moved = logical_on_n4(&world, RangeKind::TimeSeries);
+    assert!(moved > 0);
+    assert!(used_on_old_nodes(&world) > before - moved / 2);
+
+    world.advance(kept_for);
+    assert!(used_on_old_nodes(&world) < before - moved / 2);
 }
 
 #[tokio::test]
