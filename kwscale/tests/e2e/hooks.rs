@@ -1,7 +1,6 @@
 //! `[hooks]` in `cluster.toml`, and the HAProxy section of `docs/operations.md`.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -109,7 +108,7 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     }
     let lab = case.lab(3, 10, &[]);
     lab.lab("add", &[]);
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = lab.unused_port();
     let (socket, hook, config) = (lab.path("admin.sock"), lab.path("kwdb-haproxy"), lab.path("haproxy.cfg"));
     let here = |first| {
         block(first).replace("/run/haproxy.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)

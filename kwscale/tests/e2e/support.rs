@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -183,7 +183,7 @@ impl Case {
     pub(crate) fn place(&self) -> TestLab<'_> {
         let home = tempfile::Builder::new().prefix("kwscale-e2e-").tempdir().unwrap();
         let dir = home.path().join("lab").display().to_string();
-        TestLab { case: self, home, dir }
+        TestLab { case: self, home, dir, ports_taken: AtomicU16::new(0) }
     }
 
     /// Starts a lab. `speed` applies only to simulated nodes.
@@ -341,6 +341,7 @@ pub(crate) struct TestLab<'a> {
     case: &'a Case,
     home: tempfile::TempDir,
     dir: String,
+    ports_taken: AtomicU16,
 }
 
 impl Drop for TestLab<'_> {
@@ -456,6 +457,18 @@ impl TestLab<'_> {
     /// Returns a host's `listen_addr` from `cluster.toml`.
     pub(crate) fn listen_addr(&self, name: &str) -> String {
         self.host_key(name, "listen_addr")
+    }
+
+    /// Returns a loopback port that no other case uses, and a different one at each call.
+    ///
+    /// It is from the middle of the lab's block, which a lab of up to ten nodes leaves unused. A port that the system has
+    /// chosen would be free for any other process as soon as we released it.
+    pub(crate) fn unused_port(&self) -> u16 {
+        const AFTER_TEN_NODES: u16 = 30;
+
+        let first: u16 = self.listen_addr("n1").rsplit(':').next().unwrap().parse().unwrap();
+        let taken = self.ports_taken.fetch_add(1, Ordering::Relaxed);
+        first + AFTER_TEN_NODES + taken
     }
 
     /// Returns a string from the table of a host.

@@ -2,7 +2,6 @@
 //! a stop finds its process.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -108,11 +107,9 @@ pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
 fn by_hand(case: &Case, lab: &TestLab<'_>, shell: &str, home: &Path) -> Pid {
     let file = home.join("by-hand.pid");
     let _ = fs::remove_file(&file);
-    let free: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let at = |n: usize| free[n].local_addr().unwrap().to_string();
-    let (listen, http, brpc) = (at(0), at(1), at(2));
+    let errors = home.join("by-hand.stderr");
+    let [listen, http, brpc] = [(); 3].map(|()| format!("127.0.0.1:{}", lab.unused_port()));
     let member = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
-    drop(free);
     let (name, value) = kwdb_scale_sim::lab::NO_REPORTS;
     let status = Command::new("sh")
         .env(name, value)
@@ -127,10 +124,10 @@ fn by_hand(case: &Case, lab: &TestLab<'_>, shell: &str, home: &Path) -> Pid {
         .arg(format!("--pid-file={}", file.display()))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        .stderr(fs::File::create(&errors).unwrap())
         .status()
         .unwrap();
-    assert!(status.success(), "{status}");
+    assert!(status.success(), "{status}: {}", fs::read_to_string(&errors).unwrap());
     let pid = || fs::read_to_string(&file).ok()?.trim().parse().ok().and_then(Pid::from_raw);
     case.until("the node has a process", 60, || pid().is_some());
     case.until("the node is a member", 60, || {
