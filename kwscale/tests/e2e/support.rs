@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use kwdb_scale_core::kwbase::output;
 use kwdb_scale_core::ports::Gateway;
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_core::version::Version;
 use kwdb_scale_sim::lab::LabInfo;
 use rustls_pki_types::pem::PemObject as _;
@@ -466,7 +466,7 @@ impl TestLab<'_> {
     pub(crate) fn unused_port(&self) -> u16 {
         const AFTER_TEN_NODES: u16 = 30;
 
-        let first: u16 = self.listen_addr("n1").rsplit(':').next().unwrap().parse().unwrap();
+        let first = Address::from(self.listen_addr("n1")).port().unwrap();
         let taken = self.ports_taken.fetch_add(1, Ordering::Relaxed);
         first + AFTER_TEN_NODES + taken
     }
