@@ -5,6 +5,7 @@
 mod balance;
 mod cluster;
 mod controller;
+mod controller_journals;
 mod deprecated;
 mod flags;
 mod forecast;

@@ -1,0 +1,143 @@
+//! A controller draws the same conclusions from the journals of 60d1aeaa as the controller that wrote them.
+//!
+//! Each folder in `tests/data/60d1aeaa/controller` has the journal of one operation on n1 to n4. Never edit one.
+
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use kwdb_scale::controller::{Alert, Controller, Decision, Desired, Fence, Limits, Overview, Platform, Wait};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, HostName, NodeId, Past, async_trait};
+use tempfile::TempDir;
+
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/60d1aeaa/controller");
+const HOUR: Duration = Duration::from_secs(3600);
+/// The token that 60d1aeaa has offered for the removal that was undone. Services keep tokens in their inventory.
+const TOKEN: &str = "20261123T130456.764Z-1";
+
+struct Site(Desired);
+
+#[async_trait]
+impl Platform for Site {
+    async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+        Ok(self.0.clone())
+    }
+}
+
+struct NoPowerSwitch;
+
+#[async_trait]
+impl Fence for NoPowerSwitch {
+    async fn fence(&self, host: &HostName) -> Result<(), Box<dyn Error + Send + Sync>> {
+        panic!("{host} is fenced, although the test only asks for decisions");
+    }
+}
+
+/// A simulated cluster whose only journal is a sample.
+struct Scene {
+    world: World,
+    cluster: Cluster,
+    operation: Past,
+    _journals: TempDir,
+}
+
+impl Scene {
+    /// Expects `world` in the state that the sample's operation has left, and moves its clock to that operation's end.
+    async fn after(sample: &str, world: World) -> Self {
+        // Journals are opened for writing, so the test uses a copy.
+        let journals = tempfile::tempdir().unwrap();
+        for file in fs::read_dir(Path::new(SAMPLES).join(sample)).unwrap() {
+            let file = file.unwrap();
+            fs::write(journals.path().join(file.file_name()), fs::read(file.path()).unwrap()).unwrap();
+        }
+
+        let cluster = ClusterBuilder::simulated(&world).journals_in(journals.path()).build().await.unwrap();
+        let operation = cluster.history().await.unwrap().last().unwrap().clone();
+        world.advance_to(operation.last_record());
+        Self { world, cluster, operation, _journals: journals }
+    }
+
+    /// Returns what a new controller decides, once it has watched the cluster for a minute.
+    async fn decide(&self, desired: Desired) -> Decision {
+        let minute = Duration::from_secs(60);
+        let mut limits = Limits::default();
+        limits.lost_after = minute;
+        limits.remove_after = minute;
+        limits.additions_per_day = 1;
+
+        let site = Site(desired.spares(["n5", "n6"]));
+        let mut controller = Controller::new(self.cluster.clone(), site).fence(NoPowerSwitch).limits(limits);
+        controller.decide().await.unwrap();
+        self.world.advance(minute);
+        controller.decide().await.unwrap()
+    }
+}
+
+fn four_nodes_and_three_free_hosts() -> World {
+    let world = World::started(4);
+    for number in 5..=7 {
+        world.add_host(SimHost::numbered(number));
+    }
+    world
+}
+
+/// Carries out a change through another handle, whose journal the controller does not see.
+async fn perform(world: &World, change: Change) {
+    let cluster = Cluster::simulated(world);
+    let plan = cluster.plan_within(change.await_balance(false), HOUR).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() {
+    let world = four_nodes_and_three_free_hosts();
+    world.kill("n3");
+    perform(&world, Change::replace(["n3"], ["n5"]).gone()).await;
+    let scene = Scene::after("repair", world).await;
+    let members = || Desired::members(["n1", "n2", "n3", "n4"]);
+
+    assert_eq!(scene.decide(members()).await, Decision::Nothing);
+
+    scene.world.kill("n2");
+    scene.world.advance(HOUR);
+    assert_eq!(scene.decide(members()).await, Decision::CallPerson(Alert::TooManyRepairs("n2".into())));
+
+    scene.world.advance(23 * HOUR);
+    let repair = Decision::Repair { node: NodeId(2), host: "n2".into(), spares: vec!["n6".into()] };
+    assert_eq!(scene.decide(members()).await, repair);
+}
+
+#[tokio::test]
+async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
+    let world = four_nodes_and_three_free_hosts();
+    perform(&world, Change::add(["n7"])).await;
+    let scene = Scene::after("addition", world).await;
+
+    let rested = scene.operation.last_record() + Limits::default().between_changes;
+    let without_n7 = Desired::members(["n1", "n2", "n3", "n4"]);
+    assert_eq!(scene.decide(without_n7).await, Decision::Wait(Wait::BetweenChanges(rested)));
+
+    let with_n5 = || Desired::members(["n1", "n2", "n3", "n4", "n7", "n5"]);
+    scene.world.advance(23 * HOUR);
+    assert_eq!(scene.decide(with_n5()).await, Decision::Wait(Wait::Budget));
+
+    scene.world.advance(HOUR);
+    assert_eq!(scene.decide(with_n5()).await, Decision::Add("n5".into()));
+}
+
+#[tokio::test]
+async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
+    let scene = Scene::after("undone-removal", four_nodes_and_three_free_hosts()).await;
+    let without_n4 = || Desired::members(["n1", "n2", "n3"]);
+    scene.world.advance(HOUR);
+
+    let decision = scene.decide(without_n4()).await;
+    let Decision::CallPerson(Alert::Held { operation, token, .. }) = &decision else { panic!("{decision}") };
+    assert_eq!((operation.as_str(), token.as_str()), (scene.operation.id(), TOKEN));
+
+    // The undo has given the day's only removal back.
+    let removal = Decision::Remove { node: NodeId(4), host: "n4".into() };
+    assert_eq!(scene.decide(without_n4().released([TOKEN])).await, removal);
+}
