@@ -137,6 +137,31 @@ fn guard_recommissions_without_a_record_and_a_lease() {
 }
 
 #[test]
+fn guard_recommissions_while_an_undo_waits_for_the_store() {
+    for trouble in [Trouble::SlowJournal, Trouble::Outage] {
+        let mut mishaps = after_the_mark(Mishap::Store(trouble));
+        mishaps.extend([Mishap::Freeze, Mishap::CancelUndo, Mishap::Nothing, Mishap::KillStaying]);
+
+        let (world, end, _) = shrinking_run().run(&mishaps);
+        assert_eq!(stop_reason(&end), Some(StopReason::Journal), "{trouble:?}: {end}");
+        assert!(!world.nodes[&5].bit, "{trouble:?}: {end}");
+    }
+}
+
+#[test]
+fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
+    let undo_after_a_death = [vec![Mishap::Nothing; 5], vec![Mishap::CancelUndo, Mishap::KillStaying]].concat();
+    let (_, _, records) = shrinking_run().run(&undo_after_a_death);
+    let is_recommission = |record: &Record| matches!(record, Record::Intent { act: Act::Recommission { .. }, .. });
+    let intent = records.iter().position(is_recommission).unwrap();
+
+    let mut run = shrinking_run();
+    run.store.trouble_at_record = Some((intent, Trouble::JournalFails(PortErrorKind::Other)));
+    let (world, end, _) = run.run(&undo_after_a_death);
+    assert!(world.nodes[&5].bit, "{end}");
+}
+
+#[test]
 fn scale_in_stalls_whenever_the_allocator_stops() {
     let mut stalls_with_an_empty_node = 0;
     for moves in 0..12 {

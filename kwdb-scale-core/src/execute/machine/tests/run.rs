@@ -75,6 +75,8 @@ pub(super) struct Run {
     pub killed_in_stop: Option<Event>,
     /// The caller asks for a pause as soon as the machine waits for the store.
     pub pauses_in_outage: bool,
+    /// When the machine last decided, the journal was behind or the lease had expired.
+    was_store_in_trouble: bool,
     /// The state of the world at the last poll.
     seen: Option<World>,
     confirmed: BTreeMap<NodeId, u64>,
@@ -100,6 +102,7 @@ impl Run {
             cut_when_empty: None,
             killed_in_stop: None,
             pauses_in_outage: false,
+            was_store_in_trouble: false,
             seen: None,
             confirmed: BTreeMap::new(),
             replayed: 0,
@@ -108,18 +111,18 @@ impl Run {
 
     /// Returns `true` for a recommission that is part of no undo or pause, while a remaining member is down.
     fn is_by_the_guard(&self, act: &Act) -> bool {
-        let ledger = self.machine.ledger();
-        let is_member_down = self
-            .seen
-            .as_ref()
-            .unwrap()
-            .nodes
-            .iter()
-            .any(|(id, node)| !node.bit && (!node.up || self.world.cut.contains(id)));
-        matches!(act, Act::Recommission { .. })
-            && ledger.cancel.is_none()
-            && ledger.suspended.is_none()
-            && is_member_down
+        let is_pausing = self.machine.ledger().suspended.is_some();
+        matches!(act, Act::Recommission { .. }) && self.is_member_down() && !self.is_undoing() && !is_pausing
+    }
+
+    fn is_member_down(&self) -> bool {
+        let nodes = &self.seen.as_ref().unwrap().nodes;
+        nodes.iter().any(|(id, node)| !node.bit && (!node.up || self.world.cut.contains(id)))
+    }
+
+    /// An undo begins once its request is durable and the lease is valid. The guard stays on duty until then.
+    fn is_undoing(&self) -> bool {
+        self.machine.ledger().cancel == Some(Cancel::Undo) && !self.was_store_in_trouble
     }
 
     fn check_act(&self, order: &Order) {
@@ -309,6 +312,8 @@ impl Run {
     }
 
     fn listen(&mut self) {
+        self.was_store_in_trouble = !self.store.is_durable() || self.store.lapses(self.world.now).is_err();
+
         if self.store.records.len() > self.replayed
             && self.store.is_durable()
             && self.machine.effects.is_empty()
