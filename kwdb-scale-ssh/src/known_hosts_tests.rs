@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::TestRunner;
 
 use super::*;
+use crate::property;
 
 /// Dummy keys that exist only for these tests.
 const ED: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
@@ -230,7 +231,7 @@ fn lookup_finds_the_same_lines_as_ssh_keygen() {
     let file = dir.path().join("known_hosts");
     let lines = prop::collection::vec(file_line(), 1..12);
     let case = (lines, prop::sample::select(NAMES.to_vec()));
-    let mut runner = TestRunner::new(Config { cases: 400, failure_persistence: None, ..Config::default() });
+    let mut runner = TestRunner::new(property::config(400));
     runner
         .run(&case, |(lines, name)| {
             let text = lines.join("\n") + "\n";

@@ -115,11 +115,12 @@ mod login;
 mod paths;
 mod pool;
 mod probe;
+#[cfg(test)]
+mod property;
 mod run;
 mod running;
 mod script;
 #[cfg(test)]
-#[path = "../../kwdb-scale-core/src/testing/shellcheck.rs"]
 mod shellcheck;
 mod ssh_config;
 mod stream;

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use proptest::prelude::*;
 
 use super::*;
+use crate::property;
 use crate::shellcheck;
 
 /// Returns the path of a shell. If it is missing, panics in CI, and elsewhere prints a notice once.
@@ -370,7 +371,7 @@ fn an_invalid_start_line_yields_no_process_id() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(64))]
 
     /// Every argument passes unchanged through the login shell and the wrapper.
     #[test]

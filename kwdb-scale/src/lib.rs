@@ -278,6 +278,8 @@ mod identity;
 mod mutation;
 mod plan;
 mod progress;
+#[cfg(test)]
+mod property;
 mod spec;
 mod store;
 mod text;

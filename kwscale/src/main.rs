@@ -13,6 +13,8 @@ mod lab;
 mod open;
 mod outcome;
 mod progress;
+#[cfg(test)]
+mod property;
 mod report;
 mod run;
 mod screen;

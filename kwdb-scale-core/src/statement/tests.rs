@@ -9,6 +9,7 @@ use crate::rows::{
     ClusterRow, JobRow, LeaseRow, LivenessRow, NodeRow, RangeKind, RangeRow, ReplicaCountRow, SettingRow,
     StoreRow, ZoneRow,
 };
+use crate::testing::property;
 use crate::topology::{Locality, NodeId, RangeId, StartMode};
 
 fn gateway() -> Address {
@@ -165,6 +166,8 @@ fn answer() -> impl Strategy<Value = (Query, Rows)> {
 }
 
 proptest! {
+    #![proptest_config(property::config(256))]
+
     #[test]
     fn rows_round_trip_through_encode_and_parse((query, rows) in answer(), now in time()) {
         let (columns, cells) = encode(&query, &rows, now);

@@ -2,7 +2,9 @@
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proptest::test_runner::{Config, RngSeed, TestRunner};
+use proptest::test_runner::TestRunner;
+
+use super::property;
 
 /// Text that means something to one of the parsers, or that is often mishandled.
 const TOKENS: &[&str] = &[
@@ -38,13 +40,11 @@ const TOKENS: &[&str] = &[
     "1e999",
 ];
 
-/// Asserts that `parse` does not panic on mutations of the samples. Every run tries the same ones.
+/// Asserts that `parse` does not panic on mutations of the samples.
 pub(crate) fn survives(samples: &[&str], parse: impl Fn(&str)) {
     let edits = prop::collection::vec((any::<Index>(), any::<Index>(), select(TOKENS), 0..4), 0..4);
-    let config =
-        Config { cases: 200, failure_persistence: None, rng_seed: RngSeed::Fixed(0), ..Config::default() };
 
-    let result = TestRunner::new(config).run(&(any::<Index>(), edits), |(sample, edits)| {
+    let result = TestRunner::new(property::config(200)).run(&(any::<Index>(), edits), |(sample, edits)| {
         let mut pieces = split_into_pieces(samples[sample.index(samples.len())]);
         for (place, other, token, kind) in edits {
             let place = place.index(pieces.len());

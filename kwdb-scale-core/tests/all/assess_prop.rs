@@ -14,6 +14,8 @@ use proptest::test_runner::TestRunner;
 use random::{Host, Spec, Want, spec};
 use support::*;
 
+use crate::property;
+
 /// An independent oracle that evaluates the cluster's rows with simple rules.
 struct Truth<'a> {
     spec: &'a Spec,
@@ -342,8 +344,7 @@ fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {
 
 #[test]
 fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
-    let mut runner =
-        TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(600) });
+    let mut runner = TestRunner::new(property::config(600));
     let (accepted, refused) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
     let outcome = runner.run(&spec(), |spec| {
         match judge(&spec)? {
@@ -360,10 +361,10 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
 
 #[test]
 fn random_clusters_trigger_every_covered_refusal() {
-    let mut runner = TestRunner::deterministic();
+    let mut runner = TestRunner::new(property::config(2000));
     let strategy = spec();
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    for _ in 0..2000 {
+    for _ in 0..runner.config().cases {
         let spec = strategy.new_tree(&mut runner).unwrap().current();
         let assessment = spec.cluster().assess(spec.operation.clone());
         seen.extend(assessment.refusals().map(|f| f.check.clone()));

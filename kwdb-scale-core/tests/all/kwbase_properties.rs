@@ -7,6 +7,8 @@ use kwdb_scale_core::ports::{CommandEnd, CommandOutput};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use proptest::prelude::*;
 
+use crate::property;
+
 /// Returns the arguments into which a real shell splits `text`.
 fn words(text: &str) -> Vec<String> {
     let script = format!(r"printf '%s\0' {text}");
@@ -51,7 +53,7 @@ fn parse_everything(text: &str) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(property::config(96))]
 
     #[test]
     fn quoted_arguments_round_trip_through_a_real_shell(args in proptest::collection::vec(hostile(), 1..8)) {
@@ -60,6 +62,8 @@ proptest! {
 }
 
 proptest! {
+    #![proptest_config(property::config(256))]
+
     #[test]
     fn parsers_never_panic(text in ".{0,200}") {
         parse_everything(&text);

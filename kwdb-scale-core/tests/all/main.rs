@@ -24,11 +24,14 @@ mod kwbase_observed;
 mod kwbase_properties;
 mod plan;
 mod plan_check;
+#[path = "../../src/testing/property.rs"]
+mod property;
 #[path = "support/random.rs"]
 mod random;
 mod releases;
 mod safety;
 mod schema;
+mod seeds;
 mod send;
 mod support;
 #[path = "support/machine.rs"]

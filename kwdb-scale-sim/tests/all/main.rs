@@ -27,3 +27,5 @@ mod model_support;
 mod observed;
 mod observed_support;
 mod planning;
+#[path = "../../../kwdb-scale-core/src/testing/property.rs"]
+mod property;

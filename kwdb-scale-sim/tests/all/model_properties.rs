@@ -11,6 +11,8 @@ use kwdb_scale_sim::model::{Cluster, Config, NodeStart, TableSpec};
 use model_support::*;
 use proptest::prelude::*;
 
+use crate::property;
+
 #[derive(Clone, Debug)]
 enum Op {
     Advance(u64),
@@ -117,7 +119,7 @@ fn consistent(c: &Cluster) -> Option<()> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(24))]
 
     #[test]
     fn results_do_not_depend_on_the_size_of_time_steps(

@@ -7,9 +7,9 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{ClusterSpec, Rate};
 use kwdb_scale_core::words::{about, in_words, parse_size, size};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::{Cli, Command, change_line, request};
+use crate::property;
 use crate::when::{clock, date_and_time, until};
 
 /// Returns the values of a duration in each table of `cluster.toml` that has one.
@@ -26,7 +26,7 @@ fn read_from_file(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(property::config(256))]
 
     #[test]
     fn durations(seconds in prop_oneof![1..200_i64, 200..90_000_i64, 90_000..30_000_000_i64]) {

@@ -15,6 +15,7 @@ use crate::hosts::reply::Reply;
 use crate::installation::{InstallAction, InstallHost, Installation, PathKind};
 use crate::ports::{CommandEnd, CommandOutput, MockHostTransport, NodeLifecycle, PortError};
 use crate::start_command::compose;
+use crate::testing::property;
 
 const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
 const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
@@ -321,7 +322,7 @@ fn a_container_gets_the_hosts_directories_and_ports() {
 }
 
 proptest::proptest! {
-    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+    #![proptest_config(property::config(48))]
 
     #[test]
     fn every_spelling_of_a_compose_file_is_copied_with_its_layout(model in compose::tests::spellings()) {

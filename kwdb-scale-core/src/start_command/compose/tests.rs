@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::property;
 
 /// A file with every key that V3.2.1 writes.
 pub(crate) const INSTALLERS: &str = "\
@@ -248,6 +249,8 @@ pub(crate) fn spellings() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(property::config(256))]
+
     #[test]
     fn every_spelling_gives_the_same_start_command(text in spellings()) {
         // A script on the host drops the last line feed.

@@ -12,11 +12,12 @@ use kwdb_scale_core::request::{Finish, Goal, NodeRef, OldData, Options, Redistri
 use kwdb_scale_core::rows::SettingRow;
 use kwdb_scale_core::topology::{Locality, NodeId, StartMode, StoreId};
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use proptest::test_runner::TestRunner;
 
 use super::fixture::{
     Cluster, address, free_host, host, inventory, partition_row, range_row, store, store_row, zone_row,
 };
+use crate::property;
 use crate::support::plan;
 
 /// A fault or an unusual property of a cluster.
@@ -237,9 +238,7 @@ fn names_of_hosts(request: &Request) -> BTreeSet<u32> {
 /// Runs the planner on many clusters; returns how many plans of each kind the checker saw.
 fn run(recipes: impl Strategy<Value = Recipe>, count: u32) -> BTreeMap<String, usize> {
     let seen: RefCell<BTreeMap<String, usize>> = RefCell::default();
-    // Use a fixed seed, so that a rare case cannot fail the tests of an unrelated change.
-    let config = Config { cases: count, failure_persistence: None, ..Config::default() };
-    let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    let mut runner = TestRunner::new(property::config(count));
     let result = runner.run(&recipes, |recipe| {
         let mut cluster = Cluster::new(recipe.members, &recipe.mode);
         recipe.odd.iter().for_each(|o| bend(&mut cluster, o));

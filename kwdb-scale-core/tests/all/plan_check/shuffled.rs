@@ -8,6 +8,7 @@ use kwdb_scale_core::topology::NodeId;
 use proptest::prelude::*;
 
 use super::fixture::{World, all, scale_in};
+use crate::property;
 
 static WORLDS: LazyLock<Vec<(&str, World)>> = LazyLock::new(all);
 
@@ -110,6 +111,8 @@ fn apply(steps: &mut Vec<Step>, edit: &Edit) {
 }
 
 proptest! {
+    #![proptest_config(property::config(256))]
+
     #[test]
     fn shuffled_plans_that_pass_the_checker_are_safe(which in prop_oneof![7 => 0..7_usize, 2 => Just(12)], edits in prop::collection::vec(edit(), 1..5)) {
         let (name, mut world) = WORLDS[which].clone();

@@ -5,6 +5,7 @@ use proptest::test_runner::FileFailurePersistence;
 
 use super::store::{TROUBLES, Trouble};
 use super::*;
+use crate::testing::property;
 
 fn mishap() -> impl Strategy<Value = Mishap> {
     prop_oneof![
@@ -150,9 +151,11 @@ fn guard_recommissions_while_an_undo_waits_for_the_store() {
 
 #[test]
 fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
-    let undo_after_a_death = [vec![Mishap::Nothing; 5], vec![Mishap::CancelUndo, Mishap::KillStaying]].concat();
+    let undo_after_a_death =
+        [vec![Mishap::Nothing; 5], vec![Mishap::CancelUndo, Mishap::KillStaying]].concat();
     let (_, _, records) = shrinking_run().run(&undo_after_a_death);
-    let is_recommission = |record: &Record| matches!(record, Record::Intent { act: Act::Recommission { .. }, .. });
+    let is_recommission =
+        |record: &Record| matches!(record, Record::Intent { act: Act::Recommission { .. }, .. });
     let intent = records.iter().position(is_recommission).unwrap();
 
     let mut run = shrinking_run();
@@ -191,9 +194,8 @@ fn action_whose_record_has_failed_is_not_reported() {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 150,
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct("src/execute/machine/tests/regressions.txt"))),
-        ..ProptestConfig::default()
+        ..property::config(150)
     })]
 
     #[test]

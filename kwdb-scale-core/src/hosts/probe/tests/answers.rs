@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::property;
 
 #[test]
 fn a_process_is_reported_with_its_unit_or_container() {
@@ -145,7 +146,7 @@ fn mangled() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(property::config(256))]
 
     #[test]
     fn parsing_arbitrary_replies_never_panics(

@@ -1,0 +1,1 @@
+../../kwdb-scale-core/src/testing/property.rs
