@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, catalogue};
 use kwdb_scale_core::certs::CertificateIssuer;
 use kwdb_scale_core::execute::Ports;
@@ -297,37 +298,43 @@ impl ClusterBuilder {
     ///
     /// # Errors
     /// Returns [`Error::Spec`] if the configuration is invalid.
-    pub async fn build(mut self) -> Result<Cluster, Error> {
-        for name in &self.extras.refuse {
-            reject_misspelled_check(name)?;
-        }
+    pub async fn build(self) -> Result<Cluster, Error> {
+        self.assemble().await
+    }
 
-        #[cfg(feature = "sim")]
-        if let Some(world) = self.world.take() {
-            let journals = self.choose_journals(Arc::new(world.journals()));
-            spec::check_policy(&self.spec.policy)?;
-            let access = Access::simulated(&world, self.spec.policy, self.supplied.issuer);
-            return Ok(Cluster::new(access, journals, self.extras));
-        }
+    fn assemble(mut self) -> BoxFuture<'static, Result<Cluster, Error>> {
+        Box::pin(async move {
+            for name in &self.extras.refuse {
+                reject_misspelled_check(name)?;
+            }
 
-        let resolved = self.resolve()?;
-        self.adopt_configured_hooks(&resolved)?;
-        if let Some(store) = resolved.store.clone() {
-            self.store.get_or_insert(Arc::new(store));
-        }
+            #[cfg(feature = "sim")]
+            if let Some(world) = self.world.take() {
+                let journals = self.choose_journals(Arc::new(world.journals()));
+                spec::check_policy(&self.spec.policy)?;
+                let access = Access::simulated(&world, self.spec.policy, self.supplied.issuer);
+                return Ok(Cluster::new(access, journals, self.extras));
+            }
 
-        let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
-        let configured = ConfiguredAddresses::new(&resolved.seeds, &resolved.inventory());
-        let fallback_seeds = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
+            let resolved = self.resolve()?;
+            self.adopt_configured_hooks(&resolved)?;
+            if let Some(store) = resolved.store.clone() {
+                self.store.get_or_insert(Arc::new(store));
+            }
 
-        if !self.extras.wrap.is_empty() {
-            // The caller's ports may replace all access to hosts. This transport knows no host.
-            self.supplied
-                .transport
-                .get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
-        }
-        let access = Access::build(resolved, self.supplied, fallback_seeds).await?;
-        Ok(Cluster::new(access, journals, self.extras))
+            let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
+            let configured = ConfiguredAddresses::new(&resolved.seeds, &resolved.inventory());
+            let fallback_seeds = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
+
+            if !self.extras.wrap.is_empty() {
+                // The caller's ports may replace all access to hosts. This transport knows no host.
+                self.supplied
+                    .transport
+                    .get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
+            }
+            let access = Access::build(resolved, self.supplied, fallback_seeds).await?;
+            Ok(Cluster::new(access, journals, self.extras))
+        })
     }
 
     /// Builds only the host transport, for programs that run commands on the hosts. Does not need cluster credentials.

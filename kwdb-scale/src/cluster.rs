@@ -187,10 +187,16 @@ impl Cluster {
     ///
     /// A query that fails gives an unknown fact.
     pub async fn details(&self, observation: &Observation) -> Details {
-        let mut details = observe_details(&*self.ports().facts, observation).await;
-        self.add_own_details(observation, &mut details).await;
-        self.add_stopped_nodes(observation, &mut details).await;
-        details
+        self.read_details(observation).await
+    }
+
+    fn read_details<'a>(&'a self, observation: &'a Observation) -> BoxFuture<'a, Details> {
+        Box::pin(async move {
+            let mut details = observe_details(&*self.ports().facts, observation).await;
+            self.add_own_details(observation, &mut details).await;
+            self.add_stopped_nodes(observation, &mut details).await;
+            details
+        })
     }
 
     /// Observes the cluster, or returns `None` if that fails or is slow.
@@ -214,29 +220,31 @@ impl Cluster {
 
     /// Observes the cluster. With a request, also reads the facts that its checks need. `awaited` keeps the
     /// transient errors.
-    pub(crate) async fn observe_with(
-        &self,
-        request: Option<&Request>,
-        awaited: &Awaited,
-    ) -> Result<Observation, Error> {
-        let mut observation = self.observe_before_deadline(request, awaited).await?;
-        self.must_be_admin(&observation)?;
-        let Some(request) = request else { return Ok(observation) };
+    pub(crate) fn observe_with<'a>(
+        &'a self,
+        request: Option<&'a Request>,
+        awaited: &'a Awaited,
+    ) -> BoxFuture<'a, Result<Observation, Error>> {
+        Box::pin(async move {
+            let mut observation = self.observe_before_deadline(request, awaited).await?;
+            self.must_be_admin(&observation)?;
+            let Some(request) = request else { return Ok(observation) };
 
-        // A repair first undoes the operations that block it, so it is planned for the state after that.
-        if request.operation.is_repair() {
-            for past in self.operations_blocking_repair(&observation).await {
-                past.ledger().assume_gave_way(&mut observation);
+            // A repair first undoes the operations that block it, so it is planned for the state after that.
+            if request.operation.is_repair() {
+                for past in self.operations_blocking_repair(&observation).await {
+                    past.ledger().assume_gave_way(&mut observation);
+                }
             }
-        }
 
-        let leaving = resolve(&observation, request).0.remove.into_iter().collect();
-        let gateways = gateways(&observation, request, &leaving);
-        // If there is no gateway, the checks report why.
-        if !gateways.is_empty() {
-            observation.means = self.acting_ports(&gateways, no_journal()).await?.control.means();
-        }
-        Ok(observation)
+            let leaving = resolve(&observation, request).0.remove.into_iter().collect();
+            let gateways = gateways(&observation, request, &leaving);
+            // If there is no gateway, the checks report why.
+            if !gateways.is_empty() {
+                observation.means = self.acting_ports(&gateways, no_journal()).await?.control.means();
+            }
+            Ok(observation)
+        })
     }
 
     async fn observe_before_deadline(

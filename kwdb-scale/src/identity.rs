@@ -4,6 +4,7 @@
 //! So a journal counts as this cluster's if it shares an address with the configuration, which holds while the
 //! cluster is down, or else if the cluster reports its id.
 
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::execute::Record;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
@@ -98,14 +99,16 @@ impl Cluster {
     }
 
     /// Determines which cluster owns the store, and caches that. Returns `None` while it is unknown.
-    pub(crate) async fn identify_store(&self) -> Option<&Owner> {
-        let store = self.0.extras.store.as_ref()?;
-        if store.owner().is_none() {
-            let shared = store.shared()?;
-            let owner = self.find_owner(shared.as_ref()).await?;
-            store.set_owner(owner);
-        }
-        store.owner()
+    pub(crate) fn identify_store(&self) -> BoxFuture<'_, Option<&Owner>> {
+        Box::pin(async move {
+            let store = self.0.extras.store.as_ref()?;
+            if store.owner().is_none() {
+                let shared = store.shared()?;
+                let owner = self.find_owner(shared.as_ref()).await?;
+                store.set_owner(owner);
+            }
+            store.owner()
+        })
     }
 
     /// One journal of this cluster makes it the owner. Otherwise, the cluster of the newest journal is.

@@ -2,6 +2,7 @@
 
 use std::sync::PoisonError;
 
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
@@ -49,34 +50,38 @@ impl Cluster {
     }
 
     /// Like [`recent_history`](Self::recent_history), for a caller that holds the lock, so that no operation runs.
-    pub(crate) async fn read_recent_history(&self) -> Result<History, Error> {
-        let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = cache().clone();
+    pub(crate) fn read_recent_history(&self) -> BoxFuture<'_, Result<History, Error>> {
+        Box::pin(async move {
+            let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = cache().clone();
 
-        let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &known)
-            .await
-            .map_err(journals_error)?;
-        let history = self.with_last_events(history).await;
+            let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &known)
+                .await
+                .map_err(journals_error)?;
+            let history = self.with_last_events(history).await;
 
-        *cache() = history.finished().into();
-        Ok(history)
+            *cache() = history.finished().into();
+            Ok(history)
+        })
     }
 
     /// Marks the running operation, whose journal looks like that of an interrupted one.
-    pub(crate) async fn with_running(&self, history: History) -> History {
-        if history.operations().all(|past| past.ledger().ended.is_some()) {
-            return history;
-        }
+    pub(crate) fn with_running(&self, history: History) -> BoxFuture<'_, History> {
+        Box::pin(async move {
+            if history.operations().all(|past| past.ledger().ended.is_some()) {
+                return history;
+            }
 
-        let now = self.ports().clock.now();
-        let history = if let Ok(Some(running)) = self.progress().await {
-            history.with_running(now, |past| past.id() == running.id)
-        } else {
-            // The label of the lock contains the id of the plan.
-            let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
-            history.with_running(now, |past| holder.contains(&past.ledger().plan.id))
-        };
-        history.with_late_ends(&*self.0.journals).await
+            let now = self.ports().clock.now();
+            let history = if let Ok(Some(running)) = self.progress().await {
+                history.with_running(now, |past| past.id() == running.id)
+            } else {
+                // The label of the lock contains the id of the plan.
+                let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
+                history.with_running(now, |past| holder.contains(&past.ledger().plan.id))
+            };
+            history.with_late_ends(&*self.0.journals).await
+        })
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
@@ -84,10 +89,15 @@ impl Cluster {
     }
 
     /// Reads all journals, except for those that `known` has already.
-    pub(crate) async fn read_history(&self, known: &FinishedOperations) -> Result<History, Error> {
-        let ids = self.0.journals.list().await.map_err(journals_error)?;
-        let history = History::read(&*self.0.journals, ids, known).await.map_err(journals_error)?;
-        Ok(self.with_last_events(history).await)
+    pub(crate) fn read_history<'a>(
+        &'a self,
+        known: &'a FinishedOperations,
+    ) -> BoxFuture<'a, Result<History, Error>> {
+        Box::pin(async move {
+            let ids = self.0.journals.list().await.map_err(journals_error)?;
+            let history = History::read(&*self.0.journals, ids, known).await.map_err(journals_error)?;
+            Ok(self.with_last_events(history).await)
+        })
     }
 
     /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change afterwards.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{BoxFuture, Either, join_all, select};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::SavedSetting;
@@ -190,22 +190,28 @@ impl Cluster {
 
     /// Like [`status`](Self::status), for an observation that you already have.
     pub async fn status_of(&self, observation: &Observation) -> Status {
-        let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
-        self.add_operations(&mut status, observation).await;
-        status.findings.extend(self.compare_configuration(observation, None).await);
+        self.build_status(observation).await
+    }
 
-        // An outage was already reported with the journals.
-        if let Some(store) = self.store()
-            && let Ok(description) = store.describe().await
-        {
-            status.store = description.location;
-            if let Some(warning) = description.warning {
-                status.findings.push(Finding::new("store", Severity::Warn, warning));
+    fn build_status<'a>(&'a self, observation: &'a Observation) -> BoxFuture<'a, Status> {
+        Box::pin(async move {
+            let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
+            self.add_operations(&mut status, observation).await;
+            status.findings.extend(self.compare_configuration(observation, None).await);
+
+            // An outage was already reported with the journals.
+            if let Some(store) = self.store()
+                && let Ok(description) = store.describe().await
+            {
+                status.store = description.location;
+                if let Some(warning) = description.warning {
+                    status.findings.push(Finding::new("store", Severity::Warn, warning));
+                }
             }
-        }
 
-        status.unwatched = self.unwatched_decommission(observation).await;
-        status
+            status.unwatched = self.unwatched_decommission(observation).await;
+            status
+        })
     }
 
     /// Asks the host of each dead node whether that node still runs, and sets [`NodeStatus::is_cut_off`].

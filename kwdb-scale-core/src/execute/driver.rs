@@ -83,16 +83,18 @@ impl Driver {
         }
     }
 
-    pub(super) async fn advance(&mut self, budget: Duration) -> Advance {
-        let advance = match AssertUnwindSafe(self.run_with_background(budget)).catch_unwind().await {
-            Ok(advance) => advance,
-            Err(panic) => Advance::Ended(self.end_after_panic(panic_message(&*panic).to_owned()).await),
-        };
+    pub(super) fn advance(&mut self, budget: Duration) -> BoxFuture<'_, Advance> {
+        Box::pin(async move {
+            let advance = match AssertUnwindSafe(self.run_with_background(budget)).catch_unwind().await {
+                Ok(advance) => advance,
+                Err(panic) => Advance::Ended(self.end_after_panic(panic_message(&*panic).to_owned()).await),
+            };
 
-        if matches!(advance, Advance::Ended(_)) {
-            self.clean_up().await;
-        }
-        advance
+            if matches!(advance, Advance::Ended(_)) {
+                self.clean_up().await;
+            }
+            advance
+        })
     }
 
     /// Runs the machine while the hook and the appends make progress.

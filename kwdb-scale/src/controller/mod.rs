@@ -170,7 +170,7 @@ impl Controller {
     /// tries again. An operation that stops is no error: a later round resumes it.
     pub async fn round(&mut self) -> Result<Decision, Error> {
         let span = tracing::info_span!("controller", cluster = self.cluster.label());
-        Box::pin(self.run_round()).instrument(span).await
+        self.run_round().instrument(span).await
     }
 
     /// Returns what a round would do now. It changes nothing and reports nothing.
@@ -187,7 +187,7 @@ impl Controller {
     /// # Errors
     /// Fails if the cluster, the journals or the desired members cannot be read.
     pub async fn decide(&mut self) -> Result<Decision, Error> {
-        Ok(Box::pin(self.look()).await?.verdict.decision)
+        Ok(self.look().await?.verdict.decision)
     }
 
     /// Returns the alerts that were raised and have not cleared.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::End;
 use kwdb_scale_core::observation::{HostMap, Observation};
@@ -38,40 +39,44 @@ impl Controller {
         self.cluster.ports().clock.now()
     }
 
-    pub(super) async fn run_round(&mut self) -> Result<Decision, Error> {
-        let mut decisions = 0;
-        loop {
-            let look = Box::pin(self.look_and_alert()).await?;
-            let decision = look.verdict.decision.clone();
-            self.reporter.report_decision(&decision);
+    pub(super) fn run_round(&mut self) -> BoxFuture<'_, Result<Decision, Error>> {
+        Box::pin(async move {
+            let mut decisions = 0;
+            loop {
+                let look = self.look_and_alert().await?;
+                let decision = look.verdict.decision.clone();
+                self.reporter.report_decision(&decision);
 
-            let error = match Box::pin(self.act(&look)).await {
-                Ok(()) => return Ok(decision),
-                Err(error) => error,
-            };
+                let error = match Box::pin(self.act(&look)).await {
+                    Ok(()) => return Ok(decision),
+                    Err(error) => error,
+                };
 
-            decisions += 1;
-            if error.reason() == Some(ErrorReason::Outdated) && decisions < MOST_DECISIONS {
-                continue;
+                decisions += 1;
+                if error.reason() == Some(ErrorReason::Outdated) && decisions < MOST_DECISIONS {
+                    continue;
+                }
+
+                self.note_failure(Some(&decision), &error);
+                return match error {
+                    Error::Busy(_) => Ok(Decision::Wait(Wait::Running)),
+                    error => Err(error),
+                };
             }
-
-            self.note_failure(Some(&decision), &error);
-            return match error {
-                Error::Busy(_) => Ok(Decision::Wait(Wait::Running)),
-                error => Err(error),
-            };
-        }
+        })
     }
 
     /// Decides. An action is decided on a complete observation.
-    pub(super) async fn look(&mut self) -> Result<Look, Error> {
-        let look = self.look_once().await?;
-        if !look.verdict.decision.is_action() {
-            return Ok(look);
-        }
+    pub(super) fn look(&mut self) -> BoxFuture<'_, Result<Look, Error>> {
+        Box::pin(async move {
+            let look = self.look_once().await?;
+            if !look.verdict.decision.is_action() {
+                return Ok(look);
+            }
 
-        self.reader.forget_scan();
-        self.look_once().await
+            self.reader.forget_scan();
+            self.look_once().await
+        })
     }
 
     async fn look_once(&mut self) -> Result<Look, Error> {

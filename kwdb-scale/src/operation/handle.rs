@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{
     Cancel, Canceller, End, Ledger, Operation as CoreOperation, Progress, StopReason, Stopped as CoreStopped,
@@ -539,25 +540,27 @@ impl Operation {
     }
 
     /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be read.
-    async fn read_outlook(&self, id: &str, end: &End) -> Arc<Outlook> {
-        let mut ledger = Ledger::clone(&self.ledger());
-        ledger.ended = Some(end.clone());
-        let why = Why::from_ledger(&ledger);
+    fn read_outlook<'a>(&'a self, id: &'a str, end: &'a End) -> BoxFuture<'a, Arc<Outlook>> {
+        Box::pin(async move {
+            let mut ledger = Ledger::clone(&self.ledger());
+            ledger.ended = Some(end.clone());
+            let why = Why::from_ledger(&ledger);
 
-        let cluster = &self.0.cluster;
-        let reading = cluster.history_of(&ledger.plan.cluster_id);
-        let history = tokio::time::timeout(OPTIONAL_READ_DEADLINE, reading).await;
-        let history = history.ok().and_then(Result::ok).unwrap_or_default();
+            let cluster = &self.0.cluster;
+            let reading = cluster.history_of(&ledger.plan.cluster_id);
+            let history = tokio::time::timeout(OPTIONAL_READ_DEADLINE, reading).await;
+            let history = history.ok().and_then(Result::ok).unwrap_or_default();
 
-        let observation = match why {
-            None => None,
-            // If it was paused or interrupted before it marked a node, the outlook needs no observation.
-            Some(Why::Paused | Why::Interrupted) if ledger.marked.is_empty() => None,
-            // Do not observe after a panic: the port would probably panic again.
-            Some(Why::Stopped(StopReason::Panicked)) => None,
-            Some(_) => cluster.observe_briefly().await,
-        };
-        Arc::new(history.outlook_of(id, &ledger, why, observation.as_ref()))
+            let observation = match why {
+                None => None,
+                // If it was paused or interrupted before it marked a node, the outlook needs no observation.
+                Some(Why::Paused | Why::Interrupted) if ledger.marked.is_empty() => None,
+                // Do not observe after a panic: the port would probably panic again.
+                Some(Why::Stopped(StopReason::Panicked)) => None,
+                Some(_) => cluster.observe_briefly().await,
+            };
+            Arc::new(history.outlook_of(id, &ledger, why, observation.as_ref()))
+        })
     }
 
     async fn await_end(&self) -> End {

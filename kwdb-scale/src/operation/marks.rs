@@ -1,5 +1,6 @@
 //! Clears the marks of nodes outside an operation.
 
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{End, JournalRecord, Ledger, Owed, Record, StopReason, Stopped, hook_node};
 use kwdb_scale_core::fact::Fact;
@@ -55,36 +56,37 @@ impl Cluster {
         result
     }
 
-    async fn clear_marks(&self, nodes: &[NodeId], has_lock: bool) -> Result<(), Error> {
-        let ports = self.ports();
-        let observation = self.check_recommission(self.observe().await?, nodes).await?;
+    fn clear_marks<'a>(&'a self, nodes: &'a [NodeId], has_lock: bool) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let ports = self.ports();
+            let observation = self.check_recommission(self.observe().await?, nodes).await?;
 
-        let Some(gateway) = choose_gateway(&observation, &self.inventory(), nodes) else {
-            let why = "no other live member is known";
-            return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
-        };
+            let Some(gateway) = choose_gateway(&observation, &self.inventory(), nodes) else {
+                let why = "no other live member is known";
+                return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
+            };
 
-        // Like the lock, the journals must not prevent a recommission.
-        if has_lock && let Err(error) = self.stop_unanswered_marks(&observation, nodes).await {
-            tracing::warn!(%error, "recommissioning without a record, so a resume may mark the nodes again");
-        }
-
-        let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
-        let deadline = self.policy().act_deadline.unsigned_abs();
-        let result = acting.control.recommission(&gateway, nodes, deadline).await;
-        result.map_err(|e| Error::port("recommission failed", e))?;
-
-        match self.await_cleared_marks(nodes, &*ports.clock).await {
-            Ok(after) => self.run_joined_hooks(nodes, &after).await,
-            // A later look finds no mark, so nothing else would show that the hook is missing.
-            Err(error @ Error::Unreadable(_)) if self.configured_hooks().contains(&Hook::Joined) => {
-                let what =
-                    "the nodes are recommissioned, but the joined hook has not run, so do its work by hand";
-                let error = PortError::new(PortErrorKind::Unreachable, error.to_string());
-                Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
+            // Like the lock, the journals must not prevent a recommission.
+            if has_lock && let Err(error) = self.stop_unanswered_marks(&observation, nodes).await {
+                tracing::warn!(%error, "recommissioning without a record, so a resume may mark the nodes again");
             }
-            Err(error) => Err(error),
-        }
+
+            let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
+            let deadline = self.policy().act_deadline.unsigned_abs();
+            let result = acting.control.recommission(&gateway, nodes, deadline).await;
+            result.map_err(|e| Error::port("recommission failed", e))?;
+
+            match self.await_cleared_marks(nodes, &*ports.clock).await {
+                Ok(after) => self.run_joined_hooks(nodes, &after).await,
+                // A later look finds no mark, so nothing else would show that the hook is missing.
+                Err(error @ Error::Unreadable(_)) if self.configured_hooks().contains(&Hook::Joined) => {
+                    let what = "the nodes are recommissioned, but the joined hook has not run, so do its work by hand";
+                    let error = PortError::new(PortErrorKind::Unreachable, error.to_string());
+                    Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
+                }
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// Refuses nodes that would become dead members. Returns the last observation.

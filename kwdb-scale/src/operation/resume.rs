@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::execute::Operation as CoreOperation;
 use kwdb_scale_core::execute::{Awaited, Cancel, Ledger, Purpose};
 use kwdb_scale_core::observation::Observation;
@@ -141,73 +142,75 @@ impl Cluster {
     }
 
     /// Runs a stopped operation as a task. With a `purpose`, it is undone or suspended instead of continued.
-    pub(super) async fn run_again(
-        &self,
-        past: &Past,
+    pub(super) fn run_again<'a>(
+        &'a self,
+        past: &'a Past,
         purpose: Option<Purpose>,
         options: ResumeOptions,
-    ) -> Result<Operation, Error> {
-        let _passing = self.0.gate.enter().await?;
-        let by = options.by.unwrap_or_else(operator);
-        let ledger = past.ledger();
-        self.must_be_cluster(&ledger.plan.cluster_id).await?;
-        let is_undo = purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo);
-        if !options.gone.is_empty() {
-            check_gone(&options.gone, past, is_undo, &self.observe().await?)?;
-        }
+    ) -> BoxFuture<'a, Result<Operation, Error>> {
+        Box::pin(async move {
+            let _passing = self.0.gate.enter().await?;
+            let by = options.by.unwrap_or_else(operator);
+            let ledger = past.ledger();
+            self.must_be_cluster(&ledger.plan.cluster_id).await?;
+            let is_undo = purpose == Some(Purpose::Undo) || ledger.cancel == Some(Cancel::Undo);
+            if !options.gone.is_empty() {
+                check_gone(&options.gone, past, is_undo, &self.observe().await?)?;
+            }
 
-        let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
-        if ends_pause && let Some(request) = ledger.next_removal() {
-            self.check_again(&request, &[], true).await?;
-        }
+            let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
+            if ends_pause && let Some(request) = ledger.next_removal() {
+                self.check_again(&request, &[], true).await?;
+            }
 
-        // A recommission during an outage of the store undoes the operation that set the mark.
-        let is_repair = ledger.plan.request.operation.is_repair()
-            || (self.bypasses_store() && purpose == Some(Purpose::Undo));
-        let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
-        if options.needs_listed_state {
-            lock.unlock_on_error(self.must_be_as_listed(past)).await?;
-        }
-        if let Some(revision) = &options.revision {
-            lock.unlock_on_error(self.must_have_revision(revision)).await?;
-        }
-        if is_undo {
-            // Check under the lock, because another operation may have run until it was taken.
-            lock.unlock_on_error(self.must_not_revert_newer(past)).await?;
-        }
+            // A recommission during an outage of the store undoes the operation that set the mark.
+            let is_repair = ledger.plan.request.operation.is_repair()
+                || (self.bypasses_store() && purpose == Some(Purpose::Undo));
+            let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
+            if options.needs_listed_state {
+                lock.unlock_on_error(self.must_be_as_listed(past)).await?;
+            }
+            if let Some(revision) = &options.revision {
+                lock.unlock_on_error(self.must_have_revision(revision)).await?;
+            }
+            if is_undo {
+                // Check under the lock, because another operation may have run until it was taken.
+                lock.unlock_on_error(self.must_not_revert_newer(past)).await?;
+            }
 
-        let Reopened { mut operation, ports, observation } =
-            lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
-        if let Some(observation) = &observation {
-            self.make_way_for_repair(&mut operation, past.id(), observation, lock.clone()).await;
-        }
+            let Reopened { mut operation, ports, observation } =
+                lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
+            if let Some(observation) = &observation {
+                self.make_way_for_repair(&mut operation, past.id(), observation, lock.clone()).await;
+            }
 
-        if let Some(hooks) = self.0.extras.hooks.clone() {
-            operation.set_hooks(Arc::new(hooks));
-        }
-        operation.set_caller(Arc::new(CheckInputs {
-            cluster: self.clone(),
-            runs_checks: !ledger.admitted,
-            joining: ledger.plan.change.add.clone(),
-            awaited: Awaited::default(),
-        }));
-        if options.ignore_streams {
-            operation.ignore_streams();
-        }
-        operation.state_gone(options.gone);
+            if let Some(hooks) = self.0.extras.hooks.clone() {
+                operation.set_hooks(Arc::new(hooks));
+            }
+            operation.set_caller(Arc::new(CheckInputs {
+                cluster: self.clone(),
+                runs_checks: !ledger.admitted,
+                joining: ledger.plan.change.add.clone(),
+                awaited: Awaited::default(),
+            }));
+            if options.ignore_streams {
+                operation.ignore_streams();
+            }
+            operation.state_gone(options.gone);
 
-        let run = Run {
-            id: past.id().to_owned(),
-            operation,
-            lock,
-            clock: ports.clock,
-            means: ports.control.means(),
-            began: past.began(),
-            progressed: past.last_progress(),
-            by,
-            notes: Vec::new(),
-        };
-        Ok(Operation::spawn(run, self))
+            let run = Run {
+                id: past.id().to_owned(),
+                operation,
+                lock,
+                clock: ports.clock,
+                means: ports.control.means(),
+                began: past.began(),
+                progressed: past.last_progress(),
+                by,
+                notes: Vec::new(),
+            };
+            Ok(Operation::spawn(run, self))
+        })
     }
 
     /// Fails if the operation was halted after it was listed. The caller holds the lock, so that cannot change.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::{Awaited, Operation as CoreOperation, Progress};
@@ -48,7 +49,11 @@ impl Cluster {
     /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
     /// Unless it is a repair, a plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
-        Box::pin(self.start_after(order.into(), |_| async { Ok(()) })).await
+        self.start_order(order.into()).await
+    }
+
+    fn start_order(&self, order: Start) -> BoxFuture<'_, Result<Operation, Error>> {
+        Box::pin(self.start_after(order, |_| async { Ok(()) }))
     }
 
     /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is written.
@@ -137,44 +142,46 @@ impl Cluster {
 
     /// Checks that a plan may start, and takes the lock. With `compares_configuration`, also compares the configuration
     /// with the cluster.
-    async fn check_and_lock(
-        &self,
-        order: &Start,
+    fn check_and_lock<'a>(
+        &'a self,
+        order: &'a Start,
         compares_configuration: bool,
-    ) -> Result<(Arc<HeldLock>, History), Error> {
-        let Start { plan, consent, .. } = order;
-        validate_plan(plan, None)?;
-        self.must_be_cluster(&plan.cluster_id).await?;
-        if let Some(wanted) = plan.consent()
-            && consent.as_ref() != Some(&wanted)
-        {
-            return Err(Error::Consent { plan: plan.id.clone(), wanted });
-        }
+    ) -> BoxFuture<'a, Result<(Arc<HeldLock>, History), Error>> {
+        Box::pin(async move {
+            let Start { plan, consent, .. } = order;
+            validate_plan(plan, None)?;
+            self.must_be_cluster(&plan.cluster_id).await?;
+            if let Some(wanted) = plan.consent()
+                && consent.as_ref() != Some(&wanted)
+            {
+                return Err(Error::Consent { plan: plan.id.clone(), wanted });
+            }
 
-        let is_repair = plan.request.operation.is_repair();
-        if !is_repair && let Some(message) = self.describe_changed_hooks(&plan.request) {
-            let cure = "make the plan again, or configure its hooks";
-            return Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]));
-        }
-        if self.bypasses_store() && !is_repair {
-            let message =
-                "a local journal is only for removing dead nodes, because other machines use the store";
-            let cure = "leave out the journal directory, and wait for the store if it is down";
-            return Err(Error::refused("store", message, cure, vec![Cure::Person(cure.to_owned())]));
-        }
+            let is_repair = plan.request.operation.is_repair();
+            if !is_repair && let Some(message) = self.describe_changed_hooks(&plan.request) {
+                let cure = "make the plan again, or configure its hooks";
+                return Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]));
+            }
+            if self.bypasses_store() && !is_repair {
+                let message =
+                    "a local journal is only for removing dead nodes, because other machines use the store";
+                let cure = "leave out the journal directory, and wait for the store if it is down";
+                return Err(Error::refused("store", message, cure, vec![Cure::Person(cure.to_owned())]));
+            }
 
-        let certified = plan.steps.iter().filter_map(|step| match step {
-            Step::Certify { host, .. } => Some(host),
-            _ => None,
-        });
-        self.0.access.check_can_certify(certified)?;
-        self.check_again(&plan.request, &plan.findings, compares_configuration).await?;
+            let certified = plan.steps.iter().filter_map(|step| match step {
+                Step::Certify { host, .. } => Some(host),
+                _ => None,
+            });
+            self.0.access.check_can_certify(certified)?;
+            self.check_again(&plan.request, &plan.findings, compares_configuration).await?;
 
-        // Read the journals under the lock, because a running operation's journal looks like an interrupted
-        // one's.
-        let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
-        let history = lock.unlock_on_error(self.check_history(&plan.cluster_id, is_repair)).await?;
-        Ok((lock, history))
+            // Read the journals under the lock, because a running operation's journal looks like an interrupted
+            // one's.
+            let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
+            let history = lock.unlock_on_error(self.check_history(&plan.cluster_id, is_repair)).await?;
+            Ok((lock, history))
+        })
     }
 
     /// Reads the history, and fails if an older operation must be dealt with first. A repair is never

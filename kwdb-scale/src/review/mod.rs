@@ -9,6 +9,7 @@ mod waiting;
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Assessment, Finding, for_observation};
 use kwdb_scale_core::execute::Awaited;
 use kwdb_scale_core::forecast::Forecast;
@@ -131,21 +132,27 @@ impl Cluster {
     pub async fn review<'a>(&self, change: impl Into<ReviewRequest<'a>>) -> Result<Review, Error> {
         let ReviewRequest { change, patience, on_wait } = change.into();
         let request = self.request_for(change)?;
-        let mut review = self.review_within(&request, patience, on_wait).await?;
+        let review = self.review_within(&request, patience, on_wait).await?;
+        self.complete_review(review).await
+    }
 
-        if let Some(plan) = &review.plan
-            && !plan.is_empty()
-        {
-            review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
-            if plan.marks_dead_nodes() {
-                // Observe again, because the review's observation assumes that these operations are already
-                // undone.
-                review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
+    /// Adds the cost of the change, and what must happen before it.
+    fn complete_review(&self, mut review: Review) -> BoxFuture<'_, Result<Review, Error>> {
+        Box::pin(async move {
+            if let Some(plan) = &review.plan
+                && !plan.is_empty()
+            {
+                review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
+                if plan.marks_dead_nodes() {
+                    // Observe again, because the review's observation assumes that these operations are already
+                    // undone.
+                    review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
+                }
             }
-        }
 
-        review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
-        Ok(review)
+            review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
+            Ok(review)
+        })
     }
 
     /// Adds the configuration to a change.
@@ -178,34 +185,36 @@ impl Cluster {
     }
 
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
-    async fn review_once(&self, request: &Request) -> Result<Review, Error> {
-        let awaited = Awaited::default();
-        let observation = self.observe_request(request, &awaited).await?;
-        if !for_observation(request, &observation).operation.is_repair() {
-            self.check_store().await?;
-        }
-
-        let mut assessment = self.assess(&observation, request, awaited).await;
-        let (plan, cures) = match self.plan_or_refuse(&observation, request, &assessment).await {
-            Ok(plan) => (Some(plan), Vec::new()),
-            Err(Error::Refused(refusal)) => {
-                // The planner can add a refusal of its own.
-                assessment.findings.clone_from(&refusal.findings);
-                (None, refusal.cures)
+    fn review_once<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, Result<Review, Error>> {
+        Box::pin(async move {
+            let awaited = Awaited::default();
+            let observation = self.observe_request(request, &awaited).await?;
+            if !for_observation(request, &observation).operation.is_repair() {
+                self.check_store().await?;
             }
-            Err(error) => return Err(error),
-        };
 
-        let request = request.clone();
-        Ok(Review {
-            request,
-            observation,
-            assessment,
-            cures,
-            first: None,
-            gives_way: Vec::new(),
-            plan,
-            forecast: None,
+            let mut assessment = self.assess(&observation, request, awaited).await;
+            let (plan, cures) = match self.plan_or_refuse(&observation, request, &assessment).await {
+                Ok(plan) => (Some(plan), Vec::new()),
+                Err(Error::Refused(refusal)) => {
+                    // The planner can add a refusal of its own.
+                    assessment.findings.clone_from(&refusal.findings);
+                    (None, refusal.cures)
+                }
+                Err(error) => return Err(error),
+            };
+
+            let request = request.clone();
+            Ok(Review {
+                request,
+                observation,
+                assessment,
+                cures,
+                first: None,
+                gives_way: Vec::new(),
+                plan,
+                forecast: None,
+            })
         })
     }
 

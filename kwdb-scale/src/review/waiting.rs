@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::assess::{Finding, Retry, Severity, assess_with};
 use kwdb_scale_core::details::Details;
@@ -61,20 +62,26 @@ impl Cluster {
 
     /// Rechecks `refusals` with SQL only, and returns those that still apply, with updated messages. Returns
     /// none if SQL fails, so that the next full review reports the error.
-    async fn recheck_by_sql(&self, refusals: &[Finding], request: &Request) -> Vec<Finding> {
-        let facts = self.ports().facts;
-        let options = ObserveOptions { request: Some(request.clone()), ..ObserveOptions::default() };
-        let observing =
-            tokio::time::timeout(self.0.access.observe_deadline(), observe(&*facts, None, &options));
-        let Ok(Ok(observation)) = observing.await else { return Vec::new() };
+    fn recheck_by_sql<'a>(
+        &'a self,
+        refusals: &'a [Finding],
+        request: &'a Request,
+    ) -> BoxFuture<'a, Vec<Finding>> {
+        Box::pin(async move {
+            let facts = self.ports().facts;
+            let options = ObserveOptions { request: Some(request.clone()), ..ObserveOptions::default() };
+            let observing =
+                tokio::time::timeout(self.0.access.observe_deadline(), observe(&*facts, None, &options));
+            let Ok(Ok(observation)) = observing.await else { return Vec::new() };
 
-        let still_applies =
-            |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
-        assess_with(&observation, &Details::default(), request, self.policy())
-            .refusals()
-            .filter(still_applies)
-            .cloned()
-            .collect()
+            let still_applies =
+                |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
+            assess_with(&observation, &Details::default(), request, self.policy())
+                .refusals()
+                .filter(still_applies)
+                .cloned()
+                .collect()
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Retry};
 use kwdb_scale_core::observation::{Node, Observation};
@@ -127,39 +127,41 @@ impl Cluster {
         }
     }
 
-    async fn ok_to_stop_now(
-        &self,
-        names: &[NodeRef],
+    fn ok_to_stop_now<'a>(
+        &'a self,
+        names: &'a [NodeRef],
         ignores_streams: bool,
         requires_proof: bool,
-    ) -> Result<Answer, Error> {
-        let observation = self.observe().await?;
-        let nodes = self.nodes_in_question(Question::OkToStop, names, &observation)?;
+    ) -> BoxFuture<'a, Result<Answer, Error>> {
+        Box::pin(async move {
+            let observation = self.observe().await?;
+            let nodes = self.nodes_in_question(Question::OkToStop, names, &observation)?;
 
-        let mut untested = Vec::new();
-        let mut answer = if ignores_streams {
-            ok_to_stop(&observation, &nodes)
-        } else {
-            let details = self.details(&observation).await;
-            if details.streams.is_none() {
-                untested.push(Untested::Streams);
+            let mut untested = Vec::new();
+            let mut answer = if ignores_streams {
+                ok_to_stop(&observation, &nodes)
+            } else {
+                let details = self.details(&observation).await;
+                if details.streams.is_none() {
+                    untested.push(Untested::Streams);
+                }
+                ok_to_stop_with(&observation, &details, &nodes)
+            };
+
+            if answer.is_yes() {
+                answer.objections = self.object_to_silent_members(&observation, &nodes).await;
             }
-            ok_to_stop_with(&observation, &details, &nodes)
-        };
-
-        if answer.is_yes() {
-            answer.objections = self.object_to_silent_members(&observation, &nodes).await;
-        }
-        if answer.is_yes() {
-            self.object_to_vacuum(&mut answer, &observation).await;
-        }
-        if answer.is_yes() {
-            untested.extend(self.prove_caught_up(&mut answer, &observation).await);
-        }
-        if requires_proof && untested.contains(&Untested::CatchingUp) {
-            answer.objections.push(missing_proof());
-        }
-        Ok(Answer::new(answer, untested, observation))
+            if answer.is_yes() {
+                self.object_to_vacuum(&mut answer, &observation).await;
+            }
+            if answer.is_yes() {
+                untested.extend(self.prove_caught_up(&mut answer, &observation).await);
+            }
+            if requires_proof && untested.contains(&Untested::CatchingUp) {
+                answer.objections.push(missing_proof());
+            }
+            Ok(Answer::new(answer, untested, observation))
+        })
     }
 
     /// Returns an objection for each other member that fails to answer a query. A member that has just died

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::host_facts::DirectoryUser;
 use kwdb_scale_core::observation::{HostMap, Observation};
@@ -35,15 +36,21 @@ impl Cluster {
         nodes: impl IntoIterator<Item = N>,
     ) -> Result<Answer, Error> {
         let names: Vec<NodeRef> = nodes.into_iter().map(Into::into).collect();
-        let observation = self.observe().await?;
-        let nodes = self.nodes_in_question(Question::SafeToWipe, &names, &observation)?;
+        self.safe_to_wipe_now(&names).await
+    }
 
-        let mut answer = safe_to_wipe_with(&observation, &self.details(&observation).await, &nodes);
-        let mut untested = Vec::new();
-        if answer.is_yes() {
-            answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
-        }
-        Ok(Answer::new(answer, untested, observation))
+    fn safe_to_wipe_now<'a>(&'a self, names: &'a [NodeRef]) -> BoxFuture<'a, Result<Answer, Error>> {
+        Box::pin(async move {
+            let observation = self.observe().await?;
+            let nodes = self.nodes_in_question(Question::SafeToWipe, names, &observation)?;
+
+            let mut answer = safe_to_wipe_with(&observation, &self.details(&observation).await, &nodes);
+            let mut untested = Vec::new();
+            if answer.is_yes() {
+                answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
+            }
+            Ok(Answer::new(answer, untested, observation))
+        })
     }
 
     /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
