@@ -244,8 +244,9 @@ console() {
 login() {
   local host=$1
   shift
+  # The default key exchange takes several times the processor time of this one.
   exec nsenter --net="/run/netns/$NAME" ssh -F /dev/null -i "$STATE/keys/ops" -o IdentitiesOnly=yes -o BatchMode=yes \
-    -o "UserKnownHostsFile=$STATE/known_hosts" -o ConnectTimeout=5 -o LogLevel=ERROR \
+    -o "UserKnownHostsFile=$STATE/known_hosts" -o ConnectTimeout=5 -o LogLevel=ERROR -o KexAlgorithms=curve25519-sha256 \
     "ops@$NET.$(number "$host")" "$@"
 }
 

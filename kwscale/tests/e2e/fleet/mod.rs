@@ -125,7 +125,8 @@ impl<'a> Fleet<'a> {
             install(&script(name), name);
         }
         // Large enough to be copied in two actions.
-        let library = Vec::from_iter((0..66_u32 << 20).map(|n| (n % 251) as u8));
+        let pattern = Vec::from_iter(0..251_u8);
+        let library = pattern.repeat((66 << 20) / pattern.len());
         fs::write(self.shared("library"), library).unwrap();
         let simulated = "#!/bin/sh\nKWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwdb-lab exec /run/kwdb-lab/kwbase \"$@\"\n";
         fs::write(self.shared("simulated"), simulated).unwrap();
