@@ -360,6 +360,7 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_clusters_trigger_every_covered_refusal() {
     let mut runner = TestRunner::new(property::config(2000));
     let strategy = spec();

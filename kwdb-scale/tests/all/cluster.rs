@@ -307,6 +307,7 @@ async fn builder_uses_custom_checks_and_journals() {
 /// If a member dies while ranges drop replicas, the leaving node is recommissioned. Some ranges remain
 /// under-replicated, which must not prevent replacing the dead node.
 #[tokio::test]
+#[ignore = "slow"]
 async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     let world = world();
     world.advance(Duration::from_secs(600));

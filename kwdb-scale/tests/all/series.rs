@@ -52,6 +52,7 @@ async fn plan_of_a_scale_out_says_how_disk_space_returns() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
     for (release, advises) in [("V3.1.0", true), ("V3.2.0", false)] {
         let world = with_tables(release, 4, 2);

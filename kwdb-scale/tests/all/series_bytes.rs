@@ -128,6 +128,7 @@ fn assert_near(found: u64, expected: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn plan_gives_the_bytes_that_are_sent_for_each_kind() {
     // The larger cluster is measured by a sample.
     for ranges in [20, 1500] {

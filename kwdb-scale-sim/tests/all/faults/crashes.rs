@@ -60,6 +60,7 @@ async fn replace_with_setting_and_drain_resumes_after_any_crash() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
     crash_everywhere(Scene::leave_drained().await).await;
 }

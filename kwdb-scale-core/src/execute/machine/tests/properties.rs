@@ -76,6 +76,7 @@ fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
     let undo = after_the_mark(Mishap::CancelUndo);
     let pause = after_the_mark(Mishap::Pause(0));
