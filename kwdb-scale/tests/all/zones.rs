@@ -138,3 +138,19 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
     let with_logs = forecast::forecast(&observation, &review.plan.unwrap(), Some(&measured)).fullest;
     assert!(with_logs.known().unwrap().percent.abs_diff(without_logs.known().unwrap().percent) <= 1);
 }
+
+#[tokio::test]
+async fn repair_warns_of_a_spare_in_another_zone_even_after_gossip_has_forgotten_the_node() {
+    let world = world("abcabc", "ac");
+    let cluster = Cluster::simulated(&world);
+    world.kill("n3");
+
+    for hours in [1, 2] {
+        world.advance(Duration::from_secs(hours * 3600));
+        for (spare, is_elsewhere) in [("n7", true), ("n8", false)] {
+            let plan = cluster.plan(Change::replace(["n3"], [spare]).gone()).await.unwrap();
+            let warns = plan.findings.iter().any(|finding| finding.check == "locality-kept");
+            assert_eq!(warns, is_elsewhere, "{spare}");
+        }
+    }
+}

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::subjects::name;
+use super::authority::creates_certificates;
+use super::subjects::{marks_on_hosts, name};
 use super::{Problem, truncated_list};
 use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
 use crate::fact::Fact;
+use crate::host_facts::HostFacts;
 use crate::observation::Node;
 use crate::observation::gone::{barring_marks, is_down, seen_alive, unaware};
 use crate::policy::{LOW_TIME_UNTIL_DEAD_TEXT, MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
-use crate::topology::{NodeClass, NodeId, format_node_ids};
+use crate::topology::{HostName, NodeClass, NodeId, format_node_ids};
 
 /// Returns the dead nodes, including those that are already marked if the request removes lost machines or
 /// takes over their mark. They must be removed together.
@@ -119,6 +121,37 @@ fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
     let own = processes.into_iter().flatten().filter(|p| p.stores.iter().any(|s| facts.has_store(s)));
     lines.extend(own.map(|p| format!("host {host}: process {} has its store", p.pid)));
     lines
+}
+
+/// Finds machines that are stated to be gone, although a step of the repair runs on them.
+pub(super) fn find_needed_machines(cx: &Context<'_>) -> Vec<Problem> {
+    if !cx.is_repair() {
+        return Vec::new();
+    }
+
+    let mut found = Vec::new();
+    for host in cx.leaving.iter().filter_map(|node| cx.hosts.host_of(node)) {
+        if !cx.change.add.contains(host)
+            && let Some(need) = why_needed(cx, host)
+        {
+            let message = format!("keep the machine of {host} on until the repair has ended: {need}");
+            found.push(Problem::new(message).cure("make sure that its node does not start meanwhile"));
+        }
+    }
+    found
+}
+
+fn why_needed(cx: &Context<'_>, host: &HostName) -> Option<&'static str> {
+    let authority = cx.obs.authority.as_ref().and_then(Fact::known);
+    let key_file = authority.and_then(|facts| facts.key_file.as_ref());
+    if creates_certificates(cx) && key_file.is_some_and(|file| file.host == *host) {
+        return Some("the new certificates need the CA's key, which is there");
+    }
+
+    let is_control_host = cx.request.inventory.control.as_ref() == Some(host);
+    let remaining = cx.staying.iter().filter_map(|node| cx.hosts.host_of(node));
+    let can_others_mark = remaining.filter_map(|host| cx.host_facts(host)).any(HostFacts::can_mark);
+    (is_control_host && marks_on_hosts(cx) && !can_others_mark).then_some("no other host can run kwbase")
 }
 
 /// Finds remaining members that did not answer the liveness query.

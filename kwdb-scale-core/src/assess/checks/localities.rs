@@ -20,13 +20,13 @@ fn zone_name(locality: Option<&Locality>, tiers: usize) -> String {
     }
 }
 
-/// Reports the number of members in each zone before and after the change. Zones are formed by the widest
+/// Returns the number of members in each zone before and after the change. Zones are formed by the widest
 /// tier that gives several zones, one of which has several members.
-pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
+fn zone_sizes(cx: &Context<'_>) -> Option<BTreeMap<String, (usize, usize)>> {
     let members = Member::list(cx.obs, cx.members_before(), &cx.change.add);
     let known: Vec<&Locality> = members.iter().filter_map(|(_, locality)| *locality).collect();
     let deepest = known.iter().map(|locality| locality.tiers().len()).max().unwrap_or(0);
-    let Some(tiers) = (1..=deepest).find(|tiers| forms_zones(&known, *tiers)) else { return Vec::new() };
+    let tiers = (1..=deepest).find(|tiers| forms_zones(&known, *tiers))?;
 
     let mut zones: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for (member, locality) in &members {
@@ -34,6 +34,32 @@ pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
         *before += usize::from(matches!(member, Member::Node(_)));
         *after += usize::from(!matches!(member, Member::Node(id) if cx.change.remove.contains(id)));
     }
+    Some(zones)
+}
+
+/// Finds a repair that puts a new node into another zone than that of the dead one.
+pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
+    if !cx.is_repair() {
+        return Vec::new();
+    }
+    let Some(mut zones) = zone_sizes(cx) else { return Vec::new() };
+    zones.remove(&zone_name(None, 0));
+
+    // Gossip forgets the locality of a dead node after two hours. It was then most likely in the smallest zone.
+    let shrinks = zones.values().any(|(before, after)| after < before);
+    let smallest = zones.values().map(|(_, after)| *after).min().unwrap_or(0);
+    zones.retain(|_, (before, after)| after > before && (shrinks || *before > smallest));
+
+    let mut problems = Vec::new();
+    for (zone, (before, after)) in zones {
+        let message = format!("{zone} grows from {before} to {after} members, while another zone loses one");
+        problems.push(Problem::new(message).cure("replace each dead node with a host of its own zone"));
+    }
+    problems
+}
+
+pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(zones) = zone_sizes(cx) else { return Vec::new() };
 
     let mut zones = Vec::from_iter(zones);
     // A long list is truncated, so put the zones that change first.

@@ -532,3 +532,18 @@ fn warns_about_an_unusable_root_client_certificate() {
         assert!(!found.findings.iter().any(|f| f.check == "host-certificates-end"), "{words}");
     }
 }
+
+#[test]
+fn repair_warns_to_keep_the_machine_of_the_ca_on() {
+    let mut scene = Scene::secure();
+    for (lost, method, warns) in
+        [(1, Certificates::Issue, true), (2, Certificates::Issue, false), (1, Certificates::Present, false)]
+    {
+        let goal = Goal::ReplaceGone { nodes: vec![host(lost).into()], hosts: vec![host(NEW)] };
+        let mut request = scene.cluster.request(goal);
+        request.options.certificates = method;
+
+        let authority = Fact::Known(inspected_ca(&mut scene));
+        assert_eq!(found(&scene, authority, &request).verdicts().contains_key("gone-needed"), warns);
+    }
+}
