@@ -88,6 +88,12 @@ pub enum ErrorReason {
     HookFailed,
     /// The handle was [closed](crate::Cluster::close), and runs no further operation.
     Closed,
+    /// A controller's call to [`Platform::desired`](crate::controller::Platform::desired) has failed, timed out or panicked.
+    PlatformFailed,
+    /// A controller's call to its [`Fence`](crate::controller::Fence) has failed, timed out or panicked, or the node still runs.
+    FenceFailed,
+    /// A controller's operation was refused or has yielded, because the cluster had changed since the plan was made.
+    OperationRefused,
 }
 
 /// All findings of the checks, of which at least one is a refusal.

@@ -40,12 +40,11 @@ mod reader;
 mod repair;
 mod reporter;
 mod round;
+mod service;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tracing::Instrument as _;
 
 pub use alert::Alert;
@@ -194,20 +193,4 @@ impl Controller {
     pub fn alerts(&self) -> &[Alert] {
         &self.memory.raised
     }
-}
-
-/// Awaits a call to the service. Its errors have no kind, so all count as transient.
-async fn call_service<T>(
-    what: impl Into<String>,
-    deadline: Duration,
-    call: impl Future<Output = Result<T, Box<dyn std::error::Error + Send + Sync>>>,
-) -> Result<T, Error> {
-    let error = match tokio::time::timeout(deadline, call).await {
-        Ok(Ok(answer)) => return Ok(answer),
-        Ok(Err(error)) => PortError::new(PortErrorKind::Unreachable, "the service says").with_source(error),
-        Err(_) => {
-            PortError::new(PortErrorKind::Deadline, format!("the service did not answer within {deadline:?}"))
-        }
-    };
-    Err(Error::port(what, error))
 }

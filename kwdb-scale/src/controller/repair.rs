@@ -2,21 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::memory::{Death, only_death};
-use super::{Desired, Fence, call_service};
+use super::service::{self, FENCE_DEADLINE};
+use super::{Desired, Fence};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::plan::Plan;
 use crate::review::resolve;
-
-const FENCE_DEADLINE: Duration = Duration::from_secs(300);
 
 /// Returns the plan with the first spare that passes the checks, or else the refusal for the first spare.
 pub(super) async fn plan(
@@ -70,7 +68,7 @@ pub(super) async fn fence(
     }
 
     lock.lapses().map_err(|error| Error::port(what, error))?;
-    call_service(format!("the fence of {host} has failed"), FENCE_DEADLINE, fence.fence(host)).await?;
+    service::switch_off(fence, host).await?;
     lock.shorten();
     Ok(())
 }

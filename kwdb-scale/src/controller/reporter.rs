@@ -1,6 +1,9 @@
 //! Tells the platform and the trace what is new.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+
+use kwdb_scale_core::words::panic_message;
 
 use super::{Alert, Decision, Platform, Report};
 
@@ -22,7 +25,15 @@ impl Reporter {
             // The operation traces its own events.
             Report::Event(_) => {}
         }
-        self.platform.report(&report);
+
+        let deliver = |report: &Report| catch_unwind(AssertUnwindSafe(|| self.platform.report(report)));
+        if let Err(panic) = deliver(&report) {
+            let failure =
+                format!("the service has panicked at the report '{report}': {}", panic_message(&*panic));
+            tracing::error!("{failure}");
+            // If this panics too, only the trace is left.
+            let _ = deliver(&Report::Failed(failure));
+        }
     }
 
     pub(super) fn report_decision(&mut self, decision: &Decision) {

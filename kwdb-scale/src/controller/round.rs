@@ -14,14 +14,13 @@ use kwdb_scale_local::operator;
 use super::decide::{INITIATOR, Situation, Verdict, decide, is_repair};
 use super::limits::later;
 use super::memory::only_death;
-use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, call_service, repair};
+use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
 use crate::history::{History, Past, Revision};
 use crate::operation::{Operation, ResumeOptions};
 use crate::status::Status;
 
-const PLATFORM_DEADLINE: Duration = Duration::from_secs(60);
 /// The number of decisions in one round, if they keep turning out to be outdated.
 const MOST_DECISIONS: usize = 3;
 
@@ -93,12 +92,10 @@ impl Controller {
         }
 
         let overview = self.overview(&observation, &history);
-        let asking = self.platform.desired(&overview);
-        let (desired, unknown) =
-            match call_service("the desired members are unknown", PLATFORM_DEADLINE, asking).await {
-                Ok(desired) => (desired, None),
-                Err(error) => (Desired::members(overview.hosts()), Some(error)),
-            };
+        let (desired, unknown) = match service::ask_desired(&*self.platform, &overview).await {
+            Ok(desired) => (desired, None),
+            Err(error) => (Desired::members(overview.hosts()), Some(error)),
+        };
 
         let inventory = self.cluster.inventory();
         let verdict = decide(&Situation {
@@ -276,7 +273,8 @@ impl Controller {
             && matches!(stopped.end(), End::Stopped(end) if end.reason.is_final())
         {
             // The cluster has changed since the plan was made, so a new plan may well succeed.
-            let error = PortError::new(PortErrorKind::Unreachable, stopped.to_string());
+            let error = PortError::new(PortErrorKind::Unreachable, stopped.to_string())
+                .with_tag(ErrorReason::OperationRefused);
             return Err(Error::port(format!("operation {}", stopped.id()), error));
         }
 

@@ -1,5 +1,7 @@
 //! The controller's rules, one at a time. The random sequences test them together.
 
+mod service;
+
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -12,8 +14,8 @@ use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Faulty, Link, MemStore, SimHost, World};
 use kwdb_scale::{
-    Address, Change, Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, NodeId, OldData, Why,
-    async_trait,
+    Address, Change, Cluster, ClusterBuilder, ErrorReason, HookNode, HookResult, Hooks, HostName, NodeId,
+    OldData, Why, async_trait,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -29,6 +31,8 @@ struct State {
     released: Vec<String>,
     /// The fence, the inventory or the hook `joined` fails.
     broken: &'static str,
+    /// The broken part panics.
+    panics: bool,
     fenced: Vec<String>,
     since_last_addition: Option<Duration>,
     /// The kinds of the alerts, with `+` if raised and `-` if cleared.
@@ -43,7 +47,13 @@ impl Site {
     }
 
     fn call(&self, part: &str) -> HookResult {
-        if self.state().broken == part { Err(format!("the {part} is broken").into()) } else { Ok(()) }
+        if self.state().broken != part {
+            return Ok(());
+        }
+
+        let panics = self.state().panics;
+        assert!(!panics, "the {part} panics");
+        Err(format!("the {part} is broken").into())
     }
 }
 
@@ -59,6 +69,7 @@ impl Platform for Site {
     }
 
     fn report(&self, report: &Report) {
+        let _ = self.call("report");
         match report {
             Report::Alert(alert) => self.state().alerts.push(format!("+{}", alert.kind())),
             Report::Cleared(alert) => self.state().alerts.push(format!("-{}", alert.kind())),
@@ -117,6 +128,28 @@ impl Scene {
             .unwrap();
         let controller = controller_of(&cluster, &site);
         Self { world, site, store, cluster, controller }
+    }
+
+    /// Returns a further handle on the store, with other ports.
+    async fn cluster_with(&self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) -> Cluster {
+        let builder = ClusterBuilder::simulated(&self.world).store(self.store.connect());
+        builder.hooks(self.site.clone()).ports(wrap).build().await.unwrap()
+    }
+
+    async fn wrap_ports(&mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) {
+        self.cluster = self.cluster_with(wrap).await;
+        self.restart_controller();
+    }
+
+    /// Runs rounds until one fails, and returns its reason.
+    async fn next_failure(&mut self) -> Option<ErrorReason> {
+        for _ in 0..60 {
+            self.world.advance(limits().interval);
+            if let Err(error) = self.controller.round().await {
+                return error.reason();
+            }
+        }
+        panic!("no round has failed");
     }
 
     fn restart_controller(&mut self) {
@@ -489,11 +522,9 @@ async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
     let facts = scans.clone();
     let lifecycle = Arc::new(Faulty::new(&scene.world, scene.world.ports().lifecycle));
     let hosts = lifecycle.clone();
-    let builder = ClusterBuilder::simulated(&scene.world).store(scene.store.connect());
-    let builder =
-        builder.ports(move |ports| Ports { facts: facts.clone(), lifecycle: lifecycle.clone(), ..ports });
-
-    scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
+    scene
+        .wrap_ports(move |ports| Ports { facts: facts.clone(), lifecycle: lifecycle.clone(), ..ports })
+        .await;
     assert_eq!(scene.run_for(110 * MINUTE).await, Decision::Nothing);
     assert_eq!((*scans.1.lock().unwrap(), hosts.count(Call::Inspect)), (2, 0));
 }
