@@ -28,9 +28,10 @@ pub struct Limits {
     /// The time for which this controller must have seen a node down, and all others live, before it counts as lost. The
     /// default is an hour. Choose more than your longest reboot.
     ///
-    /// A pause between two rounds counts for at most four intervals, because nobody has watched the cluster then.
+    /// A pause between two rounds counts for at most four intervals, because nobody has watched the cluster then. Rounds that cannot
+    /// read the cluster pause the count, and restart it if they last for over five minutes.
     pub lost_after: Duration,
-    /// The time for which this controller must have missed a member in the list, before it removes that node. The default is 10
+    /// The time for which this controller must have missed a live member in the list, before it removes that node. The default is 10
     /// minutes. A removed host cannot come back until a person has wiped it, so a brief fault of an inventory must not remove one.
     pub remove_after: Duration,
     /// The time from the end of any operation to the next addition or removal. The default is 30 minutes.

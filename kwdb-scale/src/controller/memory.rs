@@ -15,11 +15,19 @@ use crate::error::Error;
 /// The longest pause between two readings that counts as watched, in intervals.
 const LONGEST_GAP: u32 = 4;
 
+/// The longest run of failed readings that only pauses the count of a node that is down.
+const LONGEST_BLINDNESS: Duration = Duration::from_secs(300);
+
+/// Its times are those of the controller's own clock, which does not follow a step of the wall clock.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
+    /// The time of the last attempt to read the nodes.
+    pub(super) now: Timestamp,
+    /// The time of the first failed reading since the last good one.
+    blind_since: Option<Timestamp>,
     watch: Option<Watch>,
     pub(super) fenced: Option<Death>,
-    /// The time since which each of these nodes has been missing from every list.
+    /// The time since which each of these nodes has been live, and missing from every list.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<Failure>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
@@ -55,22 +63,37 @@ pub(super) fn only_death(observation: &Observation) -> Option<Death> {
 struct Watch {
     death: Death,
     watched: Duration,
-    last_reading: Timestamp,
 }
 
 impl Memory {
     /// Counts the time since the last reading if both show the same node down alone. `observation` is `None` if the cluster
     /// could not be read.
     pub(super) fn watch(&mut self, observation: Option<&Observation>, now: Timestamp, limits: &Limits) {
-        let earlier = self.watch.take();
-        let Some(death) = observation.and_then(only_death) else { return };
+        let gap = Duration::try_from(now.duration_since(self.now)).unwrap_or_default();
+        let gap = gap.min(limits.interval.saturating_mul(LONGEST_GAP));
+        self.now = now;
 
-        let mut watched = Duration::ZERO;
-        if let Some(earlier) = earlier.filter(|earlier| earlier.death == death) {
-            let gap = Duration::try_from(now.duration_since(earlier.last_reading)).unwrap_or_default();
-            watched = earlier.watched + gap.min(limits.interval.saturating_mul(LONGEST_GAP));
+        let Some(observation) = observation else { return self.note_blindness() };
+        let was_blind = self.blind_since.take().is_some();
+
+        let earlier = self.watch.take();
+        let Some(death) = only_death(observation) else { return };
+        let watched = match earlier.filter(|earlier| earlier.death == death) {
+            Some(earlier) if was_blind => earlier.watched,
+            Some(earlier) => earlier.watched + gap,
+            None => Duration::ZERO,
+        };
+        self.watch = Some(Watch { death, watched });
+    }
+
+    fn note_blindness(&mut self) {
+        let since = *self.blind_since.get_or_insert(self.now);
+        if self.now > later(since, LONGEST_BLINDNESS) {
+            self.watch = None;
         }
-        self.watch = Some(Watch { death, watched, last_reading: now });
+
+        // Any node may be rebooting.
+        self.unlisted_since.clear();
     }
 
     /// Returns for how long the node has been seen down alone.
@@ -78,10 +101,10 @@ impl Memory {
         self.watch.as_ref().filter(|watch| watch.death == death).map(|watch| watch.watched)
     }
 
-    pub(super) fn note_unlisted(&mut self, nodes: &BTreeSet<NodeId>, now: Timestamp) {
+    pub(super) fn note_unlisted(&mut self, nodes: &BTreeSet<NodeId>) {
         self.unlisted_since.retain(|node, _| nodes.contains(node));
         for node in nodes {
-            self.unlisted_since.entry(*node).or_insert(now);
+            self.unlisted_since.entry(*node).or_insert(self.now);
         }
     }
 

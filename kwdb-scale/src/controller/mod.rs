@@ -45,6 +45,7 @@ mod service;
 use std::fmt;
 use std::sync::Arc;
 
+use kwdb_scale_core::ports::Clock;
 use tracing::Instrument as _;
 
 pub use alert::Alert;
@@ -66,6 +67,8 @@ use crate::error::Error;
 #[must_use = "a controller does nothing until it is run"]
 pub struct Controller {
     cluster: Cluster,
+    /// Measures how long the controller has seen something.
+    clock: Arc<dyn Clock>,
     platform: Arc<dyn Platform>,
     fence: Option<Arc<dyn Fence>>,
     limits: Limits,
@@ -88,6 +91,7 @@ impl Controller {
     pub fn new(cluster: Cluster, platform: impl Platform + 'static) -> Self {
         let platform = Arc::new(platform);
         Self {
+            clock: cluster.ports().clock,
             cluster,
             platform: platform.clone(),
             fence: None,
@@ -139,7 +143,7 @@ impl Controller {
 
                 // A simulated clock lets tokio's time pass here, so that a test can run this loop beside its own timers.
                 let next_round = later(self.now(), self.limits.interval);
-                cluster.ports().clock.await_deadline(next_round).await;
+                self.clock.await_deadline(next_round).await;
             }
         };
 

@@ -35,6 +35,11 @@ pub(super) struct Look {
 
 impl Controller {
     pub(super) fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Returns the time to compare with journals, which other clocks have written. A new clock starts at the wall clock's time.
+    fn wall_time(&self) -> Timestamp {
         self.cluster.ports().clock.now()
     }
 
@@ -99,7 +104,7 @@ impl Controller {
 
         let inventory = self.cluster.inventory();
         let verdict = decide(&Situation {
-            now: self.now(),
+            now: self.wall_time(),
             observation: &observation,
             inventory: &inventory,
             hosts: HostMap::new(&observation, &inventory),
@@ -110,7 +115,7 @@ impl Controller {
             memory: &self.memory,
         });
 
-        self.memory.note_unlisted(&verdict.unlisted, self.now());
+        self.memory.note_unlisted(&verdict.unlisted);
 
         // Only a resume does not depend on the desired members.
         match unknown {
@@ -128,7 +133,7 @@ impl Controller {
 
         let additions =
             history.operations().filter(|past| !past.ledger().joined.is_empty() && !is_repair(past));
-        let since = |time| Duration::try_from(self.now().duration_since(time)).unwrap_or_default();
+        let since = |time| Duration::try_from(self.wall_time().duration_since(time)).unwrap_or_default();
         let since_last_addition = additions.map(Past::last_record).max().map(since);
         Overview { nodes, new_hosts, since_last_addition }
     }

@@ -1,5 +1,6 @@
 //! The controller's rules, one at a time. The random sequences test them together.
 
+mod down;
 mod service;
 
 use std::error::Error;

@@ -61,9 +61,9 @@ impl Situation<'_> {
     }
 
     fn remove_when_due(&self, node: NodeId, host: HostName) -> Decision {
-        let since = self.memory.unlisted_since.get(&node).copied().unwrap_or(self.now);
+        let since = self.memory.unlisted_since.get(&node).copied().unwrap_or(self.memory.now);
         let until = later(since, self.limits.remove_after);
-        if self.now < until {
+        if self.memory.now < until {
             Decision::Wait(Wait::Unlisted { host, until })
         } else {
             Decision::Remove { node, host }

@@ -26,6 +26,7 @@ pub(super) const INITIATOR: &str = "controller:";
 
 /// Everything on which a decision depends.
 pub(super) struct Situation<'a> {
+    /// The time to compare with journals. The memory has a time of its own.
     pub(super) now: Timestamp,
     pub(super) observation: &'a Observation,
     pub(super) inventory: &'a Inventory,
@@ -48,7 +49,7 @@ pub(super) struct Verdict {
     pub(super) still_failing: Vec<Decision>,
     /// `true` if a lost node would be repaired now if no operation ran.
     pub(super) is_repair_due: bool,
-    /// The nodes that stand for no desired host.
+    /// The live members that stand for no desired host.
     pub(super) unlisted: BTreeSet<NodeId>,
 }
 
@@ -86,6 +87,8 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
     let is_repair_due = possible.iter().any(|decision| matches!(decision, Decision::Repair { .. }));
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
+    // An inventory may list only the machines that run.
+    let unlisted = &unlisted & &situation.observation.members();
     Verdict { decision, alerts, members_alert, still_failing, is_repair_due, unlisted }
 }
 
@@ -105,7 +108,9 @@ fn most_urgent(decisions: Vec<Decision>) -> Decision {
 impl Situation<'_> {
     fn delay_if_failed(&self, decision: Decision) -> Decision {
         match self.memory.failure_of(Some(&decision)) {
-            Some(failure) if self.now < failure.retry_at => await_retry(failure.retry_at, failure.alert()),
+            Some(failure) if self.memory.now < failure.retry_at => {
+                await_retry(failure.retry_at, failure.alert())
+            }
             _ => decision,
         }
     }
