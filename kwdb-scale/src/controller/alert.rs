@@ -75,6 +75,8 @@ pub enum Alert {
         /// The possible actions, if the error has any.
         cures: Vec<Cure>,
     },
+    /// This host is said to be in maintenance, but the configuration has no such host. So the name protects no machine.
+    UnknownMaintenance(HostName),
 }
 
 impl Alert {
@@ -96,6 +98,7 @@ impl Alert {
             Self::Unfinished { .. } => "unfinished",
             Self::Damaged(_) => "damaged",
             Self::Failing { .. } => "failing",
+            Self::UnknownMaintenance(_) => "unknown-maintenance",
         }
     }
 
@@ -175,6 +178,11 @@ impl fmt::Display for Alert {
                 write!(f, "the decision '{action}' fails: {error}")
             }
             Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
+            Self::UnknownMaintenance(host) => write!(
+                f,
+                "{host} is in maintenance, but not in the configuration; correct its name, or the machine that was \
+                 meant may be fenced"
+            ),
         }
     }
 }

@@ -108,6 +108,8 @@ pub enum Wait {
     Budget,
     /// The last attempt has failed. The next one is due at this time.
     Retry(Timestamp),
+    /// This host is in [maintenance](super::Desired::maintenance), and has no live node. No node is removed meanwhile.
+    Maintenance(HostName),
 }
 
 impl fmt::Display for Wait {
@@ -128,6 +130,7 @@ impl fmt::Display for Wait {
                 write!(f, "{host} is not listed, and is removed at {} if that lasts", until.strftime(TIME))
             }
             Self::BetweenChanges(at) => write!(f, "the next change may begin at {}", at.strftime(TIME)),
+            Self::Maintenance(host) => write!(f, "{host} is in maintenance"),
             Self::Budget => f.write_str("a host is missing, but the daily budget of additions is used up"),
             Self::Retry(at) => write!(f, "the next attempt is due at {}", at.strftime(TIME)),
         }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{Node, Observation};
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::limits::later;
 use super::{Alert, Decision, Limits};
@@ -26,6 +27,8 @@ pub(super) struct Memory {
     /// The time of the first failed reading since the last good one.
     blind_since: Option<Timestamp>,
     watch: Option<Watch>,
+    /// The hosts in maintenance, by the last answer of the service.
+    pub(super) maintenance: BTreeSet<HostName>,
     pub(super) fenced: Option<Death>,
     /// The time since which each of these nodes has been live, and missing from every list.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
@@ -94,6 +97,20 @@ impl Memory {
 
         // Any node may be rebooting.
         self.unlisted_since.clear();
+    }
+
+    /// Returns the host of a node if it is in maintenance.
+    pub(super) fn host_in_maintenance(&self, node: &Node, inventory: &Inventory) -> Option<&HostName> {
+        self.maintenance.get(inventory.host_at(node.address.known()?)?)
+    }
+
+    /// Forgets for how long the nodes in maintenance have been down.
+    pub(super) fn excuse_maintenance(&mut self, observation: &Observation, inventory: &Inventory) {
+        for node in observation.nodes.values() {
+            if self.host_in_maintenance(node, inventory).is_some() {
+                self.watch.take_if(|watch| watch.death.node == node.id);
+            }
+        }
     }
 
     /// Returns for how long the node has been seen down alone.

@@ -16,7 +16,8 @@ use crate::status::NodeStatus;
 /// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the reports.
 #[async_trait]
 pub trait Platform: Send + Sync {
-    /// Returns the desired members. The controller calls this at least once in each round, and waits for up to a minute.
+    /// Returns the desired members. The controller calls this at least once in each round, and again just before a fence. It
+    /// waits for up to a minute.
     ///
     /// All replicas of a service must give the same answer, so compute it from your inventory and from `overview`, and not
     /// from a variable in memory.
@@ -105,6 +106,7 @@ impl Overview {
 pub struct Desired {
     pub(super) members: Vec<HostName>,
     pub(super) spares: Vec<HostName>,
+    pub(super) maintenance: BTreeSet<HostName>,
     pub(super) released: BTreeSet<String>,
     options: Options,
     extra_options: ExtraOptions,
@@ -120,6 +122,7 @@ impl Desired {
         Self {
             members: hosts.into_iter().map(Into::into).collect(),
             spares: Vec::new(),
+            maintenance: BTreeSet::new(),
             released: BTreeSet::new(),
             options: Options::default(),
             extra_options: ExtraOptions::default(),
@@ -130,6 +133,15 @@ impl Desired {
     /// are skipped, so the list need not change after a repair.
     pub fn spares<H: Into<HostName>>(self, hosts: impl IntoIterator<Item = H>) -> Self {
         Self { spares: hosts.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    /// Names the hosts that may be down on purpose. Name a host before its node is stopped, and until that is live again.
+    ///
+    /// The controller does not fence, remove or add them, or use them as spares. An operation that has already begun goes on.
+    /// Their [`lost_after`](super::Limits::lost_after) begins when the maintenance ends. They still count as down, so no other
+    /// machine is fenced meanwhile.
+    pub fn maintenance<H: Into<HostName>>(self, hosts: impl IntoIterator<Item = H>) -> Self {
+        Self { maintenance: hosts.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// Sets the options of every change, by calling the methods of [`Change`] in `set`.

@@ -99,10 +99,15 @@ impl Controller {
         let overview = self.overview(&observation, &history);
         let (desired, unknown) = match service::ask_desired(&*self.platform, &overview).await {
             Ok(desired) => (desired, None),
-            Err(error) => (Desired::members(overview.hosts()), Some(error)),
+            Err(error) => {
+                (Desired::members(overview.hosts()).maintenance(self.memory.maintenance.clone()), Some(error))
+            }
         };
 
         let inventory = self.cluster.inventory();
+        self.memory.maintenance.clone_from(&desired.maintenance);
+        self.memory.excuse_maintenance(&observation, &inventory);
+
         let verdict = decide(&Situation {
             now: self.wall_time(),
             observation: &observation,
@@ -231,9 +236,12 @@ impl Controller {
         let plan = self.unless_outdated(look, plan).await?;
 
         let cluster = &self.cluster;
+        let platform = &*self.platform;
+        let overview = self.overview(&look.observation, &look.history);
         let fenced = &mut self.memory.fenced;
         let starting = cluster.start_after(plan.by(initiator()), |lock| async move {
             cluster.must_have_revision(&look.revision).await?;
+            service::must_not_be_in_maintenance(platform, &overview, host).await?;
             repair::fence(cluster, &*fence, &*lock, death, host).await?;
             *fenced = Some(death);
             Ok(())

@@ -21,6 +21,20 @@ pub(super) async fn ask_desired(platform: &dyn Platform, overview: &Overview) ->
     })
 }
 
+/// Asks again, because planning may have taken minutes.
+pub(super) async fn must_not_be_in_maintenance(
+    platform: &dyn Platform,
+    overview: &Overview,
+    host: &HostName,
+) -> Result<(), Error> {
+    if !ask_desired(platform, overview).await?.maintenance.contains(host) {
+        return Ok(());
+    }
+
+    let error = PortError::new(PortErrorKind::Unreachable, "its maintenance has just begun");
+    Err(Error::port(format!("{host} is not fenced"), error.with_tag(ErrorReason::Outdated)))
+}
+
 pub(super) async fn switch_off(fence: &dyn Fence, host: &HostName) -> Result<(), Error> {
     let answer = call(FENCE_DEADLINE, async { fence.fence(host).await }).await;
     answer.map_err(|error| {

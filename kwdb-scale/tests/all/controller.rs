@@ -29,7 +29,10 @@ struct Site(Mutex<State>);
 struct State {
     members: Vec<&'static str>,
     spares: Vec<&'static str>,
+    maintenance: Vec<&'static str>,
     released: Vec<String>,
+    /// Runs when a repair has been decided.
+    before_repair: Option<fn(&mut State)>,
     /// The fence, the inventory or the hook `joined` fails.
     broken: &'static str,
     /// The broken part panics.
@@ -64,14 +67,22 @@ impl Platform for Site {
         self.state().since_last_addition = overview.since_last_addition;
         self.call("inventory")?;
         let state = self.state();
-        let desired =
-            Desired::members(state.members.clone()).spares(state.spares.clone()).released(&state.released);
+        let desired = Desired::members(state.members.clone())
+            .spares(state.spares.clone())
+            .maintenance(state.maintenance.clone())
+            .released(&state.released);
         Ok(desired.options(|change| change.await_balance(false).old_data(OldData::Delete)))
     }
 
     fn report(&self, report: &Report) {
         let _ = self.call("report");
         match report {
+            Report::Decided(Decision::Repair { .. }) => {
+                let mut state = self.state();
+                if let Some(event) = state.before_repair.take() {
+                    event(&mut state);
+                }
+            }
             Report::Alert(alert) => self.state().alerts.push(format!("+{}", alert.kind())),
             Report::Cleared(alert) => self.state().alerts.push(format!("-{}", alert.kind())),
             _ => {}

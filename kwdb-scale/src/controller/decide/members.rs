@@ -13,7 +13,7 @@ use crate::controller::{Alert, Decision, Wait};
 pub(super) struct Difference {
     /// The desired hosts for which no node stands.
     pub(super) missing: Vec<HostName>,
-    /// The nodes that stand for no desired host.
+    /// The nodes that stand for no desired host, and are not in maintenance.
     pub(super) unlisted: BTreeSet<NodeId>,
 }
 
@@ -49,9 +49,14 @@ impl Situation<'_> {
         }
 
         // Additions come first, so that a swap of hosts never shrinks the cluster, even if the new host is unfit.
+        let (serviced, missing): (Vec<_>, Vec<_>) =
+            missing.into_iter().partition(|host| self.memory.maintenance.contains(host));
         if let Some(host) = self.first_not_held(&missing, Task::Add)? {
             let has_budget = self.additions_left() > 0;
             return Ok(if has_budget { Decision::Add(host.clone()) } else { Decision::Wait(Wait::Budget) });
+        }
+        if let Some(host) = serviced.into_iter().next() {
+            return Ok(Decision::Wait(Wait::Maintenance(host)));
         }
 
         Ok(match self.first_not_held(&surplus, |(node, _)| Task::Remove(*node))? {
@@ -110,6 +115,8 @@ impl Situation<'_> {
                 None => difference.missing.push(host.clone()),
             }
         }
+
+        difference.unlisted.retain(|node| self.host_in_maintenance(*node).is_none());
         difference
     }
 

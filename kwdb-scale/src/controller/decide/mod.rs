@@ -80,7 +80,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let mut alerts = Vec::from_iter(needed.iter().filter_map(alert_of));
     alerts.extend(members_alert.clone());
     alerts.extend(situation.fenced_without_repair());
-    alerts.extend(situation.unknown_spares());
+    alerts.extend(situation.unknown_hosts());
     alerts.extend(situation.stuck_operation());
     alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
 

@@ -23,6 +23,11 @@ impl Situation<'_> {
         let Some(first) = down.iter().min_by_key(|death| death.expired) else {
             return self.unknown_decommission().map_or(Decision::Nothing, Decision::CallPerson);
         };
+        if let Some(host) = self.host_in_maintenance(first.node)
+            && down.iter().all(|death| self.host_in_maintenance(death.node).is_some())
+        {
+            return Decision::Wait(Wait::Maintenance(host.clone()));
+        }
         if let Some(death) = only_death(self.observation) {
             return self.decide_on_death(death).unwrap_or_else(Decision::CallPerson);
         }
@@ -32,6 +37,10 @@ impl Situation<'_> {
             nodes if nodes.len() > 1 => Decision::CallPerson(Alert::SeveralDown(nodes)),
             _ => Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after }),
         }
+    }
+
+    pub(super) fn host_in_maintenance(&self, node: NodeId) -> Option<&HostName> {
+        self.memory.host_in_maintenance(self.observation.nodes.get(&node)?, self.inventory)
     }
 
     fn has_lasted(&self, death: &Death) -> bool {
@@ -158,15 +167,19 @@ impl Situation<'_> {
         (!spares.is_empty()).then_some(spares)
     }
 
-    /// Returns an alert for each mistyped spare, so that it is not found only when a machine is lost.
-    pub(super) fn unknown_spares(&self) -> impl Iterator<Item = Alert> {
-        let unknown = self.desired.spares.iter().filter(|host| !self.inventory.hosts.contains_key(*host));
-        unknown.cloned().map(Alert::UnknownSpare)
+    /// Returns an alert for each mistyped name, so that it is not found only when a machine is down.
+    pub(super) fn unknown_hosts(&self) -> impl Iterator<Item = Alert> {
+        let is_unknown = |host: &&HostName| !self.inventory.hosts.contains_key(*host);
+        let spares = self.desired.spares.iter().filter(is_unknown).cloned();
+        let serviced = self.memory.maintenance.iter().filter(is_unknown).cloned();
+        spares.map(Alert::UnknownSpare).chain(serviced.map(Alert::UnknownMaintenance))
     }
 
     fn usable_hosts(&self, hosts: &[HostName]) -> Vec<HostName> {
         let is_usable = |host: &&HostName| {
-            self.hosts.nodes_on(host).is_empty() && self.hold_on(Task::Add(host)).is_none()
+            self.hosts.nodes_on(host).is_empty()
+                && !self.memory.maintenance.contains(*host)
+                && self.hold_on(Task::Add(host)).is_none()
         };
         hosts.iter().filter(is_usable).cloned().collect()
     }

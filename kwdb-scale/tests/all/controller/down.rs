@@ -66,3 +66,44 @@ async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
     *step.lock().unwrap() = HOUR;
     assert!(matches!(scene.controller.decide().await.unwrap(), Decision::Wait(Wait::Unlisted { .. })));
 }
+
+#[tokio::test]
+async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
+    let mut scene = Scene::new().await;
+    scene.site.state().maintenance = vec!["n5", "n3"];
+    scene.world.kill("n3");
+    assert_eq!(scene.run_for(3 * HOUR).await, Decision::Wait(Wait::Maintenance("n3".into())));
+    assert_eq!(scene.alerts(), "");
+
+    scene.site.state().maintenance.pop();
+    scene.run_for(58 * MINUTE).await;
+    assert_eq!(scene.fenced(), "");
+    scene.run_for(6 * MINUTE).await;
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+}
+
+#[tokio::test]
+async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
+    let mut scene = Scene::new().await;
+    scene.site.state().before_repair = Some(|state| state.maintenance.push("n3"));
+    scene.world.kill("n3");
+    assert_eq!(scene.run_for(70 * MINUTE).await, Decision::Wait(Wait::Maintenance("n3".into())));
+    assert_eq!(scene.fenced(), "");
+}
+
+#[tokio::test]
+async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
+    let mut scene = Scene::on(World::started(5)).await;
+    scene.site.state().maintenance = vec!["n5", "n55"];
+    assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
+    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n5");
+
+    scene.world.kill("n5");
+    scene.run_for(HOUR).await;
+    scene.world.kill("n2");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!(
+        (scene.fenced(), scene.alerts()),
+        (String::new(), "+unknown-maintenance +several-down".into())
+    );
+}
