@@ -77,6 +77,17 @@ pub enum Alert {
     },
     /// This host is said to be in maintenance, but the configuration has no such host. So the name protects no machine.
     UnknownMaintenance(HostName),
+    /// This host is in maintenance, and its node has been down for a day.
+    LongMaintenance(HostName),
+    /// A member has been down for twice [`lost_after`](super::Limits::lost_after), or for most of that time in several spells,
+    /// and is not being repaired.
+    #[non_exhaustive]
+    Down {
+        /// The node.
+        node: NodeId,
+        /// Its host, if that is configured.
+        host: Option<HostName>,
+    },
 }
 
 impl Alert {
@@ -99,6 +110,8 @@ impl Alert {
             Self::Damaged(_) => "damaged",
             Self::Failing { .. } => "failing",
             Self::UnknownMaintenance(_) => "unknown-maintenance",
+            Self::LongMaintenance(_) => "long-maintenance",
+            Self::Down { .. } => "down",
         }
     }
 
@@ -178,6 +191,17 @@ impl fmt::Display for Alert {
                 write!(f, "the decision '{action}' fails: {error}")
             }
             Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
+            Self::LongMaintenance(host) => write!(
+                f,
+                "{host} has been down for maintenance for a day; start it again, or end the maintenance to have it replaced"
+            ),
+            Self::Down { node, host } => {
+                let name = host.as_ref().map_or_else(|| node.to_string(), |host| format!("{host} ({node})"));
+                write!(
+                    f,
+                    "{name} stays down or keeps crashing, and is not being repaired; read its log, then {BY_HAND}"
+                )
+            }
             Self::UnknownMaintenance(host) => write!(
                 f,
                 "{host} is in maintenance, but not in the configuration; correct its name, or the machine that was \

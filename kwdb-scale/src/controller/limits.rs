@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest delay of a retry, in intervals.
 const LONGEST_DELAY: u32 = 30;
@@ -66,6 +67,11 @@ impl Default for Limits {
 impl Limits {
     pub(super) fn with_usable_interval(self) -> Self {
         Self { interval: self.interval.max(SHORTEST_INTERVAL), ..self }
+    }
+
+    /// Returns the time for which a member may be down without an alert.
+    pub(super) fn longest_silence(&self) -> Duration {
+        self.lost_after.saturating_mul(2)
     }
 
     /// Returns the delay after a failure that has followed `earlier` others.

@@ -8,6 +8,7 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
+use super::downtime::Downtime;
 use super::limits::later;
 use super::{Alert, Decision, Limits};
 use crate::cure::Cure;
@@ -27,6 +28,7 @@ pub(super) struct Memory {
     /// The time of the first failed reading since the last good one.
     blind_since: Option<Timestamp>,
     watch: Option<Watch>,
+    downtimes: BTreeMap<NodeId, Downtime>,
     /// The hosts in maintenance, by the last answer of the service.
     pub(super) maintenance: BTreeSet<HostName>,
     pub(super) fenced: Option<Death>,
@@ -78,6 +80,7 @@ impl Memory {
 
         let Some(observation) = observation else { return self.note_blindness() };
         let was_blind = self.blind_since.take().is_some();
+        self.count_downtimes(observation, gap, limits);
 
         let earlier = self.watch.take();
         let Some(death) = only_death(observation) else { return };
@@ -87,6 +90,21 @@ impl Memory {
             None => Duration::ZERO,
         };
         self.watch = Some(Watch { death, watched });
+    }
+
+    fn count_downtimes(&mut self, observation: &Observation, gap: Duration, limits: &Limits) {
+        for downtime in self.downtimes.values_mut() {
+            downtime.keep_last(limits.longest_silence(), self.now);
+        }
+        self.downtimes.retain(|_, downtime| downtime.last_seen().is_some());
+
+        for death in deaths(observation) {
+            self.downtimes.entry(death.node).or_default().add(death.expired, self.now, gap);
+        }
+    }
+
+    pub(super) fn downtime(&self, node: NodeId) -> Option<&Downtime> {
+        self.downtimes.get(&node)
     }
 
     fn note_blindness(&mut self) {
@@ -109,6 +127,7 @@ impl Memory {
         for node in observation.nodes.values() {
             if self.host_in_maintenance(node, inventory).is_some() {
                 self.watch.take_if(|watch| watch.death.node == node.id);
+                self.downtimes.remove(&node.id);
             }
         }
     }

@@ -33,6 +33,7 @@
 mod alert;
 mod decide;
 mod decision;
+mod downtime;
 mod limits;
 mod memory;
 mod platform;
@@ -190,7 +191,7 @@ impl Controller {
     /// # Errors
     /// Fails if the cluster, the journals or the desired members cannot be read.
     pub async fn decide(&mut self) -> Result<Decision, Error> {
-        Ok(self.look().await?.verdict.decision)
+        Ok(self.look().await?.unless_incomplete()?.verdict.decision)
     }
 
     /// Returns the alerts that were raised and have not cleared.

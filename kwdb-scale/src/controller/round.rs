@@ -11,7 +11,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
-use super::decide::{INITIATOR, Situation, Verdict, decide, is_repair};
+use super::decide::{INITIATOR, Situation, Verdict, decide, decide_in_part, is_repair};
 use super::limits::later;
 use super::memory::only_death;
 use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
@@ -31,6 +31,18 @@ pub(super) struct Look {
     history: History,
     revision: Revision,
     desired: Desired,
+    /// The reason why the journals or the desired members are unknown.
+    unknown: Option<Error>,
+}
+
+impl Look {
+    /// Fails if a fact is unknown. Only a resume does not depend on the desired members.
+    pub(super) fn unless_incomplete(self) -> Result<Self, Error> {
+        match self.unknown {
+            Some(error) if !self.verdict.decision.is_action() => Err(error),
+            _ => Ok(self),
+        }
+    }
 }
 
 impl Controller {
@@ -91,13 +103,20 @@ impl Controller {
         // A node is watched even while the store or the platform is down.
         self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
         let observation = observation?;
-        let (mut history, revision) = history?;
+        let (mut history, revision, unknown) = match history {
+            Ok((history, revision)) => (history, revision, None),
+            Err(error) => (History::default(), History::default().revision(), Some(error)),
+        };
         if let Some(cluster) = observation.cluster_id.known() {
             history = history.only(cluster);
         }
 
         let overview = self.overview(&observation, &history);
-        let (desired, unknown) = match service::ask_desired(&*self.platform, &overview).await {
+        let desired = match unknown {
+            Some(error) => Err(error),
+            None => service::ask_desired(&*self.platform, &overview).await,
+        };
+        let (desired, unknown) = match desired {
             Ok(desired) => (desired, None),
             Err(error) => {
                 (Desired::members(overview.hosts()).maintenance(self.memory.maintenance.clone()), Some(error))
@@ -108,7 +127,7 @@ impl Controller {
         self.memory.maintenance.clone_from(&desired.maintenance);
         self.memory.excuse_maintenance(&observation, &inventory);
 
-        let verdict = decide(&Situation {
+        let situation = Situation {
             now: self.wall_time(),
             observation: &observation,
             inventory: &inventory,
@@ -118,15 +137,11 @@ impl Controller {
             limits: &self.limits,
             can_fence: self.fence.is_some(),
             memory: &self.memory,
-        });
+        };
+        let verdict = if unknown.is_some() { decide_in_part(&situation) } else { decide(&situation) };
 
         self.memory.note_unlisted(&verdict.unlisted);
-
-        // Only a resume does not depend on the desired members.
-        match unknown {
-            Some(error) if !matches!(verdict.decision, Decision::Resume(_)) => Err(error),
-            _ => Ok(Look { verdict, observation, history, revision, desired }),
-        }
+        Ok(Look { verdict, observation, history, revision, desired, unknown })
     }
 
     fn overview(&self, observation: &Observation, history: &History) -> Overview {
@@ -150,10 +165,18 @@ impl Controller {
 
         let memory = &mut self.memory;
         memory.members_alert.clone_from(&verdict.members_alert);
-        memory
-            .failures
-            .retain(|failure| verdict.still_failing.iter().any(|it| failure.action.as_ref() == Some(it)));
+        memory.failures.retain(|failure| match &failure.action {
+            Some(action) => verdict.still_failing.contains(action),
+            None => look.unknown.is_some(),
+        });
         self.reporter.update_alerts(&mut memory.raised, verdict.alerts.clone());
+
+        if let Some(error) = &look.unknown {
+            self.note_failure(None, error);
+            if matches!(verdict.decision, Decision::Wait(_) | Decision::CallPerson(_)) {
+                self.reporter.report_decision(&verdict.decision);
+            }
+        }
 
         // An operation may wait for a member for hours, and it holds the lock meanwhile.
         if verdict.is_repair_due
@@ -162,7 +185,7 @@ impl Controller {
         {
             let _ = running.shutdown().await;
         }
-        Ok(look)
+        look.unless_incomplete()
     }
 
     fn note_failure(&mut self, action: Option<&Decision>, error: &Error) {

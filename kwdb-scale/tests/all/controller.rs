@@ -246,8 +246,10 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
     scene.run_for(2 * HOUR).await;
     assert!(["n1", "n2", "n3"].iter().all(|host| scene.world.restart(host)));
 
-    scene.run_for(50 * MINUTE).await;
-    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+failing -failing".into()));
+    scene.run_for(14 * MINUTE).await;
+    assert_eq!(scene.alerts(), "+failing -failing");
+    scene.run_for(36 * MINUTE).await;
+    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+failing -failing +down".into()));
 }
 
 #[tokio::test]

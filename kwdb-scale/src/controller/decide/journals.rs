@@ -1,17 +1,13 @@
 //! What the journals say about holds, budgets and spares. All replicas read the same answers.
 
-use std::time::Duration;
-
 use kwdb_scale_core::execute::End;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::{INITIATOR, Situation};
 use crate::controller::Alert;
-use crate::controller::limits::later;
+use crate::controller::limits::{DAY, later};
 use crate::history::Past;
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Something that a person can hold back, by pausing, stopping or undoing an operation that does it.
 #[derive(Clone, Copy)]

@@ -8,6 +8,7 @@ mod journals;
 mod members;
 mod nodes;
 mod operations;
+mod silence;
 
 use std::collections::BTreeSet;
 
@@ -71,7 +72,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
         (None, earlier) => earlier.clone(),
     };
 
-    let needed = Vec::from_iter([nodes].into_iter().chain(operations).chain(members));
+    let needed = Vec::from_iter([nodes.clone()].into_iter().chain(operations).chain(members));
     let may_be_needed =
         |action: &&Decision| is_running || needed.contains(action) || (action.is_change() && !is_at_rest);
     let failed = memory.failures.iter().filter_map(|failure| failure.action.as_ref());
@@ -84,12 +85,47 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     alerts.extend(situation.stuck_operation());
     alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
 
+    // A repair that is due does not begin while another process has the lock.
+    let on_nodes = if is_running && nodes.is_action() { Decision::Wait(Wait::Running) } else { nodes };
+    alerts.extend(situation.alerts_for_silence(&on_nodes, &alerts));
+
     let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
     let is_repair_due = possible.iter().any(|decision| matches!(decision, Decision::Repair { .. }));
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
     // An inventory may list only the machines that run.
     let unlisted = &unlisted & &situation.observation.members();
     Verdict { decision, alerts, members_alert, still_failing, is_repair_due, unlisted }
+}
+
+/// Decides while the desired members or the journals are unknown, so that `situation` has placeholders for them.
+///
+/// It only resumes operations, and reports nodes that are down. All other alerts stay as they are.
+pub(super) fn decide_in_part(situation: &Situation<'_>) -> Verdict {
+    let memory = situation.memory;
+    let on_nodes = match situation.decide_on_nodes() {
+        known @ (Decision::Wait(_) | Decision::CallPerson(Alert::SeveralDown(_))) => known,
+        _ => Decision::Nothing,
+    };
+
+    let mut alerts = memory.raised.clone();
+    alerts.retain(|alert| {
+        !matches!(alert, Alert::SeveralDown(_) | Alert::LongMaintenance(_) | Alert::Down { .. })
+    });
+    alerts.extend(alert_of(&on_nodes));
+    alerts.extend(situation.alerts_for_silence(&on_nodes, &alerts));
+
+    let decision = match decide(situation).decision {
+        resume @ Decision::Resume(_) => resume,
+        _ => on_nodes,
+    };
+    Verdict {
+        decision,
+        alerts,
+        members_alert: memory.members_alert.clone(),
+        still_failing: memory.failures.iter().filter_map(|failure| failure.action.clone()).collect(),
+        is_repair_due: false,
+        unlisted: BTreeSet::new(),
+    }
 }
 
 fn alert_of(decision: &Decision) -> Option<Alert> {

@@ -32,7 +32,7 @@ impl Situation<'_> {
             return self.decide_on_death(death).unwrap_or_else(Decision::CallPerson);
         }
 
-        let lasting = down.iter().filter(|death| self.has_lasted(death));
+        let lasting = down.iter().filter(|death| self.has_lasted(death, LONGEST_LAPSE));
         match Vec::from_iter(lasting.map(|death| death.node)) {
             nodes if nodes.len() > 1 => Decision::CallPerson(Alert::SeveralDown(nodes)),
             _ => Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after }),
@@ -43,8 +43,8 @@ impl Situation<'_> {
         self.memory.host_in_maintenance(self.observation.nodes.get(&node)?, self.inventory)
     }
 
-    fn has_lasted(&self, death: &Death) -> bool {
-        self.observation.server_time.known().is_some_and(|now| *now >= later(death.expired, LONGEST_LAPSE))
+    pub(super) fn has_lasted(&self, death: &Death, time: Duration) -> bool {
+        self.observation.server_time.known().is_some_and(|now| *now >= later(death.expired, time))
     }
 
     fn unknown_decommission(&self) -> Option<Alert> {
@@ -88,7 +88,7 @@ impl Situation<'_> {
     }
 
     /// Returns `true` if an unfinished operation is removing the node, or a person has paused its removal.
-    fn is_left_to_an_operation(&self, node: &Node) -> bool {
+    pub(super) fn is_left_to_an_operation(&self, node: &Node) -> bool {
         self.history.unfinished().into_iter().any(|past| {
             let has_marked = past.ledger().marked.contains(&node.id) && node.class == NodeClass::Leaving;
             let is_held = self.hold_of(past).is_some();

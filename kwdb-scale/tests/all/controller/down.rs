@@ -107,3 +107,48 @@ async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
         (String::new(), "+unknown-maintenance +several-down".into())
     );
 }
+
+#[tokio::test]
+async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
+    let mut scene = Scene::new().await;
+    for _ in 0..15 {
+        scene.world.kill("n3");
+        scene.run_for(8 * MINUTE).await;
+        scene.world.restart("n3");
+        scene.run_for(2 * MINUTE).await;
+    }
+    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+down".into()));
+
+    scene.run_for(16 * MINUTE).await;
+    assert_eq!(scene.alerts(), "+down -down");
+}
+
+#[tokio::test]
+async fn death_is_an_alert_without_the_list_or_the_journals() {
+    for has_store in [true, false] {
+        let mut scene = Scene::new().await;
+        if has_store {
+            scene.site.state().broken = "inventory";
+        } else {
+            scene.store.fail_during(scene.world.now()..Timestamp::MAX);
+        }
+
+        scene.world.kill("n3");
+        scene.run_for(115 * MINUTE).await;
+        assert_eq!(scene.alerts(), "+failing");
+        scene.run_for(10 * MINUTE).await;
+        assert_eq!(scene.alerts(), "+failing +down");
+    }
+}
+
+#[tokio::test]
+async fn maintenance_is_an_alert_after_a_day() {
+    let mut scene = Scene::new().await;
+    scene.site.state().maintenance = vec!["n3"];
+    scene.world.kill("n3");
+    scene.world.advance(24 * HOUR - 5 * MINUTE);
+    scene.run_for(MINUTE).await;
+    assert_eq!(scene.alerts(), "");
+    scene.run_for(5 * MINUTE).await;
+    assert_eq!(scene.alerts(), "+long-maintenance");
+}
