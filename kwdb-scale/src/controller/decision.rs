@@ -5,6 +5,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::Alert;
@@ -26,7 +27,8 @@ pub enum Decision {
         node: NodeId,
         /// Its host.
         host: HostName,
-        /// The first of these hosts that passes the checks replaces it. Empty if it needs no replacement.
+        /// The first of these hosts that passes the checks replaces it. Those of its zone come first. Empty if it needs no
+        /// replacement.
         spares: Vec<HostName>,
     },
     /// Add a node on this host.
@@ -153,6 +155,9 @@ pub enum Report {
     Alert(Alert),
     /// The cause of an alert has passed.
     Cleared(Alert),
+    /// A warning of the plan that the controller is about to carry out. To forbid such plans, pass the name of its
+    /// [check](Finding::check) to [`ClusterBuilder::refuse`](crate::ClusterBuilder::refuse).
+    PlanWarning(Finding),
 }
 
 impl fmt::Display for Report {
@@ -163,6 +168,9 @@ impl fmt::Display for Report {
             Self::Failed(error) => write!(f, "failed: {error}"),
             Self::Alert(alert) => write!(f, "alert: {alert}"),
             Self::Cleared(alert) => write!(f, "cleared: {alert}"),
+            Self::PlanWarning(finding) => {
+                write!(f, "the plan warns [{}]: {}", finding.check, finding.message)
+            }
         }
     }
 }

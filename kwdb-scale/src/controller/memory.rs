@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::topology::{HostName, Locality, NodeClass, NodeId};
 
 use super::downtime::Downtime;
 use super::limits::later;
@@ -31,6 +31,8 @@ pub(super) struct Memory {
     downtimes: BTreeMap<NodeId, Downtime>,
     /// The hosts in maintenance, by the last answer of the service.
     pub(super) maintenance: BTreeSet<HostName>,
+    /// The localities of the spares that were inspected.
+    pub(super) localities: BTreeMap<HostName, Locality>,
     pub(super) fenced: Option<Death>,
     /// The time since which each of these nodes has been live, and missing from every list.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::PortErrorKind;
-use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_core::topology::{HostName, Locality, NodeClass};
 
 use super::limits::later;
 use super::memory::deaths;
@@ -76,6 +77,18 @@ impl Reader {
         self.last_scan = Some(Scan { observation: observation.clone(), at: now });
         Ok(observation)
     }
+}
+
+/// Returns the localities that nodes would have on these hosts. A host that does not answer is left out, and fails the checks later.
+pub(super) async fn read_localities(cluster: &Cluster, hosts: &[HostName]) -> Vec<(HostName, Locality)> {
+    let lifecycle = &cluster.ports().lifecycle;
+    let deadline = cluster.0.access.observe_deadline();
+
+    let inspections = hosts.iter().map(|host| async move {
+        let facts = tokio::time::timeout(deadline, lifecycle.inspect(host)).await.ok()?.ok()?;
+        Some((host.clone(), facts.placement?.locality))
+    });
+    join_all(inspections).await.into_iter().flatten().collect()
 }
 
 /// Fails unless the observation has every node with its address. A host would seem to have no node otherwise.

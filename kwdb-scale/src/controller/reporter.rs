@@ -3,6 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use kwdb_scale_core::assess::Severity;
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::words::panic_message;
 
 use super::{Alert, Decision, Platform, Report};
@@ -21,6 +23,7 @@ impl Reporter {
         match &report {
             Report::Alert(alert) => tracing::warn!(kind = alert.kind(), "{report}"),
             Report::Cleared(alert) => tracing::info!(kind = alert.kind(), "{report}"),
+            Report::PlanWarning(finding) => tracing::warn!(check = finding.check, "{report}"),
             Report::Decided(_) | Report::Failed(_) => tracing::info!("{report}"),
             // The operation traces its own events.
             Report::Event(_) => {}
@@ -33,6 +36,12 @@ impl Reporter {
             tracing::error!("{failure}");
             // If this panics too, only the trace is left.
             let _ = deliver(&Report::Failed(failure));
+        }
+    }
+
+    pub(super) fn report_warnings(&self, plan: &Plan) {
+        for finding in plan.findings.iter().filter(|finding| finding.severity == Severity::Warn) {
+            self.report(Report::PlanWarning(finding.clone()));
         }
     }
 

@@ -14,6 +14,7 @@ use kwdb_scale_local::operator;
 use super::decide::{INITIATOR, Situation, Verdict, decide, decide_in_part, is_repair};
 use super::limits::later;
 use super::memory::only_death;
+use super::reader::read_localities;
 use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
@@ -90,6 +91,11 @@ impl Controller {
                 return Ok(look);
             }
 
+            if let Decision::Repair { spares, .. } = &look.verdict.decision
+                && spares.len() > 1
+            {
+                self.memory.localities.extend(read_localities(&self.cluster, spares).await);
+            }
             self.reader.forget_scan();
             self.look_once().await
         })
@@ -241,6 +247,7 @@ impl Controller {
         let cluster = &self.cluster;
         let plan = cluster.plan(look.desired.with_options(change)).await;
         let plan = self.unless_outdated(look, plan).await?;
+        self.reporter.report_warnings(&plan);
         cluster.start_after(plan.by(initiator()), |_| cluster.must_have_revision(&look.revision)).await
     }
 
@@ -257,6 +264,7 @@ impl Controller {
         };
         let plan = repair::plan(&self.cluster, &look.desired, node, spares).await;
         let plan = self.unless_outdated(look, plan).await?;
+        self.reporter.report_warnings(&plan);
 
         let cluster = &self.cluster;
         let platform = &*self.platform;

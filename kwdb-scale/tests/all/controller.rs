@@ -2,6 +2,7 @@
 
 mod down;
 mod service;
+mod spares;
 
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -38,6 +39,8 @@ struct State {
     /// The broken part panics.
     panics: bool,
     fenced: Vec<String>,
+    /// The checks that have warned before the first fence.
+    warnings: Vec<String>,
     since_last_addition: Option<Duration>,
     /// The kinds of the alerts, with `+` if raised and `-` if cleared.
     alerts: Vec<String>,
@@ -83,6 +86,9 @@ impl Platform for Site {
                     event(&mut state);
                 }
             }
+            Report::PlanWarning(finding) if self.state().fenced.is_empty() => {
+                self.state().warnings.push(finding.check.clone());
+            }
             Report::Alert(alert) => self.state().alerts.push(format!("+{}", alert.kind())),
             Report::Cleared(alert) => self.state().alerts.push(format!("-{}", alert.kind())),
             _ => {}
@@ -122,6 +128,20 @@ impl Scene {
     async fn new() -> Self {
         let world = World::started(4);
         (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
+        Self::on(world).await
+    }
+
+    /// Starts n1 to n4 in the zones a, b, c and a. Each letter of `spares` is the zone of a spare.
+    async fn with_zones(spares: &str) -> Self {
+        let host =
+            |(n, zone)| SimHost { locality: Some(format!("zone={zone}").into()), ..SimHost::numbered(n) };
+        let world = World::new(Config::default());
+        world.start_all(&StartMode::MultiReplica, (1..).zip("abca".chars()).map(host).collect());
+        for spare in (5..).zip(spares.chars()) {
+            world.add_host(host(spare));
+        }
+
+        world.advance(10 * MINUTE);
         Self::on(world).await
     }
 

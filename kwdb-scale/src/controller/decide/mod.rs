@@ -9,6 +9,7 @@ mod members;
 mod nodes;
 mod operations;
 mod silence;
+mod spares;
 
 use std::collections::BTreeSet;
 

@@ -83,7 +83,7 @@ impl Situation<'_> {
             return Err(Alert::TooManyRepairs(host));
         }
 
-        let spares = self.spares_for(node.id).ok_or_else(|| Alert::NoSpare(host.clone()))?;
+        let spares = self.spares_for(node).ok_or_else(|| Alert::NoSpare(host.clone()))?;
         Ok(Decision::Repair { node: node.id, host, spares })
     }
 
@@ -144,43 +144,11 @@ impl Situation<'_> {
         builds.len() > 1
     }
 
-    /// Returns the hosts that may replace a lost node. They are empty if it needs no replacement, and `None` if it needs one
-    /// and no spare is free.
-    fn spares_for(&self, lost: NodeId) -> Option<Vec<HostName>> {
-        // The spare of a repair that was undone is still a member.
-        if self.replacement_of(lost).is_some_and(|node| self.observation.members().contains(&node)) {
-            return Some(Vec::new());
-        }
-
-        // A list from which too many members have vanished is not believed.
-        let difference = self.compare_members();
-        let is_unlisted = difference.unlisted.contains(&lost);
-        if is_unlisted && difference.unlisted.len() <= self.removals_left().max(1) {
-            return Some(self.usable_hosts(&difference.missing));
-        }
-
-        let mut spares = self.usable_hosts(&self.desired.spares);
-        spares.retain(|host| self.inventory.hosts.contains_key(host));
-        spares.sort_by_key(|host| {
-            (!self.hosts.removed_from(host).is_empty(), self.desired.members.contains(host))
-        });
-        (!spares.is_empty()).then_some(spares)
-    }
-
     /// Returns an alert for each mistyped name, so that it is not found only when a machine is down.
     pub(super) fn unknown_hosts(&self) -> impl Iterator<Item = Alert> {
         let is_unknown = |host: &&HostName| !self.inventory.hosts.contains_key(*host);
         let spares = self.desired.spares.iter().filter(is_unknown).cloned();
         let serviced = self.memory.maintenance.iter().filter(is_unknown).cloned();
         spares.map(Alert::UnknownSpare).chain(serviced.map(Alert::UnknownMaintenance))
-    }
-
-    fn usable_hosts(&self, hosts: &[HostName]) -> Vec<HostName> {
-        let is_usable = |host: &&HostName| {
-            self.hosts.nodes_on(host).is_empty()
-                && !self.memory.maintenance.contains(*host)
-                && self.hold_on(Task::Add(host)).is_none()
-        };
-        hosts.iter().filter(is_usable).cloned().collect()
     }
 }

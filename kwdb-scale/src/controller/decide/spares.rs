@@ -1,0 +1,76 @@
+//! Chooses the hosts that may replace a lost node.
+
+use std::cmp::Reverse;
+
+use kwdb_scale_core::observation::Node;
+use kwdb_scale_core::topology::{HostName, Locality, NodeClass};
+
+use super::Situation;
+use super::journals::Task;
+
+impl Situation<'_> {
+    /// Returns the hosts that may replace a lost node, the best first. They are empty if it needs no replacement, and `None`
+    /// if it needs one and no spare is free.
+    pub(super) fn spares_for(&self, lost: &Node) -> Option<Vec<HostName>> {
+        // The spare of a repair that was undone is still a member.
+        if self.replacement_of(lost.id).is_some_and(|node| self.observation.members().contains(&node)) {
+            return Some(Vec::new());
+        }
+
+        // A list from which too many members have vanished is not believed.
+        let difference = self.compare_members();
+        let is_unlisted = difference.unlisted.contains(&lost.id);
+        if is_unlisted && difference.unlisted.len() <= self.removals_left().max(1) {
+            return Some(self.sorted_by_zone(self.usable_hosts(&difference.missing), lost));
+        }
+
+        let spares = self.free_spares(lost);
+        (!spares.is_empty()).then_some(spares)
+    }
+
+    fn free_spares(&self, lost: &Node) -> Vec<HostName> {
+        let mut spares = self.usable_hosts(&self.desired.spares);
+        spares.retain(|host| self.inventory.hosts.contains_key(host));
+        spares.sort_by_key(|host| {
+            (!self.hosts.removed_from(host).is_empty(), self.desired.members.contains(host))
+        });
+        self.sorted_by_zone(spares, lost)
+    }
+
+    /// Puts the hosts of the lost node's zone first, or those of the smallest zone if gossip has forgotten the node.
+    fn sorted_by_zone(&self, mut hosts: Vec<HostName>, lost: &Node) -> Vec<HostName> {
+        let none = Locality::from("");
+        let locality_of = |host: &HostName| self.memory.localities.get(host).unwrap_or(&none);
+
+        match lost.locality.known() {
+            Some(zone) => hosts.sort_by_key(|host| Reverse(count_common_tiers(zone, locality_of(host)))),
+            None => {
+                hosts.sort_by_key(|host| (*locality_of(host) == none, self.zone_sizes(locality_of(host))))
+            }
+        }
+        hosts
+    }
+
+    /// Returns the number of live members that share each tier of a locality, from the widest to the narrowest.
+    fn zone_sizes(&self, locality: &Locality) -> Vec<usize> {
+        let members = self.observation.of_class(NodeClass::Member).filter_map(|node| node.locality.known());
+        let common = Vec::from_iter(members.map(|other| count_common_tiers(locality, other)));
+
+        let count_sharing = |tiers| common.iter().filter(|common| **common >= tiers).count();
+        (1..=locality.tiers().len()).map(count_sharing).collect()
+    }
+
+    pub(super) fn usable_hosts(&self, hosts: &[HostName]) -> Vec<HostName> {
+        hosts.iter().filter(|host| self.is_usable(host)).cloned().collect()
+    }
+
+    fn is_usable(&self, host: &HostName) -> bool {
+        self.hosts.nodes_on(host).is_empty()
+            && !self.memory.maintenance.contains(host)
+            && self.hold_on(Task::Add(host)).is_none()
+    }
+}
+
+fn count_common_tiers(one: &Locality, other: &Locality) -> usize {
+    one.tiers().iter().zip(other.tiers()).take_while(|(one, other)| one == other).count()
+}
