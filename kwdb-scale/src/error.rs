@@ -94,6 +94,10 @@ pub enum ErrorReason {
     FenceFailed,
     /// A controller's operation was refused or has yielded, because the cluster had changed since the plan was made.
     OperationRefused,
+    /// A controller has not fenced a machine, because too few members confirm that its node alone is down.
+    MembersDisagree,
+    /// A controller has not fenced a machine, because of an [`Objection`](crate::controller::Objection).
+    FenceRefused,
 }
 
 /// All findings of the checks, of which at least one is a refusal.

@@ -48,7 +48,7 @@ pub use event::{
 pub use inputs::{Caller, check_for_plan};
 pub use leftovers::{Remains, clean_certificates};
 pub use machine::step;
-pub use observe::{ObserveError, ObserveOptions, observe, observe_details, observe_nodes};
+pub use observe::{ObserveError, ObserveOptions, confirm_sole_loss, observe, observe_details, observe_nodes};
 pub use operation::{EventStream, ExecuteError, Operation};
 pub use overlap::Changed;
 pub use owed::{Owed, hook_node};

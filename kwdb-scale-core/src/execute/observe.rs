@@ -8,6 +8,7 @@ use futures_util::future::{join, join_all};
 use super::awaited::Awaited;
 use super::perform::{fact_from, follow_up_query, inspect_authority, reply_if_supported};
 use super::reach::{resolve_names, test_connections};
+use super::roll_call::{self, RollCall};
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -15,7 +16,7 @@ use crate::observation::{HostMap, Observation, Reach, Reply, full_survey, view_s
 use crate::ports::{
     CertificateControl, Clock, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
-use crate::request::{NodeRef, Request};
+use crate::request::{Inventory, NodeRef, Request};
 use crate::rows::{Query, Rows};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
@@ -180,6 +181,20 @@ pub async fn observe_nodes(facts: &dyn FactSource) -> Result<Observation, Observ
         replies.push(fetch_reply(facts, &primary, query).await);
     }
     Ok(Observation::build(&primary, &replies, BTreeMap::new()))
+}
+
+/// Takes a roll call of all live members. Returns `true` if most members are witnesses, each of them sees `lost` alone
+/// down, and no answer sees it live.
+#[doc(hidden)]
+pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation, lost: NodeId) -> bool {
+    let members = observation.of_class(NodeClass::Member);
+    let gateways =
+        Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &Inventory::default())));
+
+    let asks = roll_call::asks(&gateways);
+    let replies =
+        join_all(asks.iter().map(|(address, query)| fetch_reply(facts, address, query.clone()))).await;
+    RollCall::new(&Vec::from_iter(&gateways), &replies).proves_sole_loss(lost, &observation.members())
 }
 
 /// Returns the first seed that answers, is not avoided and is not cut off, with its replies so far.

@@ -35,6 +35,8 @@ pub(super) struct Seen {
     epoch: Option<i64>,
     /// Its liveness is unexpired, and gossip has not missed it. Gossip is quicker: it takes 4 s.
     pub is_live: Option<bool>,
+    /// Its liveness has expired. Gossip also misses a live node whose only peer is lost.
+    pub has_expired: Option<bool>,
     pub is_marked: Option<bool>,
     /// It is draining or being upgraded.
     pub is_draining: bool,
@@ -113,6 +115,23 @@ impl RollCall {
         self.sightings().any(|(node, seen)| seen.is_live == Some(true) && down.contains(&node))
     }
 
+    /// Returns `true` if most members are witnesses, each of them sees `lost` alone down, and no answer sees it live.
+    /// `others` are all members but `lost`.
+    pub(super) fn proves_sole_loss(&self, lost: NodeId, others: &BTreeSet<NodeId>) -> bool {
+        let has_majority = 2 * self.count_witnesses() > others.len() + 1;
+
+        let agrees = |(member, view): (&NodeId, &View)| {
+            let has_expired = view.get(&lost).and_then(|seen| seen.has_expired);
+            if !self.is_witness(*member) {
+                return has_expired != Some(false);
+            }
+
+            let is_live = |node| view.get(node).is_some_and(|seen| seen.is_live == Some(true));
+            has_expired == Some(true) && others.iter().all(is_live)
+        };
+        has_majority && self.views.iter().all(agrees)
+    }
+
     /// Returns `true` unless the members that answer both times report the same nodes, epochs, liveness and marks.
     pub(super) fn has_changed_since(&self, earlier: &Self) -> bool {
         let pairs = self.views.iter().filter_map(|(member, view)| Some((view, earlier.views.get(member)?)));
@@ -174,6 +193,7 @@ fn read_record(row: &LivenessRow, now: Timestamp) -> Seen {
     Seen {
         epoch: row.epoch,
         is_live: row.expiration.map(|expiration| expiration > now),
+        has_expired: row.expiration.map(|expiration| expiration <= now),
         is_marked: row.decommissioning,
         is_draining: row.draining == Some(true) || row.upgrading == Some(true),
     }
@@ -183,19 +203,38 @@ fn read_record(row: &LivenessRow, now: Timestamp) -> Seen {
 mod tests {
     use super::*;
 
-    /// Returns the witnesses among members that each see the listed ones of five nodes live.
-    fn witnesses(views: &[(u32, &[u32])]) -> Vec<u32> {
+    /// Returns the roll call of members that each see the listed ones of five nodes live.
+    fn roll_call(views: &[(u32, &[u32])]) -> RollCall {
         let view = |live: &[u32]| {
             let seen = |node| Seen {
                 epoch: None,
                 is_live: Some(live.contains(&node)),
+                has_expired: Some(!live.contains(&node)),
                 is_marked: None,
                 is_draining: false,
             };
             View::from_iter((1..=5).map(|node| (NodeId(node), seen(node))))
         };
         let views = views.iter().map(|(member, live)| (NodeId(*member), view(live))).collect();
-        find_witnesses(&views).iter().map(|member| member.0).collect()
+        let roles = find_witnesses(&views).into_iter().map(|member| (member, Role::Witness)).collect();
+        RollCall { roles, views }
+    }
+
+    fn witnesses(views: &[(u32, &[u32])]) -> Vec<u32> {
+        roll_call(views).with_role(Role::Witness).iter().map(|member| member.0).collect()
+    }
+
+    #[test]
+    fn loss_needs_a_majority_of_witnesses_and_no_dissent() {
+        const FOUR: &[u32] = &[1, 2, 3, 4];
+        let others = FOUR.iter().copied().map(NodeId).collect();
+        let is_proven = |views| roll_call(views).proves_sole_loss(NodeId(5), &others);
+
+        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR)]));
+        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[])]));
+        assert!(!is_proven(&[(1, FOUR), (2, FOUR)]));
+        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, &[1, 2, 3])]));
+        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[5])]));
     }
 
     #[test]

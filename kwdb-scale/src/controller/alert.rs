@@ -1,11 +1,14 @@
 //! The causes for which a controller calls a person.
 
+use std::error::Error as _;
 use std::fmt;
 
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
-use super::Decision;
+use super::{Decision, Objection};
 use crate::cure::Cure;
+use crate::error::{Error, ErrorReason};
 
 /// A cause that needs a person. `Display` says what has happened and what to do.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -88,7 +91,20 @@ pub enum Alert {
         /// Its host, if that is configured.
         host: Option<HostName>,
     },
+    /// A node is lost, but switching its machine off could do harm. The controller keeps checking.
+    #[non_exhaustive]
+    NotFenced {
+        /// The host of the lost node.
+        host: HostName,
+        /// The condition that is not met.
+        objection: Objection,
+    },
 }
+
+/// The source of an error that has an alert of its own.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Cause(Alert);
 
 impl Alert {
     /// Returns a short, stable name, such as `no-spare`, for the label of a metric.
@@ -112,6 +128,25 @@ impl Alert {
             Self::UnknownMaintenance(_) => "unknown-maintenance",
             Self::LongMaintenance(_) => "long-maintenance",
             Self::Down { .. } => "down",
+            Self::NotFenced { .. } => "not-fenced",
+        }
+    }
+
+    /// Returns the error of a repair that raises this alert in place of [`Failing`](Self::Failing).
+    pub(super) fn into_error(self, reason: ErrorReason) -> Error {
+        let error = PortError::new(PortErrorKind::Denied, "it needs a person");
+        Error::port("the repair has not begun", error.with_source(Cause(self)).with_tag(reason))
+    }
+
+    /// Returns the alert for an action that fails.
+    pub(super) fn of_failure(action: Option<&Decision>, error: &Error) -> Self {
+        match error.source().and_then(|port| port.source()?.downcast_ref()) {
+            Some(Cause(alert)) => alert.clone(),
+            None => Self::Failing {
+                action: action.cloned().map(Box::new),
+                error: error.to_string(),
+                cures: error.cures(),
+            },
         }
     }
 
@@ -123,6 +158,7 @@ impl Alert {
                 one == other
             }
             (Self::Failing { action: one, .. }, Self::Failing { action: other, .. }) => one == other,
+            (Self::NotFenced { host: one, .. }, Self::NotFenced { host: other, .. }) => one == other,
             _ => self == other,
         }
     }
@@ -191,6 +227,9 @@ impl fmt::Display for Alert {
                 write!(f, "the decision '{action}' fails: {error}")
             }
             Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
+            Self::NotFenced { host, objection } => {
+                write!(f, "{host} is lost, and is not fenced: {objection}")
+            }
             Self::LongMaintenance(host) => write!(
                 f,
                 "{host} has been down for maintenance for a day; start it again, or end the maintenance to have it replaced"

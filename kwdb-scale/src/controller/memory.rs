@@ -11,7 +11,6 @@ use kwdb_scale_core::topology::{HostName, Locality, NodeClass, NodeId};
 use super::downtime::Downtime;
 use super::limits::later;
 use super::{Alert, Decision, Limits};
-use crate::cure::Cure;
 use crate::error::Error;
 
 /// The longest pause between two readings that counts as watched, in intervals.
@@ -169,16 +168,16 @@ impl Memory {
         }
 
         // Only a failure that recurs has lasted. Another replica may have done the work since the last one.
-        let was_alert = self.failure_of(action).is_some_and(|last| last.is_alert);
+        let was_alert = self.failure_of(action).is_some_and(|last| last.alert.is_some());
         let has_lasted = now >= later(since, limits.alert_after);
+        let is_alert = was_alert || has_lasted || !error.is_transient();
         let failure = Failure {
             action: action.cloned(),
             since,
             count: earlier + 1,
             retry_at: later(now, limits.retry_delay(earlier)),
-            is_alert: was_alert || has_lasted || !error.is_transient(),
             error: error.to_string(),
-            cures: error.cures(),
+            alert: is_alert.then(|| Alert::of_failure(action, error)),
         };
         let alert = failure.alert();
 
@@ -196,18 +195,13 @@ pub(super) struct Failure {
     since: Timestamp,
     count: usize,
     pub(super) retry_at: Timestamp,
-    is_alert: bool,
     pub(super) error: String,
-    cures: Vec<Cure>,
+    alert: Option<Alert>,
 }
 
 impl Failure {
     /// Returns its alert, once that is due.
     pub(super) fn alert(&self) -> Option<Alert> {
-        self.is_alert.then(|| Alert::Failing {
-            action: self.action.clone().map(Box::new),
-            error: self.error.clone(),
-            cures: self.cures.clone(),
-        })
+        self.alert.clone()
     }
 }

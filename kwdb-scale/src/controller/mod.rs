@@ -35,7 +35,9 @@ mod decide;
 mod decision;
 mod downtime;
 mod limits;
+mod machine;
 mod memory;
+mod objection;
 mod platform;
 mod reader;
 mod repair;
@@ -52,6 +54,7 @@ use tracing::Instrument as _;
 pub use alert::Alert;
 pub use decision::{Decision, Report, Wait};
 pub use limits::Limits;
+pub use objection::Objection;
 pub use platform::{Desired, Fence, Overview, Platform};
 
 use self::limits::later;

@@ -39,6 +39,9 @@ pub trait Platform: Send + Sync {
 pub trait Fence: Send + Sync {
     /// Switches the machine of `host` off, and returns once it is off and will not start by itself.
     ///
+    /// **Cut the power, and never shut the machine down gracefully.** A node that is cut off from its peers can drop its
+    /// time-series tables during a shutdown.
+    ///
     /// **Keep its disks,** which may have the only copy of recent time-series rows. A person must be able to switch the
     /// machine on again. The call may be repeated, and must succeed for a machine that is already off. The controller
     /// waits for up to five minutes.

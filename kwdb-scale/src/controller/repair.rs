@@ -1,20 +1,16 @@
 //! Plans the repair of a lost node, fences its machine under the lock, and starts the plan.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
-use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::execute::confirm_sole_loss;
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::memory::{Death, only_death};
 use super::service::{self, FENCE_DEADLINE};
-use super::{Desired, Fence};
+use super::{Alert, Desired, Fence, Objection, machine};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::plan::Plan;
-use crate::review::resolve;
 
 /// Returns the plan with the first spare that passes the checks, or else the refusal for the first spare.
 pub(super) async fn plan(
@@ -40,6 +36,18 @@ pub(super) async fn plan(
     result
 }
 
+/// Fails if the plan cannot be carried out once the machine is off.
+pub(super) fn must_not_need(plan: &Plan, host: &HostName) -> Result<(), Error> {
+    match plan.findings.iter().find(|finding| finding.check == "gone-needed") {
+        Some(finding) => Err(objection_error(host, Objection::Needed(finding.clone().into()))),
+        None => Ok(()),
+    }
+}
+
+fn objection_error(host: &HostName, objection: Objection) -> Error {
+    Alert::NotFenced { host: host.clone(), objection }.into_error(ErrorReason::FenceRefused)
+}
+
 /// Reads the cluster again, and switches the machine off. The caller holds `lock`.
 pub(super) async fn fence(
     cluster: &Cluster,
@@ -57,109 +65,29 @@ pub(super) async fn fence(
     }
 
     let observation = cluster.observe().await?;
-    if only_death(&observation) != Some(death) || is_disputed(&observation, death) {
-        let why = format!("the members no longer agree that {} alone is down", death.node);
+    if only_death(&observation) != Some(death) {
+        let why = format!("{} is back, or another node is down too", death.node);
         let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::Outdated);
         return Err(Error::port(what, error));
     }
-    if let Some(neighbour) = live_node_on_same_machine(cluster, &observation, death.node).await {
-        let why = format!("the live {neighbour} runs on the same machine; replace {} by hand", death.node);
-        return Err(Error::port(what, PortError::new(PortErrorKind::Denied, why)));
+    if let Some(objection) = machine::find_other_user(cluster, &observation, death.node).await {
+        return Err(objection_error(host, objection));
+    }
+
+    let facts = cluster.ports().facts;
+    let roll_call = confirm_sole_loss(&*facts, &observation, death.node);
+    if tokio::time::timeout(cluster.0.access.observe_deadline(), roll_call).await != Ok(true) {
+        let why = format!(
+            "too few members answer, or they do not agree that {} alone is down; check the network between them, and \
+             from the controller to each",
+            death.node
+        );
+        let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::MembersDisagree);
+        return Err(Error::port(what, error));
     }
 
     lock.lapses().map_err(|error| Error::port(what, error))?;
     service::switch_off(fence, host).await?;
     lock.shorten();
     Ok(())
-}
-
-/// Returns `true` if another gateway sees the node live, or sees a member down.
-fn is_disputed(observation: &Observation, death: Death) -> bool {
-    let members = observation.members();
-    for view in &observation.other_views {
-        let Some((rows, now)) = view.liveness.known().zip(view.server_time.known()) else { continue };
-
-        for row in rows {
-            let is_live = row.expiration.is_some_and(|end| end > *now);
-            if (row.node_id == death.node && is_live) || (members.contains(&row.node_id) && !is_live) {
-                return true;
-            }
-        }
-    }
-    false
-}
-
-async fn live_node_on_same_machine(
-    cluster: &Cluster,
-    observation: &Observation,
-    lost: NodeId,
-) -> Option<NodeId> {
-    let inventory = cluster.inventory();
-    let hosts = HostMap::new(observation, &inventory);
-    let machine = Machine::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
-
-    // In a lab or a simulation, each host stands for a machine.
-    if machine.is_of_a_lab() {
-        return None;
-    }
-
-    for node in observation.nodes.values().filter(|node| node.id != lost && node.class != NodeClass::Removed)
-    {
-        if machine.is_same(&Machine::of(cluster, &hosts, node).await) {
-            return Some(node.id);
-        }
-    }
-    None
-}
-
-/// The signs by which two nodes are found to share a machine. A lost machine cannot be asked.
-struct Machine {
-    /// The name or IP address that the node advertises.
-    name: Option<String>,
-    addresses: BTreeSet<IpAddr>,
-    /// The way in which the configuration reaches its host.
-    login: Option<String>,
-}
-
-impl Machine {
-    async fn of(cluster: &Cluster, hosts: &HostMap<'_>, node: &Node) -> Self {
-        let name = node.address.known().map(|address| address.host().trim_matches(['[', ']']).to_owned());
-        let addresses = match &name {
-            Some(name) => resolve(name).await,
-            None => BTreeSet::new(),
-        };
-
-        let configured = cluster.0.access.real().zip(hosts.host_of(node));
-        Self { name, addresses, login: configured.map(|(real, host)| real.resolved.machine_of(host)) }
-    }
-
-    /// Returns `true` if the node advertises a loopback address. A name that only resolves to one does not count, because
-    /// Debian resolves a machine's own name to 127.0.1.1.
-    fn is_of_a_lab(&self) -> bool {
-        let Some(name) = &self.name else { return false };
-        name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    }
-
-    fn is_same(&self, other: &Self) -> bool {
-        (self.name.is_some() && self.name == other.name)
-            || (self.login.is_some() && self.login == other.login)
-            || !self.addresses.is_disjoint(&other.addresses)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn name_that_resolves_to_loopback_is_a_real_machine() {
-        let machine = |name: &str| Machine {
-            name: Some(name.to_owned()),
-            addresses: BTreeSet::from([IpAddr::from([127, 0, 1, 1])]),
-            login: None,
-        };
-
-        assert!(machine("127.0.1.1").is_of_a_lab());
-        assert!(!machine("db1").is_of_a_lab());
-    }
 }

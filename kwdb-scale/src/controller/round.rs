@@ -264,6 +264,7 @@ impl Controller {
         };
         let plan = repair::plan(&self.cluster, &look.desired, node, spares).await;
         let plan = self.unless_outdated(look, plan).await?;
+        repair::must_not_need(&plan, host)?;
         self.reporter.report_warnings(&plan);
 
         let cluster = &self.cluster;

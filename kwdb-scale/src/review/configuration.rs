@@ -14,7 +14,7 @@ use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 
 use crate::cluster::Cluster;
-use crate::spec::{Reach, Resolved};
+use crate::spec::Resolved;
 
 /// The deadline for resolving one name.
 const DNS_DEADLINE: Duration = Duration::from_secs(2);
@@ -81,7 +81,7 @@ impl Cluster {
 
 fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation) -> ConfiguredHost {
     let mut configured = ConfiguredHost::default();
-    configured.is_local = spec.reach.get(&host.name).is_some_and(Reach::is_local);
+    configured.is_local = spec.is_local(&host.name);
     configured.uses_deploy_script = spec.deploy.iter().any(|deploy| deploy.name == host.name);
     configured.sql_listen_address = host.sql_addr.clone().or_else(|| host.listen_addr.clone());
     configured.listen_address.clone_from(&host.listen_addr);

@@ -212,6 +212,11 @@ impl Resolved {
         }
     }
 
+    /// Returns `true` if the commands for a host run directly on this machine.
+    pub(crate) fn is_local(&self, host: &HostName) -> bool {
+        self.reach.get(host).is_some_and(Reach::is_local)
+    }
+
     /// Returns the hosts in the form that planning uses.
     pub(crate) fn inventory(&self) -> Inventory {
         Inventory {

@@ -1,6 +1,7 @@
 //! The controller's rules, one at a time. The random sequences test them together.
 
 mod down;
+mod fence;
 mod service;
 mod spares;
 

@@ -1,0 +1,115 @@
+//! Finds out what else runs on the machine of a lost node.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, UdpSocket};
+
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::topology::{NodeClass, NodeId};
+
+use super::Objection;
+use crate::cluster::Cluster;
+use crate::review::resolve;
+
+/// Returns an objection if the machine also runs another node, or this process.
+pub(super) async fn find_other_user(
+    cluster: &Cluster,
+    observation: &Observation,
+    lost: NodeId,
+) -> Option<Objection> {
+    let inventory = cluster.inventory();
+    let hosts = HostMap::new(observation, &inventory);
+    let machine = Machine::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
+
+    // In a lab or a simulation, each host stands for a machine.
+    if machine.is_of_a_lab() {
+        return None;
+    }
+
+    for node in observation.nodes.values().filter(|node| node.id != lost && node.class != NodeClass::Removed)
+    {
+        if machine.is_same(&Machine::of(cluster, &hosts, node).await) {
+            return Some(Objection::LiveNode(node.id));
+        }
+    }
+    machine.is_ours().then_some(Objection::OwnMachine)
+}
+
+/// The signs by which two nodes are found to share a machine. A lost machine cannot be asked.
+struct Machine {
+    /// The name or IP address that the node advertises.
+    name: Option<String>,
+    addresses: BTreeSet<IpAddr>,
+    /// The way in which the configuration reaches its host.
+    login: Option<String>,
+    /// The commands for its host run without SSH.
+    is_local: bool,
+}
+
+impl Machine {
+    async fn of(cluster: &Cluster, hosts: &HostMap<'_>, node: &Node) -> Self {
+        let name = node.address.known().map(|address| address.host().trim_matches(['[', ']']).to_owned());
+        let addresses = match &name {
+            Some(name) => resolve(name).await,
+            None => BTreeSet::new(),
+        };
+
+        let configured = cluster.0.access.real().zip(hosts.host_of(node));
+        Self {
+            name,
+            addresses,
+            login: configured.map(|(real, host)| real.resolved.machine_of(host)),
+            is_local: configured.is_some_and(|(real, host)| real.resolved.is_local(host)),
+        }
+    }
+
+    /// Returns `true` if the node advertises a loopback address. A name that only resolves to one does not count, because
+    /// Debian resolves a machine's own name to 127.0.1.1.
+    fn is_of_a_lab(&self) -> bool {
+        let Some(name) = &self.name else { return false };
+        name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        (self.name.is_some() && self.name == other.name)
+            || (self.login.is_some() && self.login == other.login)
+            || !self.addresses.is_disjoint(&other.addresses)
+    }
+
+    fn is_ours(&self) -> bool {
+        self.is_local || self.addresses.iter().copied().any(is_own_address)
+    }
+}
+
+/// Asks the kernel whether this machine has an address. No packet is sent.
+fn is_own_address(address: IpAddr) -> bool {
+    // With `ip_nonlocal_bind`, any address can be bound. But there is no route from a foreign one.
+    UdpSocket::bind((address, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(name: &str, address: [u8; 4]) -> Machine {
+        Machine {
+            name: Some(name.to_owned()),
+            addresses: [address.into()].into(),
+            login: None,
+            is_local: false,
+        }
+    }
+
+    #[test]
+    fn name_that_resolves_to_loopback_is_a_real_machine() {
+        assert!(machine("127.0.1.1", [127, 0, 1, 1]).is_of_a_lab());
+        assert!(!machine("db1", [127, 0, 1, 1]).is_of_a_lab());
+    }
+
+    #[test]
+    fn machine_is_ours_by_its_address_or_its_transport() {
+        let foreign = machine("db2", [203, 0, 113, 9]);
+        assert!(!foreign.is_ours());
+        assert!(Machine { is_local: true, ..foreign }.is_ours());
+        assert!(machine("db1", [127, 0, 0, 1]).is_ours());
+    }
+}

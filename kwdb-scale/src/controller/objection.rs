@@ -1,0 +1,30 @@
+//! The reasons for which a controller leaves a fence to a person.
+
+use std::fmt;
+
+use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::topology::NodeId;
+
+/// The reason for an [`Alert::NotFenced`](super::Alert::NotFenced). `Display` also says what to do.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Objection {
+    /// This live node runs on the same machine.
+    LiveNode(NodeId),
+    /// The controller itself runs on that machine.
+    OwnMachine,
+    /// A step of the repair runs on that machine, as this warning says.
+    Needed(Box<Finding>),
+}
+
+impl fmt::Display for Objection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const BY_HAND: &str = "start the lost node again, or keep it from starting and replace it with kwscale plan replace --gone";
+
+        match self {
+            Self::LiveNode(node) => write!(f, "the live {node} runs on the same machine; {BY_HAND}"),
+            Self::OwnMachine => write!(f, "the controller runs on that machine; {BY_HAND}"),
+            Self::Needed(finding) => write!(f, "the plan says to {}; {BY_HAND}", finding.message),
+        }
+    }
+}
