@@ -218,17 +218,15 @@ impl Cluster {
     ///
     /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
-        let inventory = self.inventory();
-        let hosts = HostMap::new(observation, &inventory);
         let probes = status.nodes.iter_mut().filter(|node| node.class == NodeClass::Dead).map(|node| async {
-            if let Some(target) = probe_target(observation, &hosts, node.id) {
-                node.is_cut_off = self.is_running(&target).await;
-            }
+            node.is_cut_off = self.is_running(observation, node.id).await;
         });
         join_all(probes).await;
     }
 
-    async fn is_running(&self, node: &StopNode) -> Option<bool> {
+    /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.
+    pub(crate) async fn is_running(&self, observation: &Observation, node: NodeId) -> Option<bool> {
+        let node = &probe_target(observation, &HostMap::new(observation, &self.inventory()), node)?;
         let ports = self.ports();
         let limit = ports.clock.now().checked_add(node.deadline).ok()?;
         match select(ports.lifecycle.process(node), ports.clock.await_deadline(limit)).await {

@@ -99,6 +99,8 @@ pub enum Alert {
         /// The condition that is not met.
         objection: Objection,
     },
+    /// The fence of this host has reported success, but its node still runs. Nothing was marked.
+    FenceFailed(HostName),
 }
 
 /// The source of an error that has an alert of its own.
@@ -129,6 +131,7 @@ impl Alert {
             Self::LongMaintenance(_) => "long-maintenance",
             Self::Down { .. } => "down",
             Self::NotFenced { .. } => "not-fenced",
+            Self::FenceFailed(_) => "fence-failed",
         }
     }
 
@@ -227,6 +230,11 @@ impl fmt::Display for Alert {
                 write!(f, "the decision '{action}' fails: {error}")
             }
             Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
+            Self::FenceFailed(host) => write!(
+                f,
+                "the fence of {host} did not work, because its node still runs; find out what the fence has switched \
+                 off, and cut the power of {host} by hand"
+            ),
             Self::NotFenced { host, objection } => {
                 write!(f, "{host} is lost, and is not fenced: {objection}")
             }

@@ -32,7 +32,7 @@ pub(super) struct Memory {
     pub(super) maintenance: BTreeSet<HostName>,
     /// The localities of the spares that were inspected.
     pub(super) localities: BTreeMap<HostName, Locality>,
-    pub(super) fenced: Option<Death>,
+    pub(super) last_fence: Option<(Death, Timestamp)>,
     /// The time since which each of these nodes has been live, and missing from every list.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<Failure>,
@@ -136,6 +136,10 @@ impl Memory {
     /// Returns for how long the node has been seen down alone.
     pub(super) fn watched(&self, death: Death) -> Option<Duration> {
         self.watch.as_ref().filter(|watch| watch.death == death).map(|watch| watch.watched)
+    }
+
+    pub(super) fn has_fenced(&self, death: Death) -> bool {
+        self.last_fence.is_some_and(|(fenced, _)| fenced == death)
     }
 
     pub(super) fn note_unlisted(&mut self, nodes: &BTreeSet<NodeId>) {

@@ -1,9 +1,11 @@
-//! Plans the repair of a lost node, fences its machine under the lock, and starts the plan.
+//! Plans the repair of a lost node, and fences its machine.
 
-use kwdb_scale_core::execute::confirm_sole_loss;
+use kwdb_scale_core::execute::{Awaited, confirm_sole_loss};
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
+use super::decide::Fences;
 use super::memory::{Death, only_death};
 use super::service::{self, FENCE_DEADLINE};
 use super::{Alert, Desired, Fence, Objection, machine};
@@ -12,36 +14,77 @@ use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::plan::Plan;
 
-/// Returns the plan with the first spare that passes the checks, or else the refusal for the first spare.
-pub(super) async fn plan(
-    cluster: &Cluster,
-    desired: &Desired,
-    node: NodeId,
-    spares: &[HostName],
-) -> Result<Plan, Error> {
-    let Some((first, others)) = spares.split_first() else {
-        return cluster.plan(desired.with_options(Change::remove([node]).gone())).await;
-    };
-    let replacement =
-        |spare: &HostName| desired.with_options(Change::replace([node], [spare.clone()]).gone());
-
-    let result = cluster.plan(replacement(first)).await;
-    if matches!(result, Err(Error::Refused(_) | Error::Spec(_))) {
-        for spare in others {
-            if let Ok(plan) = cluster.plan(replacement(spare)).await {
-                return Ok(plan);
-            }
-        }
-    }
-    result
+/// A lost node whose machine is to be fenced.
+pub(super) struct Loss<'a> {
+    pub(super) node: NodeId,
+    pub(super) host: &'a HostName,
+    pub(super) fences: &'a Fences,
 }
 
-/// Fails if the plan cannot be carried out once the machine is off.
-pub(super) fn must_not_need(plan: &Plan, host: &HostName) -> Result<(), Error> {
-    match plan.findings.iter().find(|finding| finding.check == "gone-needed") {
-        Some(finding) => Err(objection_error(host, Objection::Needed(finding.clone().into()))),
-        None => Ok(()),
+/// The plan for the time after a fence.
+pub(super) struct Repair {
+    pub(super) plan: Plan,
+    /// The node's host has shown its process.
+    pub(super) still_runs: bool,
+}
+
+impl Loss<'_> {
+    /// Plans with the first spare that passes the checks and allows a fence. Otherwise returns the error for the first spare.
+    pub(super) async fn plan(
+        &self,
+        cluster: &Cluster,
+        desired: &Desired,
+        spares: &[HostName],
+    ) -> Result<Repair, Error> {
+        let Some((first, others)) = spares.split_first() else {
+            return self.plan_change(cluster, desired.with_options(Change::remove([self.node]).gone())).await;
+        };
+        let replacement =
+            |spare: &HostName| desired.with_options(Change::replace([self.node], [spare.clone()]).gone());
+
+        let result = self.plan_change(cluster, replacement(first)).await;
+        if result.as_ref().is_err_and(may_depend_on_spare) {
+            for spare in others {
+                if let Ok(repair) = self.plan_change(cluster, replacement(spare)).await {
+                    return Ok(repair);
+                }
+            }
+        }
+        result
     }
+
+    async fn plan_change(&self, cluster: &Cluster, change: Change) -> Result<Repair, Error> {
+        let request = cluster.request_for(change)?;
+        let mut review = cluster.review_once(&request).await?;
+
+        // If the members see the node live, the second assessment refuses too.
+        let still_runs = review.assessment.refused()
+            && review.assessment.refusals().all(|finding| finding.check == "gone-down");
+        let findings = review.assessment.findings.clone();
+        let plan = if still_runs {
+            review.observation.hosts.insert(self.host.clone(), Fact::unknown("its machine is switched off"));
+            let assessment = cluster.assess(&review.observation, &request, Awaited::default()).await;
+            cluster.plan_or_refuse(&review.observation, &request, &assessment).await?
+        } else {
+            review.into_plan()?
+        };
+
+        if still_runs && self.fences.include_own {
+            return Err(ineffective_fence_error(self.host));
+        }
+        match self.fences.objection(&findings, still_runs) {
+            Some(objection) => Err(objection_error(self.host, objection)),
+            None => Ok(Repair { plan, still_runs }),
+        }
+    }
+}
+
+fn may_depend_on_spare(error: &Error) -> bool {
+    matches!(error, Error::Refused(_) | Error::Spec(_)) || error.reason() == Some(ErrorReason::FenceRefused)
+}
+
+pub(super) fn ineffective_fence_error(host: &HostName) -> Error {
+    Alert::FenceFailed(host.clone()).into_error(ErrorReason::FenceFailed)
 }
 
 fn objection_error(host: &HostName, objection: Objection) -> Error {

@@ -15,6 +15,7 @@ use super::decide::{INITIATOR, Situation, Verdict, decide, decide_in_part, is_re
 use super::limits::later;
 use super::memory::only_death;
 use super::reader::read_localities;
+use super::repair::{Loss, Repair};
 use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
@@ -227,9 +228,9 @@ impl Controller {
         };
 
         // The next round may be unable to read anything, so this alert cannot wait for it.
-        if let (Err(_), Decision::Repair { host, .. }) = (&result, decision)
-            && self.memory.fenced.is_some()
-            && self.memory.fenced == only_death(&look.observation)
+        if let (Err(error), Decision::Repair { host, .. }) = (&result, decision)
+            && error.reason() != Some(ErrorReason::FenceFailed)
+            && only_death(&look.observation).is_some_and(|death| self.memory.has_fenced(death))
         {
             self.reporter.raise(&mut self.memory.raised, Alert::Fenced(host.clone()));
         }
@@ -262,20 +263,25 @@ impl Controller {
             let error = PortError::new(PortErrorKind::Other, "a repair needs a fence and one dead node");
             return Err(Error::port(format!("{host} is not fenced"), error));
         };
-        let plan = repair::plan(&self.cluster, &look.desired, node, spares).await;
-        let plan = self.unless_outdated(look, plan).await?;
-        repair::must_not_need(&plan, host)?;
+        let loss = Loss { node, host, fences: &look.verdict.fences };
+        let planned = loss.plan(&self.cluster, &look.desired, spares).await;
+        let Repair { plan, still_runs } = self.unless_outdated(look, planned).await?;
         self.reporter.report_warnings(&plan);
 
         let cluster = &self.cluster;
         let platform = &*self.platform;
         let overview = self.overview(&look.observation, &look.history);
-        let fenced = &mut self.memory.fenced;
+        let memory = &mut self.memory;
         let starting = cluster.start_after(plan.by(initiator()), |lock| async move {
             cluster.must_have_revision(&look.revision).await?;
             service::must_not_be_in_maintenance(platform, &overview, host).await?;
             repair::fence(cluster, &*fence, &*lock, death, host).await?;
-            *fenced = Some(death);
+            memory.last_fence = Some((death, memory.now));
+
+            // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
+            if still_runs && cluster.is_running(&look.observation, node).await == Some(true) {
+                return Err(repair::ineffective_fence_error(host));
+            }
             Ok(())
         });
         starting.await

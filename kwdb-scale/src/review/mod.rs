@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
-    fn review_once<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, Result<Review, Error>> {
+    pub(crate) fn review_once<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, Result<Review, Error>> {
         Box::pin(async move {
             let awaited = Awaited::default();
             let observation = self.observe_request(request, &awaited).await?;

@@ -4,6 +4,7 @@
 //! (`operations.rs`), and about the list of members (`members.rs`). Each gives a [`Decision`]. The first action among
 //! them is taken, and each call for a person becomes an alert.
 
+mod fence;
 mod journals;
 mod members;
 mod nodes;
@@ -18,6 +19,7 @@ use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::NodeId;
 
+pub(super) use self::fence::Fences;
 pub(super) use self::journals::is_repair;
 use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
@@ -51,6 +53,7 @@ pub(super) struct Verdict {
     pub(super) still_failing: Vec<Decision>,
     /// `true` if a lost node would be repaired now if no operation ran.
     pub(super) is_repair_due: bool,
+    pub(super) fences: Fences,
     /// The live members that stand for no desired host.
     pub(super) unlisted: BTreeSet<NodeId>,
 }
@@ -81,10 +84,12 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
 
     let mut alerts = Vec::from_iter(needed.iter().filter_map(alert_of));
     alerts.extend(members_alert.clone());
-    alerts.extend(situation.fenced_without_repair());
     alerts.extend(situation.unknown_hosts());
     alerts.extend(situation.stuck_operation());
     alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
+    if !alerts.iter().any(|alert| matches!(alert, Alert::FenceFailed(_))) {
+        alerts.extend(situation.fenced_without_repair());
+    }
 
     // A repair that is due does not begin while another process has the lock.
     let on_nodes = if is_running && nodes.is_action() { Decision::Wait(Wait::Running) } else { nodes };
@@ -95,7 +100,15 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
     // An inventory may list only the machines that run.
     let unlisted = &unlisted & &situation.observation.members();
-    Verdict { decision, alerts, members_alert, still_failing, is_repair_due, unlisted }
+    Verdict {
+        decision,
+        alerts,
+        members_alert,
+        still_failing,
+        is_repair_due,
+        fences: situation.earlier_fences(),
+        unlisted,
+    }
 }
 
 /// Decides while the desired members or the journals are unknown, so that `situation` has placeholders for them.
@@ -125,6 +138,7 @@ pub(super) fn decide_in_part(situation: &Situation<'_>) -> Verdict {
         members_alert: memory.members_alert.clone(),
         still_failing: memory.failures.iter().filter_map(|failure| failure.action.clone()).collect(),
         is_repair_due: false,
+        fences: Fences::default(),
         unlisted: BTreeSet::new(),
     }
 }

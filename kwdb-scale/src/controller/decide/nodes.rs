@@ -97,14 +97,14 @@ impl Situation<'_> {
     }
 
     /// Returns `true` if a controller has fenced the node, and it has not run since.
-    fn is_fenced(&self, death: Death) -> bool {
+    pub(super) fn is_fenced(&self, death: Death) -> bool {
         // A controller writes the journal of a repair only after the fence.
         let shows_fence = |past: &Past| {
             is_by_controller(past)
                 && Task::Repair(death.node).is_part_of(&past.ledger().plan)
                 && death.expired <= past.began()
         };
-        self.memory.fenced == Some(death) || self.history.operations().any(shows_fence)
+        self.memory.has_fenced(death) || self.history.operations().any(shows_fence)
     }
 
     fn has_budget_to_fence(&self) -> bool {

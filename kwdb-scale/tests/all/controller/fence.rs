@@ -38,3 +38,63 @@ async fn machine_that_the_plan_needs_is_not_fenced() {
     assert!(matches!(scene.objection(), Objection::Needed(_)));
     assert_eq!(scene.fenced(), "");
 }
+
+impl Scene {
+    /// Makes the next fence end the node of `host`.
+    fn wire_fence_to(&self, host: &'static str) {
+        let world = self.world.clone();
+        self.site.state().after_fence = Some(Box::new(move || assert!(world.kill(host))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_node_is_fenced_but_only_one_in_seven_days() {
+    let mut scene = Scene::new().await;
+    scene.wire_fence_to("n3");
+    scene.world.cut_off("n3");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!((scene.alerts(), scene.hosts().await), (String::new(), "n1 n2 n4 n5".into()));
+
+    scene.world.advance(6 * 24 * HOUR + 22 * HOUR);
+    scene.restart_controller();
+    scene.wire_fence_to("n2");
+    scene.world.cluster().freeze_node(&SimHost::numbered(2).address, true);
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
+
+    scene.run_for(2 * HOUR).await;
+    assert_eq!(
+        (scene.alerts(), scene.hosts().await),
+        ("+not-fenced -not-fenced".into(), "n1 n4 n5 n6".into())
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
+    for (spares, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
+        let mut scene = Scene::with_zones(spares).await;
+        scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
+        scene.world.cut_off("n3");
+        scene.run_for(65 * MINUTE).await;
+        assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == check));
+        assert_eq!(scene.fenced(), "");
+
+        // A person follows the advice.
+        scene.world.kill("n3");
+        scene.run_for(20 * MINUTE).await;
+        assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
+    let mut scene = Scene::new().await;
+    scene.world.cut_off("n3");
+    scene.run_for(80 * MINUTE).await;
+    assert_eq!((scene.fenced(), scene.alerts()), ("n3".into(), "+fence-failed".into()));
+    assert_eq!(scene.count_operations().await, 0);
+
+    scene.world.kill("n3");
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!(scene.alerts(), "+fence-failed -fence-failed");
+}

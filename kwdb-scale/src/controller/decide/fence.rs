@@ -1,0 +1,70 @@
+//! Decides whether a planned repair allows a fence.
+
+use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::topology::NodeId;
+
+use super::Situation;
+use super::journals::is_by_controller;
+use crate::controller::Objection;
+use crate::controller::limits::{DAY, later};
+use crate::controller::memory::only_death;
+
+/// The warnings that keep the machine of a running node on.
+const RISKS: [&str; 5] =
+    ["locality-majority", "locality-kept", "locality-machine", "locality-tiers", "gone-last-copy"];
+
+/// The earlier fences, as they concern the node that is lost now.
+#[derive(Default)]
+pub(in crate::controller) struct Fences {
+    /// Its own machine was fenced, and it has not been live since.
+    pub(in crate::controller) include_own: bool,
+    /// Another node whose machine was fenced in the last seven days.
+    other: Option<NodeId>,
+}
+
+impl Fences {
+    /// Returns the reason against a fence for a plan with these findings. `still_runs` says that the node's host shows its process.
+    pub(in crate::controller) fn objection(
+        &self,
+        findings: &[Finding],
+        still_runs: bool,
+    ) -> Option<Objection> {
+        let warning_of = |checks: &[&str]| {
+            let mut warnings = findings.iter().filter(|finding| finding.severity == Severity::Warn);
+            warnings.find(|finding| checks.contains(&finding.check.as_str())).cloned().map(Box::new)
+        };
+
+        if let Some(warning) = warning_of(&["gone-needed"]) {
+            return Some(Objection::Needed(warning));
+        }
+        if !still_runs {
+            return None;
+        }
+
+        // The machine may be healthy: its zone may be cut off, or an overload may wander from node to node.
+        warning_of(&RISKS).map(Objection::Risky).or_else(|| self.other.map(Objection::RecentFence))
+    }
+}
+
+impl Situation<'_> {
+    pub(super) fn earlier_fences(&self) -> Fences {
+        let Some(death) = only_death(self.observation) else { return Fences::default() };
+
+        let mut fenced = Vec::new();
+        for past in self.history.operations() {
+            if is_by_controller(past) && self.now < later(past.began(), 7 * DAY) {
+                fenced.extend(past.ledger().plan.gone());
+            }
+        }
+
+        // A fence has no journal if its repair has not begun.
+        if let Some((last, at)) = self.memory.last_fence
+            && self.memory.now < later(at, 7 * DAY)
+        {
+            fenced.push(last.node);
+        }
+
+        let other = fenced.into_iter().find(|node| *node != death.node);
+        Fences { include_own: self.is_fenced(death), other }
+    }
+}
