@@ -42,12 +42,24 @@ pub enum Decision {
     },
     /// Do nothing until a person has acted, or the cause has passed.
     CallPerson(Alert),
+    /// Remove a dead node whose machine has joined again with an empty disk. Nothing is fenced or added.
+    #[non_exhaustive]
+    Retire {
+        /// The dead node.
+        node: NodeId,
+        /// The live member that has its address.
+        successor: NodeId,
+    },
 }
 
 impl Decision {
     /// Returns `true` if the decision runs an operation.
     pub(super) fn is_action(&self) -> bool {
-        matches!(self, Self::Resume(_) | Self::Repair { .. }) || self.is_change()
+        !matches!(self, Self::Nothing | Self::Wait(_) | Self::CallPerson(_))
+    }
+
+    pub(super) fn is_repair(&self) -> bool {
+        matches!(self, Self::Repair { .. } | Self::Retire { .. })
     }
 
     pub(super) fn is_change(&self) -> bool {
@@ -80,6 +92,9 @@ impl fmt::Display for Decision {
             Self::Add(host) => write!(f, "add {host}"),
             Self::Remove { node, host } => write!(f, "remove {host} ({node})"),
             Self::CallPerson(alert) => write!(f, "call a person: {alert}"),
+            Self::Retire { node, successor } => {
+                write!(f, "remove the dead {node}, whose address {successor} has taken")
+            }
         }
     }
 }

@@ -47,15 +47,29 @@ pub(super) struct Memory {
 pub(super) struct Death {
     pub(super) node: NodeId,
     pub(super) expired: Timestamp,
+    /// The live member that has taken its address. Its arrival begins a new period.
+    pub(super) successor: Option<NodeId>,
 }
 
 /// Returns the nodes that are down and not removed, by the gateway's liveness records.
 pub(super) fn deaths(observation: &Observation) -> Vec<Death> {
     let death_of = |node: &Node| {
         let expired = *node.expiration.known()?;
-        (expired <= *observation.server_time.known()?).then_some(Death { node: node.id, expired })
+        (expired <= *observation.server_time.known()?).then(|| Death {
+            node: node.id,
+            expired,
+            successor: successor_of(node, observation),
+        })
     };
     observation.nodes.values().filter(|node| node.class != NodeClass::Removed).filter_map(death_of).collect()
+}
+
+fn successor_of(node: &Node, observation: &Observation) -> Option<NodeId> {
+    let at_address = observation.at_address(node.address.known()?);
+    at_address
+        .iter()
+        .find(|other| other.id > node.id && other.class == NodeClass::Member)
+        .map(|other| other.id)
 }
 
 /// Returns the node that is down, if it is the only one and the others are a majority.

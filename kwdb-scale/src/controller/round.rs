@@ -11,7 +11,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
-use super::decide::{INITIATOR, Situation, Verdict, decide, decide_in_part, is_repair};
+use super::decide::{Situation, Verdict, decide, decide_in_part, is_repair};
 use super::limits::later;
 use super::memory::only_death;
 use super::reader::read_localities;
@@ -19,6 +19,7 @@ use super::repair::{Loss, Repair};
 use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
+use crate::history::initiator::{CONTROLLER, CONTROLLER_WITHOUT_FENCE};
 use crate::history::{History, Past, Revision};
 use crate::operation::{Operation, ResumeOptions};
 use crate::status::Status;
@@ -220,6 +221,7 @@ impl Controller {
             Decision::Resume(id) => self.resume(look, id).boxed(),
             Decision::Add(host) => self.start_change(look, Change::add([host.clone()])).boxed(),
             Decision::Remove { node, .. } => self.start_change(look, Change::remove([*node])).boxed(),
+            Decision::Retire { node, .. } => self.start_change(look, Change::remove([*node]).gone()).boxed(),
             Decision::Repair { node, host, spares } => self.start_repair(look, *node, host, spares).boxed(),
         };
         let result = match starting.await {
@@ -239,7 +241,7 @@ impl Controller {
 
     async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
         let past = look.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))?;
-        let mut options = ResumeOptions::default().by(initiator());
+        let mut options = ResumeOptions::default().by(initiator(CONTROLLER));
         options.revision = Some(look.revision.clone());
         self.cluster.resume_with(past, options).await
     }
@@ -249,7 +251,8 @@ impl Controller {
         let plan = cluster.plan(look.desired.with_options(change)).await;
         let plan = self.unless_outdated(look, plan).await?;
         self.reporter.report_warnings(&plan);
-        cluster.start_after(plan.by(initiator()), |_| cluster.must_have_revision(&look.revision)).await
+        let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
+        cluster.start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&look.revision)).await
     }
 
     async fn start_repair(
@@ -272,7 +275,7 @@ impl Controller {
         let platform = &*self.platform;
         let overview = self.overview(&look.observation, &look.history);
         let memory = &mut self.memory;
-        let starting = cluster.start_after(plan.by(initiator()), |lock| async move {
+        let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
             cluster.must_have_revision(&look.revision).await?;
             service::must_not_be_in_maintenance(platform, &overview, host).await?;
             repair::fence(cluster, &*fence, &*lock, death, host).await?;
@@ -334,6 +337,6 @@ impl Controller {
     }
 }
 
-fn initiator() -> String {
-    format!("{INITIATOR}{}", operator())
+fn initiator(role: &str) -> String {
+    format!("{role}{}", operator())
 }

@@ -1,6 +1,7 @@
 //! The operations that the journals record.
 
 mod hold;
+pub(crate) mod initiator;
 mod journal_id;
 mod legacy;
 mod outlook;

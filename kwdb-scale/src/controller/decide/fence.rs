@@ -4,7 +4,7 @@ use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::topology::NodeId;
 
 use super::Situation;
-use super::journals::is_by_controller;
+use super::journals::fenced_nodes;
 use crate::controller::Objection;
 use crate::controller::limits::{DAY, later};
 use crate::controller::memory::only_death;
@@ -50,12 +50,8 @@ impl Situation<'_> {
     pub(super) fn earlier_fences(&self) -> Fences {
         let Some(death) = only_death(self.observation) else { return Fences::default() };
 
-        let mut fenced = Vec::new();
-        for past in self.history.operations() {
-            if is_by_controller(past) && self.now < later(past.began(), 7 * DAY) {
-                fenced.extend(past.ledger().plan.gone());
-            }
-        }
+        let recent = self.history.operations().filter(|past| self.now < later(past.began(), 7 * DAY));
+        let mut fenced = Vec::from_iter(recent.flat_map(fenced_nodes));
 
         // A fence has no journal if its repair has not begun.
         if let Some((last, at)) = self.memory.last_fence

@@ -4,10 +4,10 @@ use kwdb_scale_core::execute::End;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
-use super::{INITIATOR, Situation};
+use super::Situation;
 use crate::controller::Alert;
 use crate::controller::limits::{DAY, later};
-use crate::history::Past;
+use crate::history::{Past, initiator};
 
 /// Something that a person can hold back, by pausing, stopping or undoing an operation that does it.
 #[derive(Clone, Copy)]
@@ -29,7 +29,13 @@ impl Task<'_> {
 }
 
 pub(super) fn is_by_controller(past: &Past) -> bool {
-    past.by().is_some_and(|by| by.starts_with(INITIATOR))
+    past.by().is_some_and(initiator::is_controller)
+}
+
+/// Returns the nodes whose machines were fenced for an operation. A controller writes the journal only after the fence.
+pub(super) fn fenced_nodes(past: &Past) -> Vec<NodeId> {
+    let proves_fence = past.by().is_some_and(|by| by.starts_with(initiator::CONTROLLER));
+    if proves_fence { past.ledger().plan.gone() } else { Vec::new() }
 }
 
 pub(in crate::controller) fn is_repair(past: &Past) -> bool {
@@ -73,12 +79,23 @@ impl Situation<'_> {
 
     /// Returns the node that has joined to take the place of `node`.
     pub(super) fn replacement_of(&self, node: NodeId) -> Option<NodeId> {
-        self.history.operations().find_map(|past| {
-            let change = &past.ledger().plan.change;
-            let (_, spare) = change.remove.iter().zip(&change.add).find(|(old, _)| **old == node)?;
-            past.ledger().joined.get(spare).copied()
-        })
+        self.history.operations().find_map(|past| replacement_in(past, node))
     }
+}
+
+fn replacement_in(past: &Past, node: NodeId) -> Option<NodeId> {
+    let plan = &past.ledger().plan;
+    let position = plan.change.remove.iter().position(|old| *old == node)?;
+    if let Some(spare) = plan.change.add.get(position) {
+        return past.ledger().joined.get(spare).copied();
+    }
+
+    // Its machine may have returned with an empty disk, and joined by itself.
+    let address = &plan.leaving(node)?.address;
+    plan.gateways
+        .iter()
+        .find(|member| member.address == *address && member.node > node)
+        .map(|member| member.node)
 }
 
 /// Returns the number of nodes that an operation has removed, or may still remove.

@@ -25,9 +25,6 @@ use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
 use crate::history::{History, Why};
 
-/// The beginning of the initiator of a controller's operations.
-pub(super) const INITIATOR: &str = "controller:";
-
 /// Everything on which a decision depends.
 pub(super) struct Situation<'a> {
     /// The time to compare with journals. The memory has a time of its own.
@@ -96,7 +93,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     alerts.extend(situation.alerts_for_silence(&on_nodes, &alerts));
 
     let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
-    let is_repair_due = possible.iter().any(|decision| matches!(decision, Decision::Repair { .. }));
+    let is_repair_due = possible.iter().any(Decision::is_repair);
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
     // An inventory may list only the machines that run.
     let unlisted = &unlisted & &situation.observation.members();

@@ -8,7 +8,7 @@ use kwdb_scale_core::observation::Node;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::Situation;
-use super::journals::{Task, is_by_controller, is_repair};
+use super::journals::{Task, fenced_nodes, is_repair};
 use crate::controller::limits::later;
 use crate::controller::memory::{Death, deaths, only_death};
 use crate::controller::{Alert, Decision, Wait};
@@ -62,7 +62,7 @@ impl Situation<'_> {
             return Err(hold);
         }
 
-        let is_fenced = self.is_fenced(death);
+        let is_fenced = death.successor.is_none() && self.is_fenced(death);
         let left = self.limits.lost_after.saturating_sub(self.memory.watched(death).unwrap_or_default());
         if !is_fenced && !left.is_zero() {
             return Ok(Decision::Wait(Wait::NodeDown { node: node.id, left }));
@@ -73,6 +73,10 @@ impl Situation<'_> {
         }
         if let Some(damage) = self.damage() {
             return Err(damage);
+        }
+
+        if let Some(successor) = death.successor {
+            return Ok(Decision::Retire { node: node.id, successor });
         }
 
         let host = self.hosts.host_of(node).ok_or(Alert::UnknownHost(node.id))?.clone();
@@ -98,17 +102,13 @@ impl Situation<'_> {
 
     /// Returns `true` if a controller has fenced the node, and it has not run since.
     pub(super) fn is_fenced(&self, death: Death) -> bool {
-        // A controller writes the journal of a repair only after the fence.
-        let shows_fence = |past: &Past| {
-            is_by_controller(past)
-                && Task::Repair(death.node).is_part_of(&past.ledger().plan)
-                && death.expired <= past.began()
-        };
+        let shows_fence =
+            |past: &Past| fenced_nodes(past).contains(&death.node) && death.expired <= past.began();
         self.memory.has_fenced(death) || self.history.operations().any(shows_fence)
     }
 
     fn has_budget_to_fence(&self) -> bool {
-        let fenced = self.operations_of_today().flat_map(|past| past.ledger().plan.gone());
+        let fenced = self.operations_of_today().flat_map(fenced_nodes);
         BTreeSet::from_iter(fenced).len() < self.limits.repairs_per_day
     }
 

@@ -21,3 +21,35 @@ async fn spare_of_another_zone_replaces_a_dead_node_after_a_warning() {
     assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
     assert_eq!(scene.site.state().warnings, ["locality-kept"]);
 }
+
+impl Scene {
+    fn return_with_empty_disk(&self, host: &str) {
+        self.world.kill(host);
+        let machine = self.world.host(&host.into()).unwrap();
+        self.world.cluster().wipe_store(&machine.store_key(machine.stores.first().unwrap()));
+        assert!(self.world.restart(host));
+    }
+}
+
+#[tokio::test]
+async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget() {
+    let mut scene = Scene::new().await;
+    scene.world.kill("n3");
+    scene.run_for(30 * MINUTE).await;
+    scene.return_with_empty_disk("n3");
+    assert!(matches!(scene.run_for(58 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
+    assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
+
+    // 60d1aeaa takes a repair under that name as proof of a fence.
+    let history = scene.cluster.history().await.unwrap();
+    assert!(!history.last().unwrap().by().unwrap().starts_with("controller:"));
+
+    scene.world.kill("n1");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!(scene.hosts().await, "n2 n4 n3 n5");
+
+    // The new node of a spare still stands for the host that the spare has replaced.
+    scene.return_with_empty_disk("n5");
+    assert_eq!(scene.run_for(2 * HOUR).await, Decision::Nothing);
+    assert_eq!((scene.fenced(), scene.alerts()), ("n1".into(), String::new()));
+}
