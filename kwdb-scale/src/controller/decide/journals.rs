@@ -51,7 +51,29 @@ impl Situation<'_> {
     /// Returns an alert if a person holds the newest operation that has tried the task.
     pub(super) fn hold_on(&self, task: Task<'_>) -> Option<Alert> {
         let mut attempts = self.history.operations().filter(|past| task.is_part_of(&past.ledger().plan));
-        self.hold_of(attempts.find(|past| !came_to_nothing(past))?)
+        let newest = attempts.find(|past| !came_to_nothing(past))?;
+
+        // The person has decided about an earlier death.
+        if matches!(task, Task::Repair(node) if self.has_run_since(node, newest)) {
+            return None;
+        }
+        self.hold_of(newest)
+    }
+
+    fn has_run_since(&self, node: NodeId, past: &Past) -> bool {
+        let expiration = self.observation.nodes.get(&node).and_then(|node| node.expiration.known());
+        expiration.is_some_and(|end| *end > past.last_record())
+    }
+
+    /// Returns `true` if the spare of a repair that was undone is a member, and has not got a place of its own since.
+    pub(super) fn has_stand_in(&self, node: NodeId) -> bool {
+        let members = self.observation.members();
+        let unlisted = self.compare_members().unlisted;
+
+        self.history.operations().any(|past| {
+            let spare = replacement_in(past, node).filter(|spare| members.contains(spare));
+            spare.is_some_and(|spare| unlisted.contains(&spare) || !self.has_run_since(node, past))
+        })
     }
 
     /// Returns an alert if a person has paused, stopped or undone the operation, and has not released it.

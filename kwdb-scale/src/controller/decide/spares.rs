@@ -12,20 +12,26 @@ impl Situation<'_> {
     /// Returns the hosts that may replace a lost node, the best first. They are empty if it needs no replacement, and `None`
     /// if it needs one and no spare is free.
     pub(super) fn spares_for(&self, lost: &Node) -> Option<Vec<HostName>> {
-        // The spare of a repair that was undone is still a member.
-        if self.replacement_of(lost.id).is_some_and(|node| self.observation.members().contains(&node)) {
+        if self.has_stand_in(lost.id) {
             return Some(Vec::new());
         }
 
         // A list from which too many members have vanished is not believed.
         let difference = self.compare_members();
         let is_unlisted = difference.unlisted.contains(&lost.id);
-        if is_unlisted && difference.unlisted.len() <= self.removals_left().max(1) {
-            return Some(self.sorted_by_zone(self.usable_hosts(&difference.missing), lost));
+        if !is_unlisted || difference.unlisted.len() > self.removals_left().max(1) {
+            return Some(self.free_spares(lost)).filter(|spares| !spares.is_empty());
         }
 
-        let spares = self.free_spares(lost);
-        (!spares.is_empty()).then_some(spares)
+        // A missing host may be a lost machine, if the journal of its repair was deleted.
+        let mut hosts = self.sorted_by_zone(self.usable_hosts(&difference.missing), lost);
+        let would_be_too_few = difference.missing.len() >= difference.unlisted.len();
+        if would_be_too_few {
+            hosts.extend(
+                self.free_spares(lost).into_iter().filter(|spare| !difference.missing.contains(spare)),
+            );
+        }
+        Some(hosts)
     }
 
     fn free_spares(&self, lost: &Node) -> Vec<HostName> {

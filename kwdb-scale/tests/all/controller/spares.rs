@@ -53,3 +53,31 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::Nothing);
     assert_eq!((scene.fenced(), scene.alerts()), ("n1".into(), String::new()));
 }
+
+#[tokio::test]
+async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
+    let mut scene = Scene::new().await;
+    scene.world.kill("n3");
+    scene.run_for(70 * MINUTE).await;
+
+    scene.store = MemStore::new(&scene.world);
+    scene.wrap_ports(|ports| ports).await;
+    scene.world.kill("n5");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+}
+
+#[tokio::test]
+async fn undone_repair_is_held_until_its_node_has_run_again() {
+    let mut scene = Scene::new().await;
+    scene.world.kill("n3");
+    let plan = scene.cluster.plan_within(Change::replace(["n3"], ["n5"]).gone(), HOUR).await.unwrap();
+    drop(scene.cluster.start(plan).await.unwrap().undo().await);
+    assert!(matches!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::Held { .. })));
+
+    scene.world.restart("n3");
+    scene.run_for(10 * MINUTE).await;
+    scene.world.kill("n3");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+}
