@@ -101,6 +101,16 @@ pub enum Alert {
     },
     /// The fence of this host has reported success, but its node still runs. Nothing was marked.
     FenceFailed(HostName),
+    /// This host is listed as a member, but its node has repeatedly failed to start. It is left out for a day.
+    DoesNotStart(HostName),
+    /// A node has joined after the controller had withdrawn its operation, so the steps after its start have not run.
+    #[non_exhaustive]
+    LateJoin {
+        /// Its host.
+        host: HostName,
+        /// The token for [`Desired::released`](super::Desired::released), which clears this alert.
+        token: String,
+    },
 }
 
 /// The source of an error that has an alert of its own.
@@ -132,6 +142,8 @@ impl Alert {
             Self::Down { .. } => "down",
             Self::NotFenced { .. } => "not-fenced",
             Self::FenceFailed(_) => "fence-failed",
+            Self::DoesNotStart(_) => "does-not-start",
+            Self::LateJoin { .. } => "late-join",
         }
     }
 
@@ -230,6 +242,16 @@ impl fmt::Display for Alert {
                 write!(f, "the decision '{action}' fails: {error}")
             }
             Self::Failing { action: None, error, .. } => write!(f, "cannot decide: {error}"),
+            Self::DoesNotStart(host) => write!(
+                f,
+                "the node on {host} has repeatedly failed to start, and is left out for a day; read its log and fix the \
+                 cause, or list another host in its place"
+            ),
+            Self::LateJoin { host, token } => write!(
+                f,
+                "a node has joined on {host} after the controller had given that host up, and is removed unless it is \
+                 listed; to keep it, check its unit and your load balancer, and have your service release the token {token}"
+            ),
             Self::FenceFailed(host) => write!(
                 f,
                 "the fence of {host} did not work, because its node still runs; find out what the fence has switched \

@@ -50,6 +50,17 @@ pub enum Decision {
         /// The live member that has its address.
         successor: NodeId,
     },
+    /// Undo a controller's addition or repair whose node does not start, if another host passes the checks. A later round
+    /// begins it with that host.
+    #[non_exhaustive]
+    Withdraw {
+        /// The id of the operation.
+        operation: String,
+        /// Its new host, which is then left out for a day.
+        host: HostName,
+        /// The hosts that could take its place.
+        others: Vec<HostName>,
+    },
 }
 
 impl Decision {
@@ -86,17 +97,23 @@ impl fmt::Display for Decision {
                 write!(f, "fence {host}, and remove its {node}")
             }
             Self::Repair { node, host, spares } => {
-                let spares = Vec::from_iter(spares.iter().map(HostName::as_str)).join(" or ");
-                write!(f, "fence {host}, and replace its {node} with {spares}")
+                write!(f, "fence {host}, and replace its {node} with {}", alternatives(spares))
             }
             Self::Add(host) => write!(f, "add {host}"),
             Self::Remove { node, host } => write!(f, "remove {host} ({node})"),
             Self::CallPerson(alert) => write!(f, "call a person: {alert}"),
+            Self::Withdraw { host, others, .. } => {
+                write!(f, "give {host} up, because its node does not start, and try {}", alternatives(others))
+            }
             Self::Retire { node, successor } => {
                 write!(f, "remove the dead {node}, whose address {successor} has taken")
             }
         }
     }
+}
+
+fn alternatives(hosts: &[HostName]) -> String {
+    Vec::from_iter(hosts.iter().map(HostName::as_str)).join(" or ")
 }
 
 /// The reason for a [`Decision::Wait`].

@@ -78,7 +78,7 @@ pub struct Overview {
     ///
     /// Their [`replicas`](NodeStatus::replicas) may be up to an hour old. Everything else was read in this round.
     pub nodes: Vec<NodeStatus>,
-    /// The configured hosts that have never had a node, sorted by name.
+    /// The configured hosts that have never had a node, sorted by name. Those whose node has lately failed to start come last.
     pub new_hosts: Vec<HostName>,
     /// The time since the end of the last operation that added a node, other than a repair. `None` if the journals have none.
     ///
@@ -158,6 +158,7 @@ impl Desired {
     }
 
     /// Releases what a person has paused, stopped or undone. Each token comes from an [`Alert::Held`](super::Alert::Held).
+    /// The token of an [`Alert::LateJoin`](super::Alert::LateJoin) only clears that alert.
     ///
     /// The controller then resumes that operation, or starts its change again. A token covers one intervention, so it is
     /// safe to keep old tokens in the list: if a person pauses the operation again, it is held again.

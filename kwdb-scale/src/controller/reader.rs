@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::ports::PortErrorKind;
+use kwdb_scale_core::ports::{HostFacts, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, Locality, NodeClass};
 
 use super::limits::later;
@@ -81,14 +81,16 @@ impl Reader {
 
 /// Returns the localities that nodes would have on these hosts. A host that does not answer is left out, and fails the checks later.
 pub(super) async fn read_localities(cluster: &Cluster, hosts: &[HostName]) -> Vec<(HostName, Locality)> {
-    let lifecycle = &cluster.ports().lifecycle;
-    let deadline = cluster.0.access.observe_deadline();
+    let localities = hosts
+        .iter()
+        .map(|host| async move { Some((host.clone(), inspect(cluster, host).await?.placement?.locality)) });
+    join_all(localities).await.into_iter().flatten().collect()
+}
 
-    let inspections = hosts.iter().map(|host| async move {
-        let facts = tokio::time::timeout(deadline, lifecycle.inspect(host)).await.ok()?.ok()?;
-        Some((host.clone(), facts.placement?.locality))
-    });
-    join_all(inspections).await.into_iter().flatten().collect()
+/// Returns the facts of a host, or `None` if it does not answer.
+pub(super) async fn inspect(cluster: &Cluster, host: &HostName) -> Option<HostFacts> {
+    let lifecycle = cluster.ports().lifecycle;
+    tokio::time::timeout(cluster.0.access.observe_deadline(), lifecycle.inspect(host)).await.ok()?.ok()
 }
 
 /// Fails unless the observation has every node with its address. A host would seem to have no node otherwise.

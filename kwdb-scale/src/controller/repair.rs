@@ -29,28 +29,22 @@ pub(super) struct Repair {
 }
 
 impl Loss<'_> {
-    /// Plans with the first spare that passes the checks and allows a fence. Otherwise returns the error for the first spare.
+    /// Plans with the first spare that passes the checks and allows a fence.
     pub(super) async fn plan(
         &self,
         cluster: &Cluster,
         desired: &Desired,
         spares: &[HostName],
     ) -> Result<Repair, Error> {
-        let Some((first, others)) = spares.split_first() else {
-            return self.plan_change(cluster, desired.with_options(Change::remove([self.node]).gone())).await;
-        };
-        let replacement =
-            |spare: &HostName| desired.with_options(Change::replace([self.node], [spare.clone()]).gone());
-
-        let result = self.plan_change(cluster, replacement(first)).await;
-        if result.as_ref().is_err_and(may_depend_on_spare) {
-            for spare in others {
-                if let Ok(repair) = self.plan_change(cluster, replacement(spare)).await {
-                    return Ok(repair);
-                }
-            }
-        }
-        result
+        let planning = plan_with_any(spares, |spare| {
+            let change = if spare.is_some() {
+                Change::replace([self.node], spare)
+            } else {
+                Change::remove([self.node])
+            };
+            self.plan_change(cluster, desired.with_options(change.gone()))
+        });
+        planning.await
     }
 
     async fn plan_change(&self, cluster: &Cluster, change: Change) -> Result<Repair, Error> {
@@ -79,7 +73,26 @@ impl Loss<'_> {
     }
 }
 
-fn may_depend_on_spare(error: &Error) -> bool {
+/// Returns the plan with the first host that has one, or else the error for the first host. Without hosts, it plans with `None`.
+pub(super) async fn plan_with_any<T, F>(
+    hosts: &[HostName],
+    plan: impl Fn(Option<HostName>) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let result = plan(hosts.first().cloned()).await;
+    if result.as_ref().is_err_and(may_depend_on_host) {
+        for host in hosts.iter().skip(1) {
+            if let Ok(plan) = plan(Some(host.clone())).await {
+                return Ok(plan);
+            }
+        }
+    }
+    result
+}
+
+fn may_depend_on_host(error: &Error) -> bool {
     matches!(error, Error::Refused(_) | Error::Spec(_)) || error.reason() == Some(ErrorReason::FenceRefused)
 }
 

@@ -11,10 +11,10 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
-use super::decide::{Situation, Verdict, decide, decide_in_part, is_repair};
+use super::decide::{Situation, Verdict, bad_hosts, decide, decide_in_part, is_repair};
 use super::limits::later;
 use super::memory::only_death;
-use super::reader::read_localities;
+use super::reader::{inspect, read_localities};
 use super::repair::{Loss, Repair};
 use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
 use crate::change::Change;
@@ -39,6 +39,16 @@ pub(super) struct Look {
 }
 
 impl Look {
+    fn operation(&self, id: &str) -> Result<&Past, Error> {
+        self.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))
+    }
+
+    fn resume_options(&self) -> ResumeOptions {
+        let mut options = ResumeOptions::default().by(initiator(CONTROLLER));
+        options.revision = Some(self.revision.clone());
+        options
+    }
+
     /// Fails if a fact is unknown. Only a resume does not depend on the desired members.
     pub(super) fn unless_incomplete(self) -> Result<Self, Error> {
         match self.unknown {
@@ -154,10 +164,14 @@ impl Controller {
 
     fn overview(&self, observation: &Observation, history: &History) -> Overview {
         let cluster = &self.cluster;
-        let Status { mut nodes, new_hosts, removed_running, .. } =
+        let Status { mut nodes, mut new_hosts, removed_running, .. } =
             Status::new(cluster.label(), &cluster.inventory(), observation, cluster.policy());
 
         nodes.retain(|node| node.class != NodeClass::Removed && !removed_running.contains(&node.id));
+
+        // A service that lists the first new host then moves on to the next.
+        let bad = bad_hosts(history, self.wall_time());
+        new_hosts.sort_by_key(|host| bad.contains(&host));
 
         let additions =
             history.operations().filter(|past| !past.ledger().joined.is_empty() && !is_repair(past));
@@ -219,6 +233,7 @@ impl Controller {
         let starting = match decision {
             Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_) => return Ok(()),
             Decision::Resume(id) => self.resume(look, id).boxed(),
+            Decision::Withdraw { operation, others, .. } => self.withdraw(look, operation, others).boxed(),
             Decision::Add(host) => self.start_change(look, Change::add([host.clone()])).boxed(),
             Decision::Remove { node, .. } => self.start_change(look, Change::remove([*node])).boxed(),
             Decision::Retire { node, .. } => self.start_change(look, Change::remove([*node]).gone()).boxed(),
@@ -240,10 +255,42 @@ impl Controller {
     }
 
     async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
-        let past = look.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))?;
-        let mut options = ResumeOptions::default().by(initiator(CONTROLLER));
-        options.revision = Some(look.revision.clone());
+        let past = look.operation(id)?;
+        let mut options = look.resume_options();
+        if past.withdrawn_at.is_some() {
+            options = options.gone(self.hosts_to_leave(look, past).await);
+        }
         self.cluster.resume_with(past, options).await
+    }
+
+    async fn withdraw(&self, look: &Look, id: &str, others: &[HostName]) -> Result<Operation, Error> {
+        let past = look.operation(id)?;
+        let lost = past.ledger().plan.gone();
+        let planned = repair::plan_with_any(others, |host| {
+            let change =
+                if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
+            self.cluster.plan(look.desired.with_options(change))
+        });
+        drop(self.unless_outdated(look, planned.await).await?);
+
+        let options = look.resume_options().gone(self.hosts_to_leave(look, past).await);
+        self.cluster.undo_with(past, options).await
+    }
+
+    /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and does not join.
+    async fn hosts_to_leave(&self, look: &Look, past: &Past) -> Vec<HostName> {
+        let plan = &past.ledger().plan;
+        let hosts = HostMap::new(&look.observation, &plan.request.inventory);
+
+        let mut left = Vec::new();
+        for host in plan.change.add.iter().filter(|host| hosts.nodes_on(host).is_empty()) {
+            let facts = inspect(&self.cluster, host).await;
+            let is_idle = facts.is_some_and(|facts| facts.listening.known().is_some_and(Vec::is_empty));
+            if !is_idle {
+                left.push(host.clone());
+            }
+        }
+        left
     }
 
     async fn start_change(&self, look: &Look, change: Change) -> Result<Operation, Error> {

@@ -3,10 +3,11 @@
 use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Record, StopReason};
 
 use super::Why;
+use super::initiator::is_controller;
 
 /// Returns a token if a person holds the operation. Each intervention has another token.
 pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -> Option<String> {
-    // The undo with which an operation gives way to a repair is nobody's wish, and does not end a person's pause.
+    // The undo with which an operation gives way to a repair or to another host is nobody's wish, and does not end a person's pause.
     let before_giving_way = records.split(|entry| gives_way(&entry.record)).next()?;
     let is_held = if before_giving_way.len() == records.len() {
         is_held(ledger)
@@ -22,6 +23,12 @@ pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -
 
 fn gives_way(record: &Record) -> bool {
     matches!(record, Record::GaveWay | Record::ResumedTo { purpose: Purpose::GiveWay, .. })
+        || is_withdrawal(record)
+}
+
+/// Returns `true` for the record with which a controller begins to undo its own operation.
+pub(super) fn is_withdrawal(record: &Record) -> bool {
+    matches!(record, Record::ResumedTo { purpose: Purpose::Undo, by, .. } if is_controller(by))
 }
 
 fn is_intervention(record: &Record) -> bool {

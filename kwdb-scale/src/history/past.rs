@@ -8,7 +8,7 @@ use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
 
-use super::hold::hold_token;
+use super::hold::{hold_token, is_withdrawal};
 use super::journal_id::initiator_in_id;
 use crate::text;
 
@@ -71,6 +71,10 @@ pub struct Past {
     /// The number of all its records.
     pub(super) records: usize,
     hold_token: Option<String>,
+    /// The time at which a controller has begun to undo it.
+    pub(crate) withdrawn_at: Option<Timestamp>,
+    /// The number of runs in which the current step has failed.
+    pub(crate) failures: usize,
 }
 
 /// A resumption of an operation.
@@ -125,6 +129,8 @@ impl Past {
             id: id.to_owned(),
             by: initiator_in_id(id, &ledger.plan),
             hold_token: hold_token(id, &ledger, &records),
+            withdrawn_at: records.iter().find(|entry| is_withdrawal(&entry.record)).map(|entry| entry.at),
+            failures: count_failures(&records),
             records: records.len(),
             ledger,
             began: first.at,
@@ -287,6 +293,21 @@ fn is_halt(record: &Record) -> bool {
         Record::Ended { end: End::Stopped(stopped) } => stopped.reason != StopReason::Shutdown,
         _ => false,
     }
+}
+
+fn count_failures(records: &[JournalRecord]) -> usize {
+    let mut failures = 0;
+    for entry in records {
+        match &entry.record {
+            Record::Admitted | Record::StepDone { .. } => failures = 0,
+            Record::Ended { end: End::Stopped(stopped) } => {
+                let reasons = [StopReason::ActFailed, StopReason::Deadline, StopReason::GateClosed];
+                failures += usize::from(reasons.contains(&stopped.reason));
+            }
+            _ => {}
+        }
+    }
+    failures
 }
 
 /// Returns an operation's running time and the times of its steps. The time between a stop and a resume is

@@ -4,6 +4,7 @@ mod down;
 mod fence;
 mod service;
 mod spares;
+mod withdrawal;
 
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard};

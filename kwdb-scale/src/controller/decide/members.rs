@@ -22,15 +22,16 @@ fn has_left(node: &Node) -> bool {
 }
 
 impl Situation<'_> {
-    pub(super) fn decide_on_members(&self) -> Decision {
-        match self.next_change() {
-            Ok(change) if change.is_change() => self.wait_before_change().map_or(change, Decision::Wait),
-            Ok(other) => other,
-            Err(alert) => Decision::CallPerson(alert),
+    /// Returns one decision, or several additions of which all but the last keep failing.
+    pub(super) fn decide_on_members(&self) -> Vec<Decision> {
+        let changes = self.next_changes().unwrap_or_else(|alert| vec![Decision::CallPerson(alert)]);
+        match self.wait_before_change() {
+            Some(wait) if changes.iter().any(Decision::is_change) => vec![Decision::Wait(wait)],
+            _ => changes,
         }
     }
 
-    fn next_change(&self) -> Result<Decision, Alert> {
+    fn next_changes(&self) -> Result<Vec<Decision>, Alert> {
         if let Some(damage) = self.damage() {
             return Err(damage);
         }
@@ -49,20 +50,48 @@ impl Situation<'_> {
         }
 
         // Additions come first, so that a swap of hosts never shrinks the cluster, even if the new host is unfit.
-        let (serviced, missing): (Vec<_>, Vec<_>) =
-            missing.into_iter().partition(|host| self.memory.maintenance.contains(host));
-        if let Some(host) = self.first_not_held(&missing, Task::Add)? {
-            let has_budget = self.additions_left() > 0;
-            return Ok(if has_budget { Decision::Add(host.clone()) } else { Decision::Wait(Wait::Budget) });
-        }
-        if let Some(host) = serviced.into_iter().next() {
-            return Ok(Decision::Wait(Wait::Maintenance(host)));
+        if !missing.is_empty() {
+            return Ok(self.additions(&missing));
         }
 
-        Ok(match self.first_not_held(&surplus, |(node, _)| Task::Remove(*node))? {
-            Some((node, host)) => self.remove_when_due(*node, host.clone()),
-            None => Decision::Nothing,
-        })
+        let mut first_hold = None;
+        for (node, host) in surplus {
+            let Some(hold) = self.hold_on(Task::Remove(node)) else {
+                return Ok(vec![self.remove_when_due(node, host)]);
+            };
+            first_hold.get_or_insert(hold);
+        }
+        first_hold.map_or(Ok(vec![Decision::Nothing]), Err)
+    }
+
+    fn additions(&self, missing: &[HostName]) -> Vec<Decision> {
+        let usable =
+            Vec::from_iter(missing.iter().filter(|host| self.why_not_added(host).is_none()).cloned());
+        if usable.is_empty() {
+            let reasons = missing.iter().filter_map(|host| self.why_not_added(host));
+            return Vec::from_iter(reasons.min_by_key(|reason| matches!(reason, Decision::Wait(_))));
+        }
+        if self.additions_left() == 0 {
+            return vec![Decision::Wait(Wait::Budget)];
+        }
+
+        // A host keeps its place in the order until its failures have become an alert.
+        let mut additions = Vec::from_iter(usable.into_iter().map(Decision::Add));
+        let keeps_failing = |addition: &&Decision| {
+            self.memory.failure_of(Some(addition)).is_some_and(|failure| failure.alert().is_some())
+        };
+        additions.truncate(additions.iter().take_while(keeps_failing).count() + 1);
+        additions
+    }
+
+    pub(super) fn why_not_added(&self, host: &HostName) -> Option<Decision> {
+        if self.memory.maintenance.contains(host) {
+            return Some(Decision::Wait(Wait::Maintenance(host.clone())));
+        }
+        if self.is_left_out(host) {
+            return Some(Decision::CallPerson(Alert::DoesNotStart(host.clone())));
+        }
+        self.hold_on(Task::Add(host)).map(Decision::CallPerson)
     }
 
     fn remove_when_due(&self, node: NodeId, host: HostName) -> Decision {
@@ -73,20 +102,6 @@ impl Situation<'_> {
         } else {
             Decision::Remove { node, host }
         }
-    }
-
-    /// Returns the first candidate that no person holds back. Fails if there are only held ones.
-    fn first_not_held<'c, T>(
-        &self,
-        candidates: &'c [T],
-        task: impl Fn(&'c T) -> Task<'c>,
-    ) -> Result<Option<&'c T>, Alert> {
-        let mut first_hold = None;
-        for candidate in candidates {
-            let Some(hold) = self.hold_on(task(candidate)) else { return Ok(Some(candidate)) };
-            first_hold.get_or_insert(hold);
-        }
-        first_hold.map_or(Ok(None), Err)
     }
 
     fn wait_before_change(&self) -> Option<Wait> {

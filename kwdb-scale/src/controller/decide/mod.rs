@@ -11,6 +11,7 @@ mod nodes;
 mod operations;
 mod silence;
 mod spares;
+mod withdrawal;
 
 use std::collections::BTreeSet;
 
@@ -21,6 +22,7 @@ use kwdb_scale_core::topology::NodeId;
 
 pub(super) use self::fence::Fences;
 pub(super) use self::journals::is_repair;
+pub(super) use self::withdrawal::bad_hosts;
 use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
 use crate::history::{History, Why};
@@ -64,16 +66,18 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let operations = situation.decide_on_operations();
     let is_at_rest =
         nodes == Decision::Nothing && !is_running && !situation.is_operation_in_the_way(&operations);
-    let members = is_at_rest.then(|| situation.decide_on_members());
+    let members = if is_at_rest { situation.decide_on_members() } else { Vec::new() };
     let unlisted = situation.compare_members().unlisted;
-    let members_alert = match (&members, &memory.members_alert) {
+    let members_alert = match (members.last(), &memory.members_alert) {
         (Some(decision), _) => alert_of(decision),
         // A list that names every node has been corrected, whatever else goes on.
         (None, Some(Alert::TooManyRemovals { .. })) if unlisted.is_empty() => None,
         (None, earlier) => earlier.clone(),
     };
 
-    let needed = Vec::from_iter([nodes.clone()].into_iter().chain(operations).chain(members));
+    let withdrawal = situation.decide_on_withdrawal();
+    let needed =
+        Vec::from_iter([nodes.clone()].into_iter().chain(withdrawal).chain(operations).chain(members));
     let may_be_needed =
         |action: &&Decision| is_running || needed.contains(action) || (action.is_change() && !is_at_rest);
     let failed = memory.failures.iter().filter_map(|failure| failure.action.as_ref());
@@ -82,6 +86,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let mut alerts = Vec::from_iter(needed.iter().filter_map(alert_of));
     alerts.extend(members_alert.clone());
     alerts.extend(situation.unknown_hosts());
+    alerts.extend(situation.late_joins());
     alerts.extend(situation.stuck_operation());
     alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
     if !alerts.iter().any(|alert| matches!(alert, Alert::FenceFailed(_))) {

@@ -119,6 +119,7 @@ impl Situation<'_> {
             if let Some(node) = self.observation.nodes.get(&death.node)
                 && self.is_fenced(death)
                 && !self.is_left_to_an_operation(node)
+                && !self.is_changing_hosts()
                 && self.hold_on(Task::Repair(node.id)).is_none()
             {
                 alerts.extend(self.hosts.host_of(node).cloned().map(Alert::Fenced));

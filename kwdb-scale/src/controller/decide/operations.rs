@@ -68,6 +68,11 @@ impl Situation<'_> {
         }
     }
 
+    fn is_about_to_withdraw(&self) -> bool {
+        self.decide_on_withdrawal()
+            .is_some_and(|withdrawal| self.memory.failure_of(Some(&withdrawal)).is_none())
+    }
+
     /// Returns an alert if the newest unfinished operation has been resumed in vain for long enough.
     pub(super) fn stuck_operation(&self) -> Option<Alert> {
         let past = self.history.unfinished().into_iter().next()?;
@@ -77,11 +82,13 @@ impl Situation<'_> {
         }
 
         match past.why()? {
-            Why::Stopped(_) if self.why_left_to_a_person(past).is_none() => Some(Alert::Stuck {
-                operation: past.id().to_owned(),
-                message: past.to_string(),
-                cures: self.history.outlook(past, Some(self.observation)).cures,
-            }),
+            Why::Stopped(_) if self.why_left_to_a_person(past).is_none() && !self.is_about_to_withdraw() => {
+                Some(Alert::Stuck {
+                    operation: past.id().to_owned(),
+                    message: past.to_string(),
+                    cures: self.history.outlook(past, Some(self.observation)).cures,
+                })
+            }
             // Another attempt does not clear the alert, unless it makes progress.
             Why::Running | Why::Interrupted => {
                 let is_its_own = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());

@@ -6,7 +6,6 @@ use kwdb_scale_core::observation::Node;
 use kwdb_scale_core::topology::{HostName, Locality, NodeClass};
 
 use super::Situation;
-use super::journals::Task;
 
 impl Situation<'_> {
     /// Returns the hosts that may replace a lost node, the best first. They are empty if it needs no replacement, and `None`
@@ -71,9 +70,7 @@ impl Situation<'_> {
     }
 
     fn is_usable(&self, host: &HostName) -> bool {
-        self.hosts.nodes_on(host).is_empty()
-            && !self.memory.maintenance.contains(host)
-            && self.hold_on(Task::Add(host)).is_none()
+        self.hosts.nodes_on(host).is_empty() && self.why_not_added(host).is_none()
     }
 }
 

@@ -1,0 +1,106 @@
+//! Gives up a host whose node does not start, so that another one can be tried.
+
+use jiff::Timestamp;
+use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::topology::HostName;
+
+use super::Situation;
+use super::journals::is_by_controller;
+use crate::controller::limits::{DAY, later};
+use crate::controller::memory::only_death;
+use crate::controller::{Alert, Decision};
+use crate::history::{History, Past, Why};
+
+const WITHDRAWALS_PER_DAY: usize = 2;
+/// The number of runs that must have failed. Failures that follow each other quickly need one more.
+const FAILURES: usize = 2;
+
+/// Returns the new host of a controller's operation if that has repeatedly failed to start a node there.
+fn failing_host(past: &Past) -> Option<&HostName> {
+    let ledger = past.ledger();
+    let (Step::Install { host, .. } | Step::Certify { host, .. } | Step::Join { host, .. }) =
+        ledger.plan.steps.get(ledger.cursor)?
+    else {
+        return None;
+    };
+
+    let goes_on = ledger.admitted && ledger.cancel.is_none() && past.hold_token().is_none();
+    (is_by_controller(past) && goes_on && past.failures >= FAILURES).then_some(host)
+}
+
+/// Returns the host of each operation that was withdrawn in the last day.
+fn hosts_left_out(history: &History, now: Timestamp) -> impl Iterator<Item = &HostName> {
+    let is_recent = move |past: &&Past| past.withdrawn_at.is_some_and(|at| now < later(at, DAY));
+    history.operations().filter(is_recent).flat_map(|past| &past.ledger().plan.change.add)
+}
+
+/// Returns the hosts whose node keeps failing to start, or has done so in the last day.
+pub(in crate::controller) fn bad_hosts(history: &History, now: Timestamp) -> Vec<&HostName> {
+    history.unfinished().into_iter().filter_map(failing_host).chain(hosts_left_out(history, now)).collect()
+}
+
+impl Situation<'_> {
+    /// Returns a decision if the newest unfinished operation should give way to another host.
+    pub(super) fn decide_on_withdrawal(&self) -> Option<Decision> {
+        let past = self.history.unfinished().into_iter().next()?;
+        let host = failing_host(past)?;
+
+        let has_lasted =
+            past.failures > FAILURES || self.now >= later(past.last_progress(), self.limits.alert_after);
+        let has_budget = hosts_left_out(self.history, self.now).count() < WITHDRAWALS_PER_DAY;
+        let has_node = !self.hosts.nodes_on(host).is_empty();
+        if !has_lasted
+            || !has_budget
+            || has_node
+            || self.damage().is_some()
+            || past.why() == Some(Why::Running)
+        {
+            return None;
+        }
+
+        let mut others = self.candidates_for(past)?;
+        others.retain(|other| other != host);
+        (!others.is_empty()).then(|| Decision::Withdraw {
+            operation: past.id().to_owned(),
+            host: host.clone(),
+            others,
+        })
+    }
+
+    /// Returns the hosts with which the controller would begin the operation anew.
+    fn candidates_for(&self, past: &Past) -> Option<Vec<HostName>> {
+        let Some(lost) = past.ledger().plan.gone().pop() else {
+            let difference = self.compare_members();
+            let is_believed = difference.unlisted.len() <= self.removals_left();
+            return is_believed.then(|| self.usable_hosts(&difference.missing));
+        };
+
+        only_death(self.observation).filter(|death| death.node == lost)?;
+        self.spares_for(self.observation.nodes.get(&lost)?)
+    }
+
+    pub(super) fn is_left_out(&self, host: &HostName) -> bool {
+        hosts_left_out(self.history, self.now).any(|other| other == host)
+    }
+
+    /// Returns `true` between a withdrawal and the operation that follows it, unless that is overdue.
+    pub(super) fn is_changing_hosts(&self) -> bool {
+        let newest = self.history.operations().next().filter(|past| past.withdrawn_at.is_some());
+        newest.is_some_and(|past| self.now < later(past.last_record(), self.limits.alert_after))
+    }
+
+    /// Returns an alert for each node that has joined after its operation was withdrawn.
+    pub(super) fn late_joins(&self) -> Vec<Alert> {
+        let mut alerts = Vec::new();
+        for host in self.inventory.hosts.keys() {
+            if let Some(past) = self.history.operations().find(|past| past.ledger().started.contains(host))
+                && past.withdrawn_at.is_some()
+                && self.hosts.nodes_on(host).iter().any(|node| !node.is_drained())
+                && !self.desired.released.contains(past.id())
+            {
+                alerts.push(Alert::LateJoin { host: host.clone(), token: past.id().to_owned() });
+            }
+        }
+        alerts
+    }
+}

@@ -1,0 +1,117 @@
+//! Hosts that pass the checks, and whose node does not start.
+
+use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode, StartOutcome, StopNode};
+
+use super::*;
+
+#[derive(Debug)]
+struct BadHosts {
+    inner: Arc<dyn NodeLifecycle>,
+    hosts: &'static [&'static str],
+    /// With this, their machines are lost at the start.
+    world: Option<World>,
+}
+
+#[async_trait]
+impl NodeLifecycle for BadHosts {
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        Some(self.inner.clone())
+    }
+
+    async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
+        if self.hosts.contains(&node.host.as_str()) {
+            let Some(world) = &self.world else {
+                return Ok(StartOutcome::Failed("input/output error".into()));
+            };
+            let address = world.host(&node.host)?.address;
+            world.cluster().cut(Link::Host(address));
+        }
+        self.inner.start(node).await
+    }
+
+    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
+        self.inner.inspect(host).await
+    }
+
+    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
+        self.inner.drain(node).await
+    }
+
+    async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.inner.stop(node).await
+    }
+
+    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        self.inner.process(node).await
+    }
+}
+
+impl Scene {
+    async fn with_bad_hosts(hosts: &'static [&'static str], are_lost: bool) -> Self {
+        let mut scene = Self::new().await;
+        let world = are_lost.then(|| scene.world.clone());
+        let wrap = move |inner| Arc::new(BadHosts { inner, hosts, world: world.clone() });
+        scene.wrap_ports(move |ports| Ports { lifecycle: wrap(ports.lifecycle), ..ports }).await;
+        scene
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_spare_is_taken_without_an_alert() {
+    for is_lost in [false, true] {
+        let mut scene = Scene::with_bad_hosts(&["n5"], is_lost).await;
+        scene.world.kill("n3");
+        assert_eq!(scene.run_for(150 * MINUTE).await, Decision::Nothing);
+        assert_eq!((scene.alerts(), scene.hosts().await), (String::new(), "n1 n2 n4 n6".into()));
+    }
+}
+
+#[tokio::test]
+async fn only_two_operations_are_withdrawn_in_a_day() {
+    let mut scene = Scene::with_bad_hosts(&["n5", "n6", "n7"], false).await;
+    scene.world.add_host(SimHost::numbered(8));
+    scene.site.state().spares.extend(["n7", "n8"]);
+    scene.world.kill("n3");
+    scene.run_for(150 * MINUTE).await;
+    assert_eq!((scene.alerts(), scene.count_operations().await), ("+stuck".into(), 3));
+}
+
+#[tokio::test]
+async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_named() {
+    let mut scene = Scene::with_bad_hosts(&["n5"], false).await;
+    scene.site.state().members.extend(["n5", "n8"]);
+    scene.run_for(20 * MINUTE).await;
+    assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1);
+
+    scene.world.add_host(SimHost::numbered(8));
+    assert_eq!(scene.run_for(90 * MINUTE).await, Decision::CallPerson(Alert::DoesNotStart("n5".into())));
+    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n8");
+
+    let start = SimHost::numbered(5).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);
+    scene.world.cluster().start_node(start).unwrap();
+    scene.run_for(MINUTE).await;
+    let [Alert::LateJoin { token, .. }] = scene.controller.alerts() else { panic!("{}", scene.alerts()) };
+
+    scene.site.state().released.push(token.clone());
+    scene.run_for(MINUTE).await;
+    assert_eq!(scene.controller.alerts(), []);
+}
+
+#[tokio::test]
+async fn operation_of_a_person_is_never_withdrawn() {
+    let mut scene = Scene::with_bad_hosts(&["n5"], false).await;
+    scene.site.state().members.push("n6");
+    let plan = scene.cluster.plan(Change::add(["n5"])).await.unwrap();
+    scene.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+
+    scene.run_for(HOUR).await;
+    assert_eq!((scene.alerts(), scene.count_operations().await), ("+stuck".into(), 1));
+}
+
+#[tokio::test]
+async fn host_that_the_checks_refuse_does_not_block_the_next() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.extend(["n77", "n7"]);
+    scene.run_for(30 * MINUTE).await;
+    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n7");
+}
