@@ -64,6 +64,21 @@ pub enum Decision {
 }
 
 impl Decision {
+    /// Returns a short, stable name, such as `repair`, for the label of a metric.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Nothing => "nothing",
+            Self::Wait(_) => "wait",
+            Self::Resume(_) => "resume",
+            Self::Repair { .. } => "repair",
+            Self::Add(_) => "add",
+            Self::Remove { .. } => "remove",
+            Self::CallPerson(_) => "call-person",
+            Self::Retire { .. } => "retire",
+            Self::Withdraw { .. } => "withdraw",
+        }
+    }
+
     /// Returns `true` if the decision runs an operation.
     pub(super) fn is_action(&self) -> bool {
         !matches!(self, Self::Nothing | Self::Wait(_) | Self::CallPerson(_))

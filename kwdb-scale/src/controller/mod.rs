@@ -34,6 +34,7 @@ mod alert;
 mod decide;
 mod decision;
 mod downtime;
+mod handle;
 mod limits;
 mod machine;
 mod memory;
@@ -53,6 +54,7 @@ use tracing::Instrument as _;
 
 pub use alert::Alert;
 pub use decision::{Decision, Report, Wait};
+pub use handle::Handle;
 pub use limits::Limits;
 pub use objection::Objection;
 pub use platform::{Desired, Fence, Overview, Platform};
@@ -79,6 +81,7 @@ pub struct Controller {
     reader: Reader,
     memory: Memory,
     reporter: Reporter,
+    handle: Handle,
 }
 
 impl fmt::Debug for Controller {
@@ -94,15 +97,18 @@ impl Controller {
     /// Creates a controller with the default [`Limits`] and no fence. The platform may be in an [`Arc`].
     pub fn new(cluster: Cluster, platform: impl Platform + 'static) -> Self {
         let platform = Arc::new(platform);
+        let clock = cluster.ports().clock;
+        let handle = Handle::new(cluster.clone(), clock.clone());
         Self {
-            clock: cluster.ports().clock,
+            clock,
             cluster,
             platform: platform.clone(),
             fence: None,
             limits: Limits::default(),
             reader: Reader::default(),
             memory: Memory::default(),
-            reporter: Reporter::new(platform),
+            reporter: Reporter::new(platform, handle.clone()),
+            handle,
         }
     }
 
@@ -116,8 +122,13 @@ impl Controller {
         Self { limits: limits.with_usable_interval(), ..self }
     }
 
+    /// Returns a handle that stays usable while [`run_until`](Self::run_until) owns the controller.
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
     /// Runs rounds until `signal` completes, and then [closes](Cluster::close) the cluster's handle. It also returns if someone else
-    /// closes that handle.
+    /// closes that handle, unless it was [replaced](Handle::set_cluster) before.
     ///
     /// It returns once the running operation has stopped at a safe point. The next controller resumes that operation. A fence that
     /// has begun is completed first, and its repair is recorded.
@@ -130,14 +141,14 @@ impl Controller {
     /// # }
     /// ```
     pub async fn run_until(mut self, signal: impl Future) {
-        let cluster = self.cluster.clone();
+        let handle = self.handle();
         let closing = async {
             tokio::select! {
                 biased;
                 _ = signal => {}
-                () = cluster.0.gate.closed() => {}
+                () = handle.closed() => {}
             }
-            cluster.close().await;
+            handle.close().await;
         };
 
         let rounds = async {

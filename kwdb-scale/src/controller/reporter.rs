@@ -1,4 +1,4 @@
-//! Tells the platform and the trace what is new.
+//! Tells the platform, the handle and the trace what is new.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use kwdb_scale_core::assess::Severity;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::words::panic_message;
 
-use super::{Alert, Decision, Platform, Report};
+use super::{Alert, Decision, Handle, Platform, Report};
 
 pub(super) struct Reporter {
     platform: Arc<dyn Platform>,
-    last_decision: Option<Decision>,
+    handle: Handle,
 }
 
 impl Reporter {
-    pub(super) fn new(platform: Arc<dyn Platform>) -> Self {
-        Self { platform, last_decision: None }
+    pub(super) fn new(platform: Arc<dyn Platform>, handle: Handle) -> Self {
+        Self { platform, handle }
     }
 
     pub(super) fn report(&self, report: Report) {
@@ -45,18 +45,20 @@ impl Reporter {
         }
     }
 
-    pub(super) fn report_decision(&mut self, decision: &Decision) {
-        let is_repeated = self.last_decision.as_ref().is_some_and(|last| last.is_like(decision));
+    pub(super) fn report_decision(&self, decision: &Decision) {
+        let last = self.handle.state().last_decision.replace(decision.clone());
+        let is_repeated = last.is_some_and(|last| last.is_like(decision));
         if decision.is_action() || !is_repeated {
             self.report(Report::Decided(decision.clone()));
         }
-        self.last_decision = Some(decision.clone());
     }
 
     /// Reports the alerts in `raised` that are not `current` as cleared, and raises the others.
     pub(super) fn update_alerts(&self, raised: &mut Vec<Alert>, current: Vec<Alert>) {
         let has_cleared = |alert: &mut Alert| !current.iter().any(|other| other.has_same_cause(alert));
-        for alert in raised.extract_if(.., has_cleared) {
+        let cleared = Vec::from_iter(raised.extract_if(.., has_cleared));
+        self.handle.state().alerts.clone_from(raised);
+        for alert in cleared {
             self.report(Report::Cleared(alert));
         }
 
@@ -67,12 +69,16 @@ impl Reporter {
 
     /// Reports an alert if its cause is new, and otherwise only updates its details in `raised`.
     pub(super) fn raise(&self, raised: &mut Vec<Alert>, alert: Alert) {
-        match raised.iter_mut().find(|known| known.has_same_cause(&alert)) {
-            Some(known) => *known = alert,
-            None => {
-                raised.push(alert.clone());
-                self.report(Report::Alert(alert));
-            }
+        let known = raised.iter_mut().find(|known| known.has_same_cause(&alert));
+        let is_new = known.is_none();
+        match known {
+            Some(known) => known.clone_from(&alert),
+            None => raised.push(alert.clone()),
+        }
+
+        self.handle.state().alerts.clone_from(raised);
+        if is_new {
+            self.report(Report::Alert(alert));
         }
     }
 }

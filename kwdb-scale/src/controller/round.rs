@@ -114,6 +114,8 @@ impl Controller {
     }
 
     async fn look_once(&mut self) -> Result<Look, Error> {
+        self.cluster = self.handle.switch_to_newest();
+
         // The journals are read first, so that they change if an operation outdates any later answer.
         let history = self.reader.read_history(&self.cluster).await;
         let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
@@ -127,6 +129,7 @@ impl Controller {
         };
         if let Some(cluster) = observation.cluster_id.known() {
             history = history.only(cluster);
+            self.handle.state().cluster_id = Some(cluster.clone());
         }
 
         let overview = self.overview(&observation, &history);
@@ -141,6 +144,8 @@ impl Controller {
             }
         };
 
+        // The service may have passed a new handle just before it listed a new host.
+        self.cluster = self.handle.switch_to_newest();
         let inventory = self.cluster.inventory();
         self.memory.maintenance.clone_from(&desired.maintenance);
         self.memory.excuse_maintenance(&observation, &inventory);
@@ -182,7 +187,9 @@ impl Controller {
 
     /// Decides, brings the alerts up to date, and clears the way for a repair.
     async fn look_and_alert(&mut self) -> Result<Look, Error> {
-        let look = self.look().await.inspect_err(|error| self.note_failure(None, error))?;
+        let look = self.look().await;
+        self.handle.state().last_round = Some(self.now());
+        let look = look.inspect_err(|error| self.note_failure(None, error))?;
         let verdict = &look.verdict;
 
         let memory = &mut self.memory;
@@ -202,7 +209,7 @@ impl Controller {
 
         // An operation may wait for a member for hours, and it holds the lock meanwhile.
         if verdict.is_repair_due
-            && let Some(running) = self.cluster.running_here()
+            && let Some(running) = self.handle.running_here()
             && !running.ledger().plan.request.operation.is_repair()
         {
             let _ = running.shutdown().await;

@@ -17,3 +17,44 @@ async fn panic_of_the_service_is_a_failure_with_a_reason() {
     scene.run_for(4 * MINUTE).await;
     assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
 }
+
+#[tokio::test]
+async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
+    let mut scene = Scene::new().await;
+    let handle = scene.controller.handle();
+    scene.site.state().spares.clear();
+    scene.world.kill("n3");
+    scene.run_for(65 * MINUTE).await;
+    assert_eq!(handle.alerts(), [Alert::NoSpare("n3".into())]);
+    assert_eq!(handle.last_round(), Some(scene.world.now()));
+
+    let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
+    assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
+
+    handle.set_cluster(scene.cluster_with(|ports| ports).await).await.unwrap();
+    scene.cluster.close().await;
+    scene.site.state().spares.push("n7");
+    scene.run_for(MINUTE).await;
+    assert_eq!((handle.last_decision().unwrap().kind(), handle.alerts()), ("repair", Vec::new()));
+    assert_eq!((scene.alerts(), scene.hosts().await), ("+no-spare -no-spare".into(), "n1 n2 n4 n7".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
+    let scene = Scene::new().await;
+    scene.site.state().members.push("n7");
+    let newer = scene.cluster_with(|ports| ports).await;
+    let handle = scene.controller.handle();
+
+    let exit = async {
+        while scene.cluster.progress().await.unwrap().is_none() {
+            tokio::task::yield_now().await;
+        }
+        handle.set_cluster(newer).await.unwrap();
+    };
+    scene.controller.run_until(exit).await;
+    assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
+
+    let too_late = handle.set_cluster(Cluster::simulated(&scene.world)).await;
+    assert_eq!(too_late.unwrap_err().reason(), Some(ErrorReason::Closed));
+}
