@@ -114,6 +114,9 @@ impl NodeLifecycle for Watched {
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         self.probe.before_start(&node.host);
+        if self.probe.record().failing_starts.contains(&node.host) {
+            return Ok(StartOutcome::Failed("input/output error".to_owned()));
+        }
         self.inner.lifecycle.start(node).await
     }
 

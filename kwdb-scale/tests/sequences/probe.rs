@@ -66,6 +66,8 @@ pub(crate) struct Record {
     /// The addresses in the load balancer.
     pub(crate) balancer: BTreeSet<Address>,
     pub(crate) failing_hook: Option<Hook>,
+    /// The hosts on which no node starts.
+    pub(crate) failing_starts: BTreeSet<HostName>,
     pub(crate) journal_fails: bool,
     pub(crate) is_lock_lost: bool,
     /// Someone else has the lock of the shared store.

@@ -21,6 +21,12 @@ enum Event {
     /// A node dies, and returns after minutes or hours unless it is fenced by then.
     NodeDies,
     NodeFlaps,
+    NodeHangs,
+    NodeKeepsCrashing,
+    MachineIsServiced,
+    MachineReturnsEmpty,
+    HostDoesNotStart,
+    CredentialsRotate,
     /// One of the other faults of the random sequences.
     OtherFault,
     LinkIsCut,
@@ -40,9 +46,13 @@ enum Event {
 use Event::*;
 
 /// The events that give the controllers something to do.
-const CAUSES: [Event; 7] = [Grow, Grow, Shrink, Shrink, Swap, MachineIsLost, MachineIsLost];
+const CAUSES: [Event; 8] =
+    [MachineReturnsEmpty, Grow, Grow, Shrink, Shrink, Swap, MachineIsLost, MachineIsLost];
 /// The events that are worth timing so that they hit an operation.
-const INTERRUPTIONS: [Event; 16] = [
+const INTERRUPTIONS: [Event; 19] = [
+    NodeHangs,
+    NodeKeepsCrashing,
+    CredentialsRotate,
     MachineIsLost,
     NodeDies,
     OtherFault,
@@ -60,7 +70,15 @@ const INTERRUPTIONS: [Event; 16] = [
     PersonUndoes,
     PersonUndoes,
 ];
-const OTHERS: [Event; 16] = [
+const OTHERS: [Event; 24] = [
+    NodeHangs,
+    NodeHangs,
+    NodeKeepsCrashing,
+    MachineIsServiced,
+    MachineIsServiced,
+    HostDoesNotStart,
+    HostDoesNotStart,
+    CredentialsRotate,
     HalfList,
     HalfList,
     InventoryFails,
@@ -139,11 +157,16 @@ impl Run<'_> {
 
             MachineIsLost => {
                 self.add_spare();
-                self.hit_a_node(Fault::IsLost).await;
+                self.hit_a_node(Fault::IsLost);
             }
             NodeDies => self.keep_a_node_down(length).await,
             NodeFlaps => self.flap().await,
-            OtherFault => self.inject_other_fault().await,
+            NodeHangs => self.hang_a_node(length).await,
+            NodeKeepsCrashing => self.crash_a_node_repeatedly().await,
+            MachineIsServiced => self.service_a_machine(length).await,
+            MachineReturnsEmpty => self.empty_a_machine().await,
+            HostDoesNotStart => self.list_a_bad_host(),
+            OtherFault => self.inject_other_fault(),
             LinkIsCut => self.cut_a_link().await,
             PowerFails => self.cut_power(length).await,
             SwitchFails => self.fail_switch(length).await,
@@ -155,6 +178,7 @@ impl Run<'_> {
                 }
             }
             ReplicaCrashes => self.replicas[replica].crash(self.scene).await,
+            CredentialsRotate => self.replicas[replica].renew_cluster(self.scene, &self.site).await,
             ReplicasRestart => self.start_replicas().await,
 
             PersonPauses => Box::pin(self.pause()).await,
@@ -163,7 +187,7 @@ impl Run<'_> {
         }
     }
 
-    fn new_host(&self) -> Host {
+    pub(super) fn new_host(&self) -> Host {
         let host = self.scene.next_host();
         self.scene.create_hosts(host);
         host
@@ -207,33 +231,28 @@ impl Run<'_> {
     }
 
     /// Kills a random node in the way that `fault` says, if all others are up.
-    async fn hit_a_node(&mut self, fault: fn(NodeId) -> Fault) -> Option<NodeId> {
+    fn hit_a_node(&mut self, fault: fn(NodeId) -> Fault) -> Option<NodeId> {
         let node = self.random.pick(&self.scene.ids(|node| node.is_up))?;
         if !self.inject_if_possible(fault(node)) {
             return None;
         }
         self.note_death(node);
-
-        let history = self.scene.cluster(Operator::Alice).journalled().await;
-        if !history.is_ok_and(|history| history.unfinished().is_empty()) {
-            self.site.state().has_lost_a_machine_in_an_operation = true;
-        }
         Some(node)
     }
 
-    fn note_death(&self, node: NodeId) {
+    pub(super) fn note_death(&self, node: NodeId) {
         self.scene.probe.rules(|rules| rules.note_death(node, self.scene.world.now()));
     }
 
     async fn keep_a_node_down(&mut self, length: Duration) {
-        let Some(node) = self.hit_a_node(Fault::Dies).await else { return };
+        let Some(node) = self.hit_a_node(Fault::Dies) else { return };
         self.pass(length).await;
         self.inject_if_possible(Fault::Returns(node));
     }
 
     /// Keeps a node down for hours, except for moments that fall between two rounds.
     async fn flap(&mut self) {
-        let Some(node) = self.hit_a_node(Fault::Dies).await else { return };
+        let Some(node) = self.hit_a_node(Fault::Dies) else { return };
         for _ in 0..3 {
             self.pass(40 * MINUTE).await;
             self.inject_if_possible(Fault::Returns(node));
@@ -247,7 +266,7 @@ impl Run<'_> {
         self.inject_if_possible(Fault::Returns(node));
     }
 
-    async fn inject_other_fault(&mut self) {
+    fn inject_other_fault(&mut self) {
         let member = self.random.pick(&self.scene.ids(Node::is_member));
         let leaving = self.random.pick(&self.scene.ids(Node::is_leaving));
 
@@ -261,7 +280,7 @@ impl Run<'_> {
             }
             (1, ..) => {
                 let fault = self.random.one_of([Fault::IsLostOnOldRelease, Fault::IsLostInUpgrade]);
-                let node = self.hit_a_node(fault).await;
+                let node = self.hit_a_node(fault);
                 self.site.state().lost_in_upgrade.extend(node);
             }
             (2..10, ..) => self.scene.inject(Fault::HooksWork),

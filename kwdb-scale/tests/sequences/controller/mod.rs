@@ -5,6 +5,7 @@
 //! desired members, or an alert must name a cause that really exists.
 
 mod events;
+mod machines;
 mod replica;
 pub(crate) mod rules;
 mod site;
@@ -38,6 +39,9 @@ pub(crate) fn choose_setup(seed: u64) -> Setup {
     let mut setup = Generator::new(seed).choose_setup();
     setup.features.retain(|feature| ![Feature::LapsingLock, Feature::SharedStore].contains(feature));
     setup.features.extend([Feature::SharedStore, Feature::SlowScanner]);
+    if seed.is_multiple_of(3) && !setup.has(Feature::Zones) {
+        setup.features.push(Feature::Zones);
+    }
     setup
 }
 
@@ -106,6 +110,7 @@ impl Run<'_> {
     async fn end_faults(&mut self) {
         self.scene.probe.note("the events end");
         self.site.end_faults();
+        self.scene.probe.record().failing_starts.clear();
         self.scene.inject(Fault::HooksWork);
         self.add_spare();
         self.start_replicas().await;
@@ -127,7 +132,7 @@ impl Run<'_> {
                 return self.check_members();
             }
             if let Some(alert) = alerts.iter().find(|alert| self.has_real_cause(alert)) {
-                self.scene.probe.note(format_args!("result: {}", alert.kind()));
+                self.scene.probe.note(format_args!("result: {}: {alert}", alert.kind()));
                 return Ok(());
             }
             self.release_holds();
@@ -179,20 +184,18 @@ impl Run<'_> {
         let scene = &*self.scene;
         let dead = scene.ids(Node::is_dead).len();
         let state = self.site.state();
+        let is_marked_by_hand =
+            scene.ids(Node::is_leaving).iter().any(|node| state.marked_by_hand.contains(node));
 
         match alert {
             Alert::SeveralDown(nodes) => nodes.len() == dead,
             Alert::LostInUpgrade(node) => state.lost_in_upgrade.contains(node) && dead > 0,
             Alert::Decommissioning(node) => state.marked_by_hand.contains(node),
-            Alert::Stuck { .. } | Alert::Unfinished { .. } => {
-                state.has_lost_a_machine_in_an_operation
-                    || !state.marked_by_hand.is_empty()
-                    || state.has_recommissioned
-            }
-            // A listed host may have the data of a removed node, or the zones may not allow the change.
+            Alert::Unfinished { .. } => state.has_recommissioned || is_marked_by_hand,
+            Alert::Stuck { .. } => is_marked_by_hand,
+            // A listed host may have the data of a removed node.
             Alert::Failing { action: Some(action), .. } => match &**action {
                 Decision::Add(host) => scene.world.node_on(host.as_str()).is_some(),
-                Decision::Remove { .. } => scene.setup.has(Feature::Zones),
                 _ => false,
             },
             _ => false,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::controller::{Controller, Decision, Limits};
+use kwdb_scale::controller::{Controller, Decision, Handle, Limits};
 use kwdb_scale::core::ports::{LockGuard, OperationLock, PortError, Ports};
 use kwdb_scale::sim::MemStore;
 use kwdb_scale::{Cluster, async_trait};
@@ -19,7 +19,9 @@ pub(super) struct Replica {
 }
 
 struct Process {
-    cluster: Cluster,
+    /// Each handle that its controller has had.
+    clusters: Vec<Cluster>,
+    handle: Handle,
     store: MemStore,
     task: JoinHandle<()>,
 }
@@ -37,12 +39,7 @@ impl Replica {
 
         let replica = self.number;
         let store = scene.stores[0].connect();
-        let freezing_site = site.clone();
-        let builder = scene.builder_on(&store).ports(move |ports| Ports {
-            lock: Arc::new(FreezingLock { site: freezing_site.clone(), replica, inner: ports.lock }),
-            ..ports
-        });
-        let cluster = builder.build().await.unwrap();
+        let cluster = open_cluster(scene, site, &store, replica).await;
 
         site.state().reported[replica] = Reported::default();
         scene.probe.rules(|rules| rules.note_start(replica, scene.world.now()));
@@ -51,8 +48,19 @@ impl Replica {
         let client = Client { site: site.clone(), replica };
         let controller =
             Controller::new(cluster.clone(), client.clone()).fence(client).limits(self.limits.clone());
+        let handle = controller.handle();
         let task = tokio::spawn(run_rounds(controller, site.clone(), self.limits.interval));
-        self.process = Some(Process { cluster, store, task });
+        self.process = Some(Process { clusters: vec![cluster], handle, store, task });
+    }
+
+    pub(super) async fn renew_cluster(&mut self, scene: &Scene, site: &Arc<Site>) {
+        let Some(process) = &mut self.process else { return };
+
+        let cluster = open_cluster(scene, site, &process.store, self.number).await;
+        match process.handle.set_cluster(cluster.clone()).await {
+            Ok(()) => process.clusters.push(cluster),
+            Err(error) => assert!(error.is_transient(), "{error}"),
+        }
     }
 
     pub(super) fn store(&self) -> Option<&MemStore> {
@@ -60,24 +68,37 @@ impl Replica {
     }
 
     pub(super) async fn crash(&mut self, scene: &Scene) {
-        let Some(Process { cluster, store, task }) = self.process.take() else { return };
+        let Some(Process { clusters, store, task, .. }) = self.process.take() else { return };
 
         // A process that has died cannot release its lock.
         let now = scene.world.now();
         store.cut_off_during(now..jiff::Timestamp::MAX);
         task.abort();
-        cluster.simulate_crash().await;
+        for cluster in clusters {
+            cluster.simulate_crash().await;
+        }
         scene.probe.record().timing.guarded_from = None;
         assert!(task.await.unwrap_err().is_cancelled(), "the controller has panicked");
     }
 
     pub(super) async fn shut_down(&mut self) {
-        let Some(Process { cluster, task, .. }) = self.process.take() else { return };
+        let Some(Process { clusters, task, .. }) = self.process.take() else { return };
 
         task.abort();
         assert!(task.await.unwrap_err().is_cancelled(), "the controller has panicked");
-        cluster.close().await;
+        for cluster in clusters {
+            cluster.close().await;
+        }
     }
+}
+
+async fn open_cluster(scene: &Scene, site: &Arc<Site>, store: &MemStore, replica: usize) -> Cluster {
+    let site = site.clone();
+    let builder = scene.builder_on(store).ports(move |ports| Ports {
+        lock: Arc::new(FreezingLock { site: site.clone(), replica, inner: ports.lock }),
+        ..ports
+    });
+    builder.build().await.unwrap()
 }
 
 async fn run_rounds(mut controller: Controller, site: Arc<Site>, interval: Duration) {

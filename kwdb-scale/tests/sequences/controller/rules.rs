@@ -34,11 +34,14 @@ pub(crate) struct Rules {
     /// The time of each node's first fence since it died.
     fences: BTreeMap<NodeId, Timestamp>,
     operations: BTreeMap<String, Operation>,
+    withdrawals: Vec<Timestamp>,
 }
 
 #[derive(Debug, Default)]
 struct Replica {
     started: Timestamp,
+    /// The time at which it was last told that each node is in maintenance.
+    maintenance: BTreeMap<NodeId, Timestamp>,
     /// The number of records when it last asked for the desired members, and the length of that list.
     records_at_question: usize,
     listed: usize,
@@ -50,6 +53,8 @@ struct Replica {
 struct Operation {
     plan: Plan,
     began: Timestamp,
+    /// The node whose machine was fenced for it.
+    fenced: Option<NodeId>,
     is_done: bool,
     is_held: bool,
     /// The pause is complete, so a resume would end it.
@@ -96,6 +101,7 @@ impl Rules {
             outages: Vec::new(),
             fences: BTreeMap::new(),
             operations: BTreeMap::new(),
+            withdrawals: Vec::new(),
         }
     }
 
@@ -108,6 +114,10 @@ impl Rules {
         self.replicas[replica].listed = listed;
     }
 
+    pub(super) fn note_maintenance(&mut self, replica: usize, node: NodeId, now: Timestamp) {
+        self.replicas[replica].maintenance.insert(node, now);
+    }
+
     pub(super) fn note_lock(&mut self, replica: usize) {
         self.holder = replica;
         self.replicas[replica].is_outdated = self.replicas[replica].records_at_question != self.records;
@@ -116,6 +126,11 @@ impl Rules {
     pub(super) fn note_death(&mut self, node: NodeId, now: Timestamp) {
         self.deaths.insert(node, now);
         self.fences.remove(&node);
+
+        // It has run since any earlier repair.
+        for operation in self.operations.values_mut().filter(|operation| operation.plan.gone() == [node]) {
+            operation.is_held = false;
+        }
     }
 
     pub(super) fn note_outage(&mut self, time: Range<Timestamp>) {
@@ -148,18 +163,29 @@ impl Rules {
         }
 
         let died = self.deaths.get(&node).ok_or(format!("rule 1: {node} is fenced, and has never died"))?;
-        let watched = self.time_with_majority(self.replicas[replica].started.max(*died)..now);
+        let Replica { started, maintenance, .. } = &self.replicas[replica];
+        let since = started.max(died).max(maintenance.get(&node).unwrap_or(died));
+        let watched = self.time_with_majority(*since..now);
         // The first rounds of an outage may still see the others live.
         if watched + 2 * self.limits.interval < self.limits.lost_after {
             return Err(format!("rule 1: {node} is fenced after {watched:?}"));
         }
 
-        let repairs = self.operations.values().filter(|operation| now < operation.began + DAY);
-        let fenced_today = BTreeSet::from_iter(repairs.flat_map(|operation| operation.plan.gone()));
+        let still_runs = nodes.iter().any(|other| other.id == node && other.is_up);
+        if still_runs && self.fenced_since(now - 7 * DAY).iter().any(|other| *other != node) {
+            return Err(format!("rule 2: the running {node} is fenced within a week of another"));
+        }
+
+        let fenced_today = self.fenced_since(now - DAY);
         if fenced_today.len() >= self.limits.repairs_per_day {
             return Err(format!("rule 6: {node} is fenced after {fenced_today:?} on the same day"));
         }
         Ok(())
+    }
+
+    fn fenced_since(&self, time: Timestamp) -> BTreeSet<NodeId> {
+        let recent = self.operations.values().filter(|operation| operation.began > time);
+        recent.filter_map(|operation| operation.fenced).collect()
     }
 
     fn time_with_majority(&self, time: Range<Timestamp>) -> Duration {
@@ -181,6 +207,7 @@ impl Rules {
             let operation = Operation {
                 plan: *plan.clone(),
                 began: now,
+                fenced: plan.gone().pop().filter(|node| self.fences.contains_key(node)),
                 is_done: false,
                 is_held: false,
                 is_at_a_halt: false,
@@ -203,7 +230,15 @@ impl Rules {
             }
             Record::ResumedBy { .. } => operation.is_held = false,
 
-            // Only a person pauses or undoes.
+            Record::ResumedTo { purpose: Purpose::Undo, by, .. } if by.starts_with("controller") => {
+                self.withdrawals.retain(|time| now < *time + DAY);
+                self.withdrawals.push(now);
+                if operation.is_held || self.withdrawals.len() > 2 {
+                    return Err(format!("rule 8: {id} is withdrawn against a person or the budget"));
+                }
+            }
+
+            // Otherwise only a person pauses or undoes.
             Record::SuspensionDue | Record::ResumedTo { purpose: Purpose::Undo | Purpose::Suspend, .. } => {
                 operation.is_held = true;
                 operation.is_at_a_halt = false;
@@ -238,7 +273,9 @@ impl Rules {
 
         if let Some(node) = plan.gone().pop() {
             let is_fenced = self.fences.contains_key(&node);
-            return if is_fenced {
+            let address = &plan.leaving(node).unwrap().address;
+            let has_successor = nodes.iter().any(|other| other.id > node && other.host.address == *address);
+            return if is_fenced || has_successor {
                 Ok(())
             } else {
                 Err(format!("rule 2: {node} is replaced without a fence"))

@@ -26,6 +26,7 @@ pub(super) struct Site {
 pub(super) struct State {
     pub(super) members: Vec<Host>,
     pub(super) spares: Vec<Host>,
+    pub(super) maintenance: Option<Host>,
     pub(super) released: Vec<String>,
     pub(super) fenced: BTreeSet<NodeId>,
 
@@ -38,7 +39,6 @@ pub(super) struct State {
     pub(super) lost_in_upgrade: BTreeSet<NodeId>,
     pub(super) marked_by_hand: BTreeSet<NodeId>,
     pub(super) has_recommissioned: bool,
-    pub(super) has_lost_a_machine_in_an_operation: bool,
 
     /// What each replica has reported since it started.
     pub(super) reported: [Reported; 2],
@@ -105,8 +105,15 @@ impl Platform for Client {
             return Err("the inventory does not answer".into());
         }
 
+        if let Some(node) = state.maintenance.and_then(|host| probe.world.node_on(host.name().as_str())) {
+            probe.rules(|rules| rules.note_maintenance(self.replica, node, now));
+        }
+
         let names = |hosts: &[Host]| Vec::from_iter(hosts.iter().map(|host| host.name()));
-        let desired = Desired::members(names(members)).spares(names(&state.spares)).released(&state.released);
+        let desired = Desired::members(names(members))
+            .spares(names(&state.spares))
+            .maintenance(names(state.maintenance.as_slice()))
+            .released(&state.released);
         Ok(desired.options(|change| change.await_balance(false).pace(self.site.pace)))
     }
 
