@@ -1,4 +1,4 @@
-//! Two replicas of a service with a controller, on a store in PostgreSQL. Each is a process, so that it can be killed.
+//! A service with a controller. Each of its replicas is a process, so that it can be killed.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use kwdb_scale_sim::lab::Lab;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::faults::Clients;
+use crate::faults::{Clients, Cut};
+use crate::netns;
 use crate::postgres::{PASSWORD, Postgres};
 use crate::store::with_store;
 use crate::support::{Case, Running, TestLab};
@@ -66,6 +67,46 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
     }
 }
 
+pub(crate) fn fences_a_frozen_node(case: &Case) {
+    fences_a_running_node(case, |lab| {
+        if case.real.is_some() {
+            netns::on(lab, "n3", &["sh", "-c", "kill -STOP $(cat /run/kwbase.pid)"]);
+        } else {
+            Lab::open(&lab.inside("")).unwrap().freeze("n3", true).unwrap();
+        }
+    });
+}
+
+pub(crate) fn fences_a_node_that_is_cut_off(case: &Case) {
+    fences_a_running_node(case, |lab| drop(Cut::Isolate("n3".to_owned()).begin(case, lab)));
+}
+
+fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
+    if !netns::possible("controller_fences") {
+        return;
+    }
+    let lab = case.lab(3, 20, &["--ranges", "5", "--hosts", "netns"]);
+    let clients = case.real.is_some().then(|| Clients::start(&lab));
+    lab.await_store_gossip(20);
+
+    desire(&lab, "n1 n2 n3");
+    let mut replica = start_replica(case, &lab.cluster_file());
+    disable_n3(&lab);
+    case.until("the controller asks for a spare", 120, || replica.stderr().contains("no spare is free"));
+
+    lab.lab("add", &[]);
+    replica.signal(Signal::HUP);
+    await_members(case, &lab, &mut replica, &[1, 2, 4]);
+    assert_eq!(fs::read_to_string(lab.inside("fenced")).unwrap(), "n3, which ran\n");
+
+    replica.signal(Signal::TERM);
+    let log = replica.end(case).exit(0).stderr;
+    assert_eq!((log.matches("alert:").count(), log.matches("cleared:").count()), (1, 1), "{log}");
+    if let Some(clients) = clients {
+        println!("all {} rows of each kind are kept", clients.stop_and_prove(&lab));
+    }
+}
+
 fn desire(lab: &TestLab<'_>, members: &str) {
     fs::write(lab.inside("members.new"), members).unwrap();
     fs::rename(lab.inside("members.new"), lab.inside("members")).unwrap();
@@ -97,7 +138,18 @@ pub(crate) async fn replica(file: &str) {
     let mut terminate = signal(SignalKind::terminate()).unwrap();
     let controller =
         Controller::new(Cluster::open(file).await.unwrap(), lab.clone()).fence(lab).limits(limits);
-    controller.run_until(terminate.recv()).await;
+    let handle = controller.handle();
+    let mut hangup = signal(SignalKind::hangup()).unwrap();
+    let reloading = async {
+        while hangup.recv().await.is_some() {
+            handle.set_cluster(Cluster::open(file).await.unwrap()).await.unwrap();
+        }
+    };
+
+    tokio::select! {
+        () = controller.run_until(terminate.recv()) => {}
+        () = reloading => {}
+    }
 }
 
 /// The directory of a lab.
@@ -106,9 +158,9 @@ struct LabSite(PathBuf);
 
 #[async_trait]
 impl Platform for LabSite {
-    async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
+    async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
         let members = fs::read_to_string(self.0.join("members"))?;
-        let desired = Desired::members(members.split_whitespace()).spares(["n5"]);
+        let desired = Desired::members(members.split_whitespace()).spares(overview.new_hosts.clone());
         Ok(desired.options(|change| change.await_balance(false)))
     }
 
@@ -120,9 +172,14 @@ impl Platform for LabSite {
 #[async_trait]
 impl Fence for LabSite {
     async fn fence(&self, host: &HostName) -> Result<(), Box<dyn Error + Send + Sync>> {
-        assert!(!Lab::open(&self.0)?.runs(host.as_str())?, "the live {host} is fenced");
+        let lab = Lab::open(&self.0)?;
+        let mut line = host.to_string();
+        if lab.runs(host.as_str())? {
+            lab.kill(host.as_str())?;
+            line.push_str(", which ran");
+        }
 
         let earlier = fs::read_to_string(self.0.join("fenced")).unwrap_or_default();
-        Ok(fs::write(self.0.join("fenced"), format!("{earlier}{host}\n"))?)
+        Ok(fs::write(self.0.join("fenced"), format!("{earlier}{line}\n"))?)
     }
 }

@@ -92,11 +92,18 @@ const OF_THE_TWIN: &str = "it tests the twin itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// Cases that need rows, which simulated nodes do not store.
-const REAL_ONLY: &[Entry] = &[Entry {
-    name: "scale_in_keeps_time_series_rows",
-    not_real: None,
-    run: rows::scale_in_keeps_time_series_rows,
-}];
+const REAL_ONLY: &[Entry] = &[
+    Entry {
+        name: "controller_fences_a_node_that_is_cut_off",
+        not_real: None,
+        run: controller::fences_a_node_that_is_cut_off,
+    },
+    Entry {
+        name: "scale_in_keeps_time_series_rows",
+        not_real: None,
+        run: rows::scale_in_keeps_time_series_rows,
+    },
+];
 
 /// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no sshd.
 const QUICK: &[Entry] = &[
@@ -159,6 +166,7 @@ const QUICK: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both("controller_fences_a_frozen_node", controller::fences_a_frozen_node),
     both(
         "controller_replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks",
         controller::replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks,

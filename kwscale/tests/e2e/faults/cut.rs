@@ -12,7 +12,7 @@ use crate::netns;
 use crate::support::{Case, TestLab};
 
 #[derive(Debug)]
-pub(super) enum Cut {
+pub(crate) enum Cut {
     /// Between a host and all other hosts.
     Isolate(String),
     /// From one host to another.
@@ -24,6 +24,18 @@ pub(super) enum Cut {
 impl Cut {
     /// Drops the packets for some seconds, while the ranges are judged. `has_lost_node` says that another node is down.
     pub(super) fn hold(&self, case: &Case, lab: &TestLab<'_>, seconds: usize, has_lost_node: bool) {
+        let hosts = self.begin(case, lab);
+
+        let length = Duration::from_secs(seconds as u64) / if case.real.is_some() { 1 } else { SPEED };
+        self.judge_for(lab, length, has_lost_node);
+
+        for host in &hosts {
+            netns::on(lab, host, &["nft", "delete table ip cut"]);
+        }
+    }
+
+    /// Begins to drop the packets, and returns the hosts that do so.
+    pub(crate) fn begin(&self, case: &Case, lab: &TestLab<'_>) -> Vec<String> {
         let info = Lab::open(&lab.inside("")).unwrap().info().clone();
         let operator = info.net.as_ref().unwrap().operator().to_string();
         let address = |host: &LabHost| host.address.host().to_owned();
@@ -55,13 +67,7 @@ impl Cut {
             );
             netns::on(lab, host, &["nft", &rule]);
         }
-
-        let length = Duration::from_secs(seconds as u64) / if case.real.is_some() { 1 } else { SPEED };
-        self.judge_for(lab, length, has_lost_node);
-
-        for (host, _) in &rules {
-            netns::on(lab, host, &["nft", "delete table ip cut"]);
-        }
+        rules.iter().map(|(host, _)| host.to_string()).collect()
     }
 
     fn judge_for(&self, lab: &TestLab<'_>, length: Duration, has_lost_node: bool) {

@@ -26,6 +26,7 @@ use std::{env, fs, thread};
 use kwdb_scale_sim::lab::{Lab, LabHost};
 
 pub(crate) use self::clients::Clients;
+pub(crate) use self::cut::Cut;
 use self::random::Random;
 use self::round::Round;
 use crate::netns;
