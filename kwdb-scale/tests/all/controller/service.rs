@@ -58,3 +58,20 @@ async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
     let too_late = handle.set_cluster(Cluster::simulated(&scene.world)).await;
     assert_eq!(too_late.unwrap_err().reason(), Some(ErrorReason::Closed));
 }
+
+#[test]
+fn page_for_the_person_on_call_has_every_alert() {
+    let read = |path| std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let page = read("../docs/controller.md");
+
+    // The compiler makes sure that this function has an arm for each variant.
+    let source = read("src/controller/alert.rs");
+    let (_, function) = source.split_once("pub fn kind").unwrap();
+    let (arms, _) = function.split_once("\n    }").unwrap();
+
+    let kinds = Vec::from_iter(arms.split('"').skip(1).step_by(2));
+    assert!(kinds.contains(&"no-spare"));
+    for kind in kinds {
+        assert!(page.contains(&format!("\n| `{kind}` |")), "docs/controller.md lacks the alert {kind}");
+    }
+}
