@@ -67,7 +67,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let is_at_rest =
         nodes == Decision::Nothing && !is_running && !situation.is_operation_in_the_way(&operations);
     let members = if is_at_rest { situation.decide_on_members() } else { Vec::new() };
-    let unlisted = situation.compare_members().unlisted;
+    let members::Difference { missing, unlisted } = situation.compare_members();
     let members_alert = match (members.last(), &memory.members_alert) {
         (Some(decision), _) => alert_of(decision),
         // A list that names every node has been corrected, whatever else goes on.
@@ -78,8 +78,12 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let withdrawal = situation.decide_on_withdrawal();
     let needed =
         Vec::from_iter([nodes.clone()].into_iter().chain(withdrawal).chain(operations).chain(members));
-    let may_be_needed =
-        |action: &&Decision| is_running || needed.contains(action) || (action.is_change() && !is_at_rest);
+    let may_be_needed = |action: &&Decision| match action {
+        _ if is_running || needed.contains(action) => true,
+        Decision::Add(host) => !is_at_rest && missing.contains(host),
+        Decision::Remove { node, .. } => !is_at_rest && unlisted.contains(node),
+        _ => false,
+    };
     let failed = memory.failures.iter().filter_map(|failure| failure.action.as_ref());
     let still_failing = Vec::from_iter(failed.filter(may_be_needed).cloned());
 

@@ -152,3 +152,17 @@ async fn maintenance_is_an_alert_after_a_day() {
     scene.run_for(5 * MINUTE).await;
     assert_eq!(scene.alerts(), "+long-maintenance");
 }
+
+#[tokio::test]
+async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.push("n77");
+    scene.run_for(MINUTE).await;
+    scene.world.kill("n3");
+    scene.run_for(MINUTE).await;
+    assert_eq!(scene.alerts(), "+failing");
+
+    scene.site.state().members.pop();
+    scene.run_for(MINUTE).await;
+    assert_eq!(scene.alerts(), "+failing -failing");
+}

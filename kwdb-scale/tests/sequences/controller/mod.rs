@@ -195,7 +195,9 @@ impl Run<'_> {
             Alert::Stuck { .. } => is_marked_by_hand,
             // A listed host may have the data of a removed node.
             Alert::Failing { action: Some(action), .. } => match &**action {
-                Decision::Add(host) => scene.world.node_on(host.as_str()).is_some(),
+                Decision::Add(host) => {
+                    scene.world.node_on(host.as_str()).is_some_and(|node| scene.node(node).is_removed())
+                }
                 _ => false,
             },
             _ => false,
