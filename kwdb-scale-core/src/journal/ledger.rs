@@ -109,7 +109,7 @@ pub struct Ledger {
     /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
     /// Emptied nodes whose machines the caller has stated to be gone, in place of a proof that they have exited.
-    pub(crate) lost: BTreeSet<NodeId>,
+    pub lost: BTreeSet<NodeId>,
     /// Nodes that are known to have had our mark since we last recommissioned them. If one has none, someone else has
     /// cleared it.
     pub(crate) confirmed_marks: BTreeSet<NodeId>,

@@ -61,6 +61,16 @@ pub enum Decision {
         /// The hosts that could take its place.
         others: Vec<HostName>,
     },
+    /// Fence the silent machine of a node that a controller has emptied, and resume its removal without that machine.
+    #[non_exhaustive]
+    FinishRemoval {
+        /// The id of the removal.
+        operation: String,
+        /// The node, which is down and has no replicas.
+        node: NodeId,
+        /// Its host.
+        host: HostName,
+    },
 }
 
 impl Decision {
@@ -76,6 +86,7 @@ impl Decision {
             Self::CallPerson(_) => "call-person",
             Self::Retire { .. } => "retire",
             Self::Withdraw { .. } => "withdraw",
+            Self::FinishRemoval { .. } => "finish-removal",
         }
     }
 
@@ -117,6 +128,9 @@ impl fmt::Display for Decision {
             Self::Add(host) => write!(f, "add {host}"),
             Self::Remove { node, host } => write!(f, "remove {host} ({node})"),
             Self::CallPerson(alert) => write!(f, "call a person: {alert}"),
+            Self::FinishRemoval { node, host, .. } => {
+                write!(f, "fence {host}, and finish the removal of its empty {node}")
+            }
             Self::Withdraw { host, others, .. } => {
                 write!(f, "give {host} up, because its node does not start, and try {}", alternatives(others))
             }

@@ -33,7 +33,7 @@ pub(super) struct Memory {
     /// The localities of the spares that were inspected.
     pub(super) localities: BTreeMap<HostName, Locality>,
     pub(super) last_fence: Option<(Death, Timestamp)>,
-    /// The time since which each of these nodes has been live, and missing from every list.
+    /// The time since which each of these nodes has been due to go: it is live and missing from every list, or emptied and silent.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<Failure>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.

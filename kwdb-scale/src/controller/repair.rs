@@ -2,11 +2,12 @@
 
 use kwdb_scale_core::execute::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::decide::Fences;
-use super::memory::{Death, only_death};
+use super::memory::deaths;
 use super::service::{self, FENCE_DEADLINE};
 use super::{Alert, Desired, Fence, Objection, machine};
 use crate::change::Change;
@@ -109,7 +110,8 @@ pub(super) async fn fence(
     cluster: &Cluster,
     fence: &dyn Fence,
     lock: &dyn LockGuard,
-    death: Death,
+    earlier: &Observation,
+    node: NodeId,
     host: &HostName,
 ) -> Result<(), Error> {
     let what = format!("{host} is not fenced");
@@ -121,22 +123,21 @@ pub(super) async fn fence(
     }
 
     let observation = cluster.observe().await?;
-    if only_death(&observation) != Some(death) {
-        let why = format!("{} is back, or another node is down too", death.node);
+    if deaths(&observation) != deaths(earlier) {
+        let why = format!("{node} is back, or another node is down too");
         let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::Outdated);
         return Err(Error::port(what, error));
     }
-    if let Some(objection) = machine::find_other_user(cluster, &observation, death.node).await {
+    if let Some(objection) = machine::find_other_user(cluster, &observation, node).await {
         return Err(objection_error(host, objection));
     }
 
     let facts = cluster.ports().facts;
-    let roll_call = confirm_sole_loss(&*facts, &observation, death.node);
+    let roll_call = confirm_sole_loss(&*facts, &observation, node);
     if tokio::time::timeout(cluster.0.access.observe_deadline(), roll_call).await != Ok(true) {
         let why = format!(
-            "too few members answer, or they do not agree that {} alone is down; check the network between them, and \
-             from the controller to each",
-            death.node
+            "too few members answer, or they do not agree that {node} alone is down; check the network between them, and \
+             from the controller to each"
         );
         let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::MembersDisagree);
         return Err(Error::port(what, error));

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::End;
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
@@ -241,6 +241,9 @@ impl Controller {
             Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_) => return Ok(()),
             Decision::Resume(id) => self.resume(look, id).boxed(),
             Decision::Withdraw { operation, others, .. } => self.withdraw(look, operation, others).boxed(),
+            Decision::FinishRemoval { operation, node, host } => {
+                self.finish_removal(look, operation, *node, host).boxed()
+            }
             Decision::Add(host) => self.start_change(look, Change::add([host.clone()])).boxed(),
             Decision::Remove { node, .. } => self.start_change(look, Change::remove([*node])).boxed(),
             Decision::Retire { node, .. } => self.start_change(look, Change::remove([*node]).gone()).boxed(),
@@ -316,32 +319,57 @@ impl Controller {
         host: &HostName,
         spares: &[HostName],
     ) -> Result<Operation, Error> {
-        let (Some(fence), Some(death)) = (self.fence.clone(), only_death(&look.observation)) else {
-            let error = PortError::new(PortErrorKind::Other, "a repair needs a fence and one dead node");
-            return Err(Error::port(format!("{host} is not fenced"), error));
-        };
         let loss = Loss { node, host, fences: &look.verdict.fences };
         let planned = loss.plan(&self.cluster, &look.desired, spares).await;
         let Repair { plan, still_runs } = self.unless_outdated(look, planned).await?;
         self.reporter.report_warnings(&plan);
 
-        let cluster = &self.cluster;
-        let platform = &*self.platform;
-        let overview = self.overview(&look.observation, &look.history);
-        let memory = &mut self.memory;
+        let cluster = self.cluster.clone();
         let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
-            cluster.must_have_revision(&look.revision).await?;
-            service::must_not_be_in_maintenance(platform, &overview, host).await?;
-            repair::fence(cluster, &*fence, &*lock, death, host).await?;
-            memory.last_fence = Some((death, memory.now));
+            self.fence_under(&*lock, look, node, host).await?;
+            self.memory.last_fence = only_death(&look.observation).map(|death| (death, self.now()));
 
             // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
-            if still_runs && cluster.is_running(&look.observation, node).await == Some(true) {
+            if still_runs && self.cluster.is_running(&look.observation, node).await == Some(true) {
                 return Err(repair::ineffective_fence_error(host));
             }
             Ok(())
         });
         starting.await
+    }
+
+    async fn finish_removal(
+        &self,
+        look: &Look,
+        id: &str,
+        node: NodeId,
+        host: &HostName,
+    ) -> Result<Operation, Error> {
+        let passing = self.cluster.0.gate.enter().await?;
+        let lock = self.cluster.lock(&format!("the fence of {host}"), false).await?;
+        let fenced = self.fence_under(&*lock, look, node, host).await;
+        lock.unlock().await;
+        drop(passing);
+
+        fenced?;
+        self.cluster.resume_with(look.operation(id)?, look.resume_options().gone([node])).await
+    }
+
+    async fn fence_under(
+        &self,
+        lock: &dyn LockGuard,
+        look: &Look,
+        node: NodeId,
+        host: &HostName,
+    ) -> Result<(), Error> {
+        let Some(fence) = &self.fence else {
+            return Err(Alert::NoFence(host.clone()).into_error(ErrorReason::FenceFailed));
+        };
+        self.cluster.must_have_revision(&look.revision).await?;
+
+        let overview = self.overview(&look.observation, &look.history);
+        service::must_not_be_in_maintenance(&*self.platform, &overview, host).await?;
+        repair::fence(&self.cluster, &**fence, lock, &look.observation, node, host).await
     }
 
     /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.

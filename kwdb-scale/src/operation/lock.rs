@@ -77,7 +77,7 @@ impl LockGuard for HeldLock {
 
 impl Cluster {
     /// Takes the lock. A repair does not wait for the action of a holder that has died.
-    pub(super) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
+    pub(crate) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
         if is_repair {
             // A repair must neither wait for the lock of another cluster, nor take it.
             self.identify_store().await;

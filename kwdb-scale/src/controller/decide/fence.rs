@@ -50,7 +50,7 @@ impl Situation<'_> {
     pub(super) fn earlier_fences(&self) -> Fences {
         let Some(death) = only_death(self.observation) else { return Fences::default() };
 
-        let recent = self.history.operations().filter(|past| self.now < later(past.began(), 7 * DAY));
+        let recent = self.history.operations().filter(|past| self.now < later(past.last_record(), 7 * DAY));
         let mut fenced = Vec::from_iter(recent.flat_map(fenced_nodes));
 
         // A fence has no journal if its repair has not begun.

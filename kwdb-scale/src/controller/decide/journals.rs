@@ -32,10 +32,15 @@ pub(super) fn is_by_controller(past: &Past) -> bool {
     past.by().is_some_and(initiator::is_controller)
 }
 
-/// Returns the nodes whose machines were fenced for an operation. A controller writes the journal only after the fence.
+/// Returns the nodes whose machines were fenced for an operation. A controller calls a machine gone only after its fence.
 pub(super) fn fenced_nodes(past: &Past) -> Vec<NodeId> {
-    let proves_fence = past.by().is_some_and(|by| by.starts_with(initiator::CONTROLLER));
-    if proves_fence { past.ledger().plan.gone() } else { Vec::new() }
+    if !past.by().is_some_and(|by| by.starts_with(initiator::CONTROLLER)) {
+        return Vec::new();
+    }
+
+    let mut nodes = past.ledger().plan.gone();
+    nodes.extend(&past.ledger().lost);
+    nodes
 }
 
 pub(in crate::controller) fn is_repair(past: &Past) -> bool {

@@ -53,7 +53,7 @@ pub(super) struct Verdict {
     /// `true` if a lost node would be repaired now if no operation ran.
     pub(super) is_repair_due: bool,
     pub(super) fences: Fences,
-    /// The live members that stand for no desired host.
+    /// The live members that stand for no desired host, and an emptied node whose machine is silent.
     pub(super) unlisted: BTreeSet<NodeId>,
 }
 
@@ -75,9 +75,8 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
         (None, earlier) => earlier.clone(),
     };
 
-    let withdrawal = situation.decide_on_withdrawal();
-    let needed =
-        Vec::from_iter([nodes.clone()].into_iter().chain(withdrawal).chain(operations).chain(members));
+    let way_out = situation.decide_on_way_out();
+    let needed = Vec::from_iter([nodes.clone()].into_iter().chain(way_out).chain(operations).chain(members));
     let may_be_needed = |action: &&Decision| match action {
         _ if is_running || needed.contains(action) => true,
         Decision::Add(host) => !is_at_rest && missing.contains(host),
@@ -105,7 +104,8 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let is_repair_due = possible.iter().any(Decision::is_repair);
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
     // An inventory may list only the machines that run.
-    let unlisted = &unlisted & &situation.observation.members();
+    let mut unlisted = &unlisted & &situation.observation.members();
+    unlisted.extend(situation.fence_for_silent_node().map(|(node, _)| node));
     Verdict {
         decision,
         alerts,

@@ -107,7 +107,7 @@ impl Situation<'_> {
         self.memory.has_fenced(death) || self.history.operations().any(shows_fence)
     }
 
-    fn has_budget_to_fence(&self) -> bool {
+    pub(super) fn has_budget_to_fence(&self) -> bool {
         let fenced = self.operations_of_today().flat_map(fenced_nodes);
         BTreeSet::from_iter(fenced).len() < self.limits.repairs_per_day
     }

@@ -1,10 +1,13 @@
 //! Decides about operations that have not ended.
 
 use kwdb_scale_core::execute::Cancel;
+use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::journals::is_by_controller;
 use super::{Situation, await_retry};
 use crate::controller::limits::later;
+use crate::controller::memory::deaths;
 use crate::controller::{Alert, Decision, Wait};
 use crate::cure::Cure;
 use crate::history::{Past, Why};
@@ -68,9 +71,38 @@ impl Situation<'_> {
         }
     }
 
-    fn is_about_to_withdraw(&self) -> bool {
-        self.decide_on_withdrawal()
-            .is_some_and(|withdrawal| self.memory.failure_of(Some(&withdrawal)).is_none())
+    /// Returns the fence that would end a controller's removal, if that lacks only the proof that its empty node has exited.
+    pub(super) fn fence_for_silent_node(&self) -> Option<(NodeId, Decision)> {
+        let past = self.history.unfinished().into_iter().next().filter(|past| is_by_controller(past))?;
+        let ledger = past.ledger();
+        let &Step::Stop { node } = ledger.plan.steps.get(ledger.cursor)? else { return None };
+        let host = ledger.plan.leaving(node)?.host.clone()?;
+
+        let is_removed = self.observation.nodes.get(&node)?.class == NodeClass::Removed;
+        let is_awaited = ledger.cancel.is_none() && !ledger.awaited_machines(&[node].into()).is_empty();
+        if !is_removed || !is_awaited || self.hold_of(past).is_some() || self.damage().is_some() {
+            return None;
+        }
+
+        let is_in_use = self.memory.maintenance.contains(&host) || !self.hosts.nodes_on(&host).is_empty();
+        let may_fence = self.can_fence && self.has_budget_to_fence() && deaths(self.observation).is_empty();
+        (may_fence && !is_in_use)
+            .then(|| (node, Decision::FinishRemoval { operation: past.id().to_owned(), node, host }))
+    }
+
+    /// Returns a way to end an operation that resumes do not end, once that is due.
+    pub(super) fn decide_on_way_out(&self) -> Option<Decision> {
+        let Some((node, fence)) = self.fence_for_silent_node() else { return self.decide_on_withdrawal() };
+        let since = self.memory.unlisted_since.get(&node)?;
+        (self.memory.now >= later(*since, self.limits.lost_after)).then_some(fence)
+    }
+
+    /// Returns `true` if the controller is about to end the operation by itself.
+    fn has_way_out(&self, past: &Past) -> bool {
+        let is_overdue = self.now >= later(past.last_progress(), self.limits.longest_silence());
+        let fence = self.fence_for_silent_node().filter(|_| !is_overdue).map(|(_, fence)| fence);
+        let way_out = fence.or_else(|| self.decide_on_withdrawal());
+        way_out.is_some_and(|action| self.memory.failure_of(Some(&action)).is_none())
     }
 
     /// Returns an alert if the newest unfinished operation has been resumed in vain for long enough.
@@ -82,7 +114,7 @@ impl Situation<'_> {
         }
 
         match past.why()? {
-            Why::Stopped(_) if self.why_left_to_a_person(past).is_none() && !self.is_about_to_withdraw() => {
+            Why::Stopped(_) if self.why_left_to_a_person(past).is_none() && !self.has_way_out(past) => {
                 Some(Alert::Stuck {
                     operation: past.id().to_owned(),
                     message: past.to_string(),

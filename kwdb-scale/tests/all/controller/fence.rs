@@ -98,3 +98,22 @@ async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.alerts(), "+fence-failed -fence-failed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
+    let mut scene = Scene::new().await;
+    scene.site.state().members.pop();
+    let address = SimHost::numbered(4).address;
+    scene.world.when(
+        |model| model.replica_count(NodeId(4)) == 0,
+        move |model| {
+            model.kill_node(&address);
+            model.cut(Link::Host(address));
+        },
+    );
+
+    scene.run_for(65 * MINUTE).await;
+    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!((scene.fenced(), scene.alerts()), ("n4".into(), String::new()));
+}
