@@ -381,3 +381,12 @@ impl Progress {
         schema::read(text, EVENT_SCHEMA)
     }
 }
+
+pub(super) fn scans_ranges(query: &Query) -> bool {
+    matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
+}
+
+/// Puts the gateway's address in front of an error that lacks it.
+pub(super) fn with_address(error: &str, gateway: &Address) -> String {
+    if error.contains(gateway.as_str()) { error.to_owned() } else { format!("{gateway}: {error}") }
+}

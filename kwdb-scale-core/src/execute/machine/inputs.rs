@@ -8,7 +8,7 @@ use super::io::{Input, Output};
 use super::transition::Transition;
 use super::{HookState, Machine, Turn, outage, sight};
 use crate::execute::event::{Effect, Event, Looked, Progress};
-use crate::execute::late_calls::Call;
+use crate::execute::members::late_calls::Call;
 use crate::execute::state::Stage;
 use crate::journal::{ActResult, Cancel, StopReason, Stopped};
 

@@ -23,9 +23,9 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 
-use super::ending::Course;
 use super::event::{Effect, Event, Looked, Nudged, Order, Progress};
-use super::roll_call::RollCall;
+use super::members::roll_call::RollCall;
+use super::state::ending::Course;
 use super::state::{Stage, State};
 use super::steps::support::emergency;
 use super::steps::support::guard;

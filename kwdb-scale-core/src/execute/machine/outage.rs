@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::fence::Failure;
 use crate::execute::event::Look;
-use crate::execute::roll_call;
+use crate::execute::members::roll_call;
 use crate::execute::state::State;
 use crate::execute::steps::support::names::name;
 use crate::fact::Fact;

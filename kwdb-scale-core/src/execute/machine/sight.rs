@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use crate::execute::event::{Look, Looked};
-use crate::execute::perform::{scans_ranges, with_address};
-use crate::execute::roll_call::{self, Role, RollCall};
+use crate::execute::event::{Look, Looked, scans_ranges, with_address};
+use crate::execute::members::roll_call::{self, Role, RollCall};
 use crate::execute::state::{Stage, State};
 use crate::execute::steps::support::names::{name, names, verb};
 use crate::journal::{StopReason, Stopped};

@@ -2,11 +2,11 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::execute::state::work::{Removal, Work};
 use crate::execute::state::{Stage, State, scan_pause};
 use crate::execute::steps::support::guard;
 use crate::execute::steps::support::interrupted;
 use crate::execute::steps::support::limits;
-use crate::execute::work::{Removal, Work};
 use crate::journal::{StopReason, Stopped};
 use crate::plan::Step;
 use crate::util::time::later;

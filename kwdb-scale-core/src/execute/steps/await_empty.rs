@@ -12,7 +12,7 @@ use super::support::view::{gateway_views, health_queries, poll_gateways, remaini
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::{MAX_LISTED, Moving};
 use crate::execute::state::State;
-use crate::execute::work::Emptying;
+use crate::execute::state::work::Emptying;
 use crate::fact::Fact;
 use crate::request::Pace;
 use crate::rows::{Query, RangeRow};

@@ -17,7 +17,7 @@ use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::moves::permission::is_being_copied;
 use crate::execute::state::State;
-use crate::execute::work::{Moves, Removal};
+use crate::execute::state::work::{Moves, Removal};
 use crate::fact::Fact;
 use crate::health::{needed, range_health};
 use crate::journal::StopReason;

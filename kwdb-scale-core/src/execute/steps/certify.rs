@@ -10,7 +10,7 @@ use super::support::verdict::{self, Ctx, Verdict};
 use crate::certificate::ARCHIVE;
 use crate::execute::event::Look;
 use crate::execute::state::State;
-use crate::execute::work::Certifying;
+use crate::execute::state::work::Certifying;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Certification, Ledger, StopReason};
 use crate::ports::{CertificateFacts, CertificateState, CertifyHost};

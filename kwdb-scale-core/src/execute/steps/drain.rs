@@ -9,7 +9,7 @@ use super::support::verdict::{self, Ctx, Verdict};
 use super::support::view::gateway_views;
 use crate::execute::event::Look;
 use crate::execute::state::State;
-use crate::execute::work::Gate;
+use crate::execute::state::work::Gate;
 use crate::journal::{Act, ActResult};
 use crate::topology::NodeId;
 

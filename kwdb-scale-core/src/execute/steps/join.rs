@@ -24,7 +24,7 @@ use crate::details::Details;
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;
-use crate::execute::work::{Joining, Moves, Started};
+use crate::execute::state::work::{Joining, Moves, Started};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};

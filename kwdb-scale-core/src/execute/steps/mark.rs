@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use super::support::arrivals;
 use super::support::emptiness::{self, stop_for_recommission};
-use super::support::late_calls;
 use super::support::names::{name, names, verb};
 use super::support::verdict::{self, Ctx, Verdict};
 use super::support::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways};
 use crate::execute::event::Look;
-use crate::execute::late_calls::Call;
+use crate::execute::members::late_calls::Call;
 use crate::execute::state::State;
-use crate::execute::work::Gate;
+use crate::execute::state::work::Gate;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::rows::Query;
 use crate::topology::{NodeId, StoreId};
@@ -76,7 +76,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
     if !why.is_empty() {
         return verdict::await_preconditions(ctx, why);
     }
-    late_calls::await_arrival(ctx, Call::Recommission, nodes).unwrap_or_else(|| {
+    arrivals::await_arrival(ctx, Call::Recommission, nodes).unwrap_or_else(|| {
         verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
     })
 }

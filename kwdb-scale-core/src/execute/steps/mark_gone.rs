@@ -26,7 +26,7 @@ use super::support::view::{
 use crate::assess::mark_lowers_need;
 use crate::execute::event::Look;
 use crate::execute::state::State;
-use crate::execute::work::{Gate, Marking};
+use crate::execute::state::work::{Gate, Marking};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::observation::gone::{barring_marks, is_dead_time_high, seen_alive, unaware};

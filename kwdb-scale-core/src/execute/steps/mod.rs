@@ -25,8 +25,8 @@ mod verify;
 use jiff::Timestamp;
 
 use super::event::Look;
+use super::state::work::Work;
 use super::state::{Stage, State};
-use super::work::Work;
 use crate::plan::Step;
 use stages::{preflight, recheck, suspend, undo};
 use support::setting;

@@ -17,7 +17,7 @@ use super::support::view::{
 };
 use crate::execute::event::Look;
 use crate::execute::state::State;
-use crate::execute::work::Gate;
+use crate::execute::state::work::Gate;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::plan::Step;
 use crate::ports::ProcessState;

@@ -13,7 +13,7 @@ use super::support::view::{
 };
 use crate::execute::event::Look;
 use crate::execute::state::State;
-use crate::execute::work::Verifying;
+use crate::execute::state::work::Verifying;
 use crate::fact::Fact;
 use crate::ports::ProcessState;
 use crate::request::Finish;

@@ -12,6 +12,7 @@ use super::recheck::POLLS;
 use super::undo;
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
+use crate::execute::state::work::Work;
 use crate::execute::state::{Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
 use crate::execute::steps::set_setting::ensure_set;
@@ -21,7 +22,6 @@ use crate::execute::steps::support::verdict::{Ctx, Verdict};
 use crate::execute::steps::support::view::{
     GatewayView, MarkState, gateway_views, mark_state, poll_gateways,
 };
-use crate::execute::work::Work;
 use crate::journal::{Act, StopReason};
 use crate::plan::Step;
 use crate::policy::{BALANCING_OFF, RATE_SETTINGS};

@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::event::Look;
-use crate::execute::late_calls::Call;
+use crate::execute::members::late_calls::Call;
 use crate::execute::state::State;
+use crate::execute::state::work::{Undoing, Work};
 use crate::execute::steps::certify;
 use crate::execute::steps::hook;
 use crate::execute::steps::install;
 use crate::execute::steps::restore_setting;
 use crate::execute::steps::stop;
+use crate::execute::steps::support::arrivals;
 use crate::execute::steps::support::emptiness::planned_stores;
-use crate::execute::steps::support::late_calls;
 use crate::execute::steps::support::names::{name, names, verb};
 use crate::execute::steps::support::started::find_new_node;
 use crate::execute::steps::support::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
 use crate::execute::steps::support::view::{
     GatewayView, MarkState, gateway_views, mark_state, poll_gateways, successor,
 };
-use crate::execute::work::{Undoing, Work};
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
@@ -168,7 +168,7 @@ pub(in crate::execute) fn clear_marks(ctx: &mut Ctx<'_>, nodes: Vec<NodeId>) -> 
 
 /// Returns a wait while a mark of the recommissioned `nodes` may still arrive.
 pub(in crate::execute) fn await_late_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
-    if nodes.is_empty() { None } else { late_calls::await_arrival(ctx, Call::Mark, nodes) }
+    if nodes.is_empty() { None } else { arrivals::await_arrival(ctx, Call::Mark, nodes) }
 }
 
 /// Stops the undo if a recommissioned node is drained, because only a restart ends a drain.

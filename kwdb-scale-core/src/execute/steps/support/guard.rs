@@ -10,7 +10,7 @@
 //!    liveness record once more, which proves that it was up throughout.
 //! 3. If a member is down or draining meanwhile, the live leaving nodes are [recommissioned](super::emergency),
 //!    and the ranges are sent to their queues to regain their replicas. The nodes are marked again when the
-//!    cluster is healthy, and no recommission can [still arrive](super::late_calls).
+//!    cluster is healthy, and no recommission can [still arrive](super::arrivals).
 //!
 //! Ranges that keep their number of replicas need no protection, because KWDB swaps those one for one.
 
@@ -18,17 +18,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::late_calls;
+use super::arrivals;
 use super::names::{names, verb};
 use super::rivals;
 use super::trouble::{Trouble, find_troubles};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, health_problems, mark_state, remaining_members};
 use crate::execute::event::Look;
-use crate::execute::late_calls::Call;
+use crate::execute::members::late_calls::Call;
 use crate::execute::moves::urgent::Wanted;
+use crate::execute::state::work::{Emptying, Guard, Work};
 use crate::execute::state::{State, scan_pause};
-use crate::execute::work::{Emptying, Guard, Work};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::journal::{Act, ActResult, StopReason};
@@ -350,7 +350,7 @@ fn mark_again_when_healthy(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[Node
     let Some(first) = why.first().cloned() else {
         ctx.state.pacing.gate_since = None;
         if marked.len() < nodes.len()
-            && let Some(waiting) = late_calls::await_arrival(ctx, Call::Recommission, nodes)
+            && let Some(waiting) = arrivals::await_arrival(ctx, Call::Recommission, nodes)
         {
             return waiting;
         }

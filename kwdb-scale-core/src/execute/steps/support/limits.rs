@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 
 use crate::execute::state::State;
-use crate::execute::work::Work;
+use crate::execute::state::work::Work;
 use crate::journal::{Act, Ledger};
 use crate::plan::Step;
 

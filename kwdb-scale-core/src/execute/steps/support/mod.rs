@@ -1,5 +1,6 @@
 //! The rules, proofs and texts that steps and stages use.
 
+pub(in crate::execute) mod arrivals;
 pub(in crate::execute) mod boot;
 pub(in crate::execute) mod down;
 pub(in crate::execute) mod emergency;
@@ -8,7 +9,6 @@ pub(in crate::execute) mod guard;
 pub(in crate::execute) mod inbound;
 pub(in crate::execute) mod interrupted;
 pub(in crate::execute) mod jobs;
-pub(in crate::execute) mod late_calls;
 pub(in crate::execute) mod limits;
 pub(in crate::execute) mod names;
 pub(in crate::execute) mod rivals;

@@ -17,7 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, gateway_views, mark_state};
-use crate::execute::work::Guard;
+use crate::execute::state::work::Guard;
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 use crate::util::time::later;

@@ -6,7 +6,7 @@ use super::names::{names, verb};
 use super::verdict::{Ctx, Verdict};
 use crate::execute::event::WaitReason;
 use crate::execute::moves::copies::Copies;
-use crate::execute::work::Moves;
+use crate::execute::state::work::Moves;
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::policy::TS_DEAD_REBALANCE;

@@ -3,7 +3,7 @@
 use super::verdict::Ctx;
 use crate::execute::event::{Begun, Look};
 use crate::execute::state::State;
-use crate::execute::work::Started;
+use crate::execute::state::work::Started;
 use crate::fact::Fact;
 use crate::journal::Act;
 use crate::plan::Step;

@@ -2,7 +2,7 @@
 
 use super::names::name;
 use super::view;
-use crate::execute::roll_call::{Role, RollCall};
+use crate::execute::members::roll_call::{Role, RollCall};
 use crate::execute::state::State;
 use crate::topology::{NodeClass, NodeId};
 

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::names::{name, names, verb};
 use super::verdict::Ctx;
 use crate::execute::event::{Look, Looked};
-use crate::execute::roll_call::Role;
+use crate::execute::members::roll_call::Role;
 use crate::execute::state::State;
 use crate::fact::Fact;
 use crate::health::{RangeHealth, UnderReplicated, range_health};

@@ -1,17 +1,21 @@
 //! The state of an operation: the durable part, and the results of its polls so far.
 
+pub(super) mod ending;
+mod lost;
+pub(super) mod work;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::ending::Ending;
+use self::ending::Ending;
+use self::work::{Undoing, Work};
 use super::event::{Effect, Order, WaitReason};
-use super::late_calls::LateCalls;
+use super::members::late_calls::LateCalls;
+use super::members::roll_call::RollCall;
+use super::members::roster::Roster;
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
-use super::roll_call::RollCall;
-use super::roster::Roster;
-use super::work::{Undoing, Work};
 use crate::assess::Assessment;
 use crate::fact::Fact;
 use crate::hook::Hook;
@@ -103,7 +107,7 @@ pub(super) struct Run {
     /// The action that waits for a new roll call, because its facts are old.
     pub held_order: Option<Box<Order>>,
     pub late_calls: LateCalls,
-    /// The machines that the caller has stated to be [gone](super::lost).
+    /// The machines that the caller has stated to be [gone](self::lost).
     pub gone: BTreeSet<NodeRef>,
     /// The gone nodes whose host has failed to answer, each with the time of the last attempt.
     pub silent_hosts: BTreeMap<NodeId, Timestamp>,

@@ -1,8 +1,8 @@
 //! The warnings that outlast a step.
 
-use super::state::State;
-use super::steps::enable;
-use super::steps::hook;
+use crate::execute::state::State;
+use crate::execute::steps::enable;
+use crate::execute::steps::hook;
 use crate::journal::{Ledger, StopReason};
 use crate::warning::{Warning, WarningKind};
 
@@ -19,12 +19,12 @@ impl Ledger {
     }
 }
 
-pub(super) fn stream_gaps(ledger: &Ledger) -> Vec<Warning> {
+pub(in crate::execute) fn stream_gaps(ledger: &Ledger) -> Vec<Warning> {
     ledger.stream_gaps.iter().map(|gap| Warning::new(WarningKind::StreamGap, gap.to_string())).collect()
 }
 
 /// Returns a warning if a stop for `reason` takes the place of a requested pause.
-pub(super) fn missed_pause(state: &State, reason: StopReason) -> Option<Warning> {
+pub(in crate::execute) fn missed_pause(state: &State, reason: StopReason) -> Option<Warning> {
     let is_requested = state.ending.pause_time().is_some() || state.ending.is_pausing();
     if !is_requested || reason == StopReason::Suspended || reason.is_final() || state.ledger.is_outdated {
         return None;

@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use super::owed::hook_node;
-use super::steps::support::names;
+use crate::execute::aftermath::owed::hook_node;
+use crate::execute::steps::support::names;
 use crate::hook::{Hook, HookNode};
 use crate::journal::Ledger;
 use crate::ports::HookRunner;

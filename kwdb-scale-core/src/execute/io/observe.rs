@@ -8,9 +8,9 @@ use futures_util::future::{join, join_all};
 use super::awaited::Awaited;
 use super::perform::{fact_from, follow_up_query, inspect_authority, reply_if_supported};
 use super::reach::{resolve_names, test_connections};
-use super::roll_call::{self, RollCall};
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
+use crate::execute::members::roll_call::{self, RollCall};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reach, Reply, full_survey, view_survey};
 use crate::ports::{

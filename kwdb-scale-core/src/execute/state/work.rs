@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::Look;
-use super::moves::copies::Copies;
-use super::moves::nudge::Nudges;
-use super::moves::sizes::SizeWatch;
-use super::moves::sleepers::Sleepers;
-use super::moves::urgent::Urgent;
-use super::moves::watch::{DrainWatch, Samples};
 use crate::assess::Factors;
+use crate::execute::event::Look;
+use crate::execute::moves::copies::Copies;
+use crate::execute::moves::nudge::Nudges;
+use crate::execute::moves::sizes::SizeWatch;
+use crate::execute::moves::sleepers::Sleepers;
+use crate::execute::moves::urgent::Urgent;
+use crate::execute::moves::watch::{DrainWatch, Samples};
 use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::rows::Query;
@@ -23,7 +23,7 @@ const RIVAL_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 
 /// The state of the current step.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) enum Work {
+pub(in crate::execute) enum Work {
     #[default]
     Stateless,
     Preflight {
@@ -51,7 +51,7 @@ pub(super) enum Work {
 }
 
 impl Work {
-    pub(super) fn for_step(step: Option<&Step>) -> Self {
+    pub(in crate::execute) fn for_step(step: Option<&Step>) -> Self {
         match step {
             Some(Step::Certify { .. }) => Self::Certify(Certifying::default()),
             Some(Step::Join { .. }) => Self::Join(Joining::default()),
@@ -67,7 +67,7 @@ impl Work {
     }
 
     /// Discards the facts that were read before the action that has just ended.
-    pub(super) fn forget_stale_facts(&mut self) {
+    pub(in crate::execute) fn forget_stale_facts(&mut self) {
         match self {
             Self::Certify(work) => *work = Certifying::default(),
             Self::Join(work) => {
@@ -80,14 +80,14 @@ impl Work {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Certifying {
+pub(in crate::execute) struct Certifying {
     pub inspects_host: bool,
     /// The host was seen with its original certificates since the last action.
     pub is_unchanged: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Joining {
+pub(in crate::execute) struct Joining {
     pub inspects_host: bool,
     pub reads_health: bool,
     /// The members can connect to the node, or that cannot be tested.
@@ -100,7 +100,7 @@ pub(super) struct Joining {
 
 /// A node that was started and has not appeared in the cluster. See `steps::support::started`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Started {
+pub(in crate::execute) struct Started {
     pub polls: u32,
     /// The next poll inspects its host.
     pub is_due: bool,
@@ -112,7 +112,7 @@ pub(super) struct Started {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Balancing {
+pub(in crate::execute) struct Balancing {
     pub lists_ranges: bool,
     /// The replication factors of the ranges. Empty until they were listed.
     pub factors: Factors,
@@ -129,7 +129,7 @@ pub(super) struct Balancing {
 
 /// The rounds of requests that move ranges to new nodes. See `steps::support::spread`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Rounds {
+pub(in crate::execute) struct Rounds {
     /// Requests were allowed at the last poll.
     pub is_on: bool,
     /// The new nodes have their share, or requests no longer move replicas.
@@ -147,13 +147,13 @@ pub(super) struct Rounds {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Gate {
+pub(in crate::execute) struct Gate {
     /// Health needs a scan of all ranges, so it is read only just before the action.
     pub reads_health: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Emptying {
+pub(in crate::execute) struct Emptying {
     pub removal: Removal,
     pub guard: Guard,
     /// The next count also lists the ranges that are left.
@@ -163,7 +163,7 @@ pub(super) struct Emptying {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Marking {
+pub(in crate::execute) struct Marking {
     pub gate: Gate,
     /// The copies that are made before the mark.
     pub removal: Removal,
@@ -177,7 +177,7 @@ pub(super) struct Marking {
 
 /// The progress of the proof that nodes are empty.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Removal {
+pub(in crate::execute) struct Removal {
     pub moves: Moves,
     pub sizes: SizeWatch,
     pub samples: Samples,
@@ -186,13 +186,13 @@ pub(super) struct Removal {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Verifying {
+pub(in crate::execute) struct Verifying {
     /// The query for the members' shares of time-series data, if the next poll reads them.
     pub shares: Option<Query>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Undoing {
+pub(in crate::execute) struct Undoing {
     pub counts_replicas: bool,
     /// Marked nodes that are down and empty. `None` until replicas were counted.
     pub removed: Option<BTreeSet<NodeId>>,
@@ -204,7 +204,7 @@ pub(super) struct Undoing {
 
 /// Replicas that KWDB is moving, and our requests to move them sooner.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Moves {
+pub(in crate::execute) struct Moves {
     pub watch: DrainWatch,
     pub nudges: Nudges,
     /// Ranges that lacked a replica at the last poll. In a wait for balance, they lack one on a new node.
@@ -219,7 +219,7 @@ pub(super) struct Moves {
 impl Moves {
     /// Adds a query for the lease holders of the ranges in `to_request`, and of those on `stores`, to a poll. Leaves
     /// out the ranges that may have no leader, because the list would wait for them.
-    pub(super) fn query_lease_holders(
+    pub(in crate::execute) fn query_lease_holders(
         &self,
         at: Timestamp,
         gateways: &[&Gateway],
@@ -243,7 +243,7 @@ impl Moves {
 
 /// Ranges that drop replicas because nodes are marked, as seen since the step began. See `steps::support::guard`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Guard {
+pub(in crate::execute) struct Guard {
     /// `None` before the first count.
     pub left: Option<Shrinking>,
     pub next_count: Option<Timestamp>,
@@ -266,14 +266,14 @@ pub(super) struct Guard {
 
 impl Guard {
     /// Returns `true` while ranges drop replicas.
-    pub(super) fn is_urgent(&self) -> bool {
+    pub(in crate::execute) fn is_urgent(&self) -> bool {
         !self.is_over && self.left.as_ref().is_some_and(|left| !left.ranges.is_empty())
     }
 }
 
 /// Marks that another operation or a person has set. See `steps::support::rivals`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Rivals {
+pub(in crate::execute) struct Rivals {
     /// Time when they were first seen.
     pub since: Option<Timestamp>,
     /// Time when they were last seen.
@@ -285,7 +285,7 @@ pub(super) struct Rivals {
 
 impl Rivals {
     /// Returns `true` if others marked nodes only moments ago.
-    pub(super) fn is_fresh(&self, at: Timestamp) -> bool {
+    pub(in crate::execute) fn is_fresh(&self, at: Timestamp) -> bool {
         self.since.is_some_and(|since| at.duration_since(since) < RIVAL_GRACE_PERIOD)
     }
 }

@@ -13,7 +13,7 @@ use crate::topology::{Gateway, NodeClass, NodeId};
 
 /// The differences between the plan's members and the cluster's.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Roster {
+pub(in crate::execute) struct Roster {
     /// The marked nodes, each mapped to `true` if it is up.
     marked: BTreeMap<NodeId, bool>,
     /// Marked nodes whose decommission is over.
@@ -23,7 +23,7 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    pub(super) fn new(plan: &Plan) -> Self {
+    pub(in crate::execute) fn new(plan: &Plan) -> Self {
         // Planning refuses a cluster in which another marked node still holds replicas, so such nodes must be
         // empty.
         let has_left =
@@ -33,7 +33,7 @@ impl Roster {
     }
 
     /// Updates the roster from a poll. Facts that the poll did not read keep their values.
-    pub(super) fn update(&mut self, ledger: &Ledger, obs: &Observation) {
+    pub(in crate::execute) fn update(&mut self, ledger: &Ledger, obs: &Observation) {
         self.update_marks(ledger, obs);
 
         let has_addresses = obs.nodes.values().any(|node| node.sql_address.known().is_some());
@@ -66,27 +66,27 @@ impl Roster {
         }
     }
 
-    pub(super) fn is_marked(&self, node: NodeId) -> bool {
+    pub(in crate::execute) fn is_marked(&self, node: NodeId) -> bool {
         self.marked.contains_key(&node)
     }
 
     /// Returns `true` for a marked node that is up.
-    pub(super) fn is_leaving(&self, node: NodeId) -> bool {
+    pub(in crate::execute) fn is_leaving(&self, node: NodeId) -> bool {
         self.marked.get(&node) == Some(&true)
     }
 
     /// Returns `true` for a marked node whose decommission is over.
-    pub(super) fn is_emptied(&self, node: NodeId) -> bool {
+    pub(in crate::execute) fn is_emptied(&self, node: NodeId) -> bool {
         self.emptied.contains(&node)
     }
 
     /// Returns `true` for a marked node that is empty and down.
-    pub(super) fn is_removed(&self, node: NodeId) -> bool {
+    pub(in crate::execute) fn is_removed(&self, node: NodeId) -> bool {
         self.is_emptied(node) && self.marked.get(&node) == Some(&false)
     }
 
     /// Returns the gateways for the current step: those of the plan, then other live members.
-    pub(super) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
+    pub(in crate::execute) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
         // A joining or leaving node must not be asked to confirm its own state.
         let others =
             self.live.iter().filter(|gateway| !is_planned(ledger, gateway) && !is_joining(ledger, gateway));

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::event::{Begun, Look, Looked, Order, Statuses};
 use super::reach::connect_from;
+use crate::execute::event::{Begun, Look, Looked, Order, Statuses, scans_ranges, with_address};
 use crate::fact::Fact;
 use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult, Ledger};
@@ -40,10 +40,6 @@ const GONE_HOST_DEADLINE: SignedDuration = SignedDuration::from_secs(5);
 /// Timeout of a quick query once another member has answered all its queries. Without it, a hung member would
 /// delay the poll by the much longer deadline for scans.
 const QUICK_QUERY_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
-
-pub(super) fn scans_ranges(query: &Query) -> bool {
-    matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
-}
 
 fn asks_leases(query: &Query) -> bool {
     matches!(query, Query::Moves { .. } | Query::LeasesOf(_))
@@ -121,11 +117,6 @@ pub(super) fn reply_if_supported(
 /// Returns the query that is needed to interpret the replies of one gateway, if there is one.
 pub(super) fn follow_up_query(replies: &[Reply]) -> Option<Query> {
     replies.iter().find_map(|reply| reply.result.as_ref().ok()?.rows.follow_up())
-}
-
-/// Puts the gateway's address in front of an error that lacks it.
-pub(super) fn with_address(error: &str, gateway: &Address) -> String {
-    if error.contains(gateway.as_str()) { error.to_owned() } else { format!("{gateway}: {error}") }
 }
 
 /// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.

@@ -14,14 +14,14 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
-use super::event::{Effect, Event, Look, Order, Progress};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
-use super::machine::{Extension, Input, Machine, Output};
-use super::moves::requests::Running;
 use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
 use super::watch::{recommission_through_any, unless_emergency};
+use crate::execute::event::{Effect, Event, Look, Order, Progress};
+use crate::execute::machine::{Extension, Input, Machine, Output};
+use crate::execute::moves::requests::Running;
 use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::topology::NodeId;
@@ -32,7 +32,7 @@ use crate::words::panic_message;
 /// the previous one without a sleep, and an early answer lets it schedule the next request.
 const FIRST_ANSWER: SignedDuration = SignedDuration::from_millis(250);
 
-/// The state of an operation after [`Operation::advance`](super::Operation::advance).
+/// The state of an operation after [`Operation::advance`](crate::execute::Operation::advance).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Advance {
     /// The budget is used up; call again.

@@ -10,10 +10,10 @@ use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::event::Checks;
 use super::observe::{ObserveOptions, observe_details, observe_hosts};
 use crate::assess::{Assessment, Finding, Input, Severity, When, for_observation, run_checks};
 use crate::details::Details;
+use crate::execute::event::Checks;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply};
 use crate::plan::gateways;

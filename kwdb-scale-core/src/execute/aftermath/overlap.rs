@@ -1,5 +1,5 @@
 //! Finds the changes of a newer operation that undoing an older one would revert. Callers must check this
-//! before they undo any operation but the newest, because an [`Operation`](super::Operation) knows only its
+//! before they undo any operation but the newest, because an [`Operation`](crate::execute::Operation) knows only its
 //! own journal.
 
 use std::collections::BTreeSet;
@@ -88,7 +88,11 @@ impl Ledger {
 
     /// Returns the records with which this repair takes `server.time_until_store_dead` over from one that it
     /// displaces. If that one restored it, members would be unaware of the dead stores again.
-    pub(super) fn inherit_dead_time(&self, older: &Ledger, observation: &Observation) -> Option<Vec<Record>> {
+    pub(in crate::execute) fn inherit_dead_time(
+        &self,
+        older: &Ledger,
+        observation: &Observation,
+    ) -> Option<Vec<Record>> {
         if !self.plan.lowers_dead_time() || self.saved.contains_key(TIME_UNTIL_DEAD) {
             return None;
         }

@@ -1,8 +1,8 @@
 //! Describes what an unfinished operation has changed so far.
 
-use super::state::State;
-use super::steps::support::names::name;
-use super::work::Work;
+use crate::execute::state::State;
+use crate::execute::state::work::Work;
+use crate::execute::steps::support::names::name;
 use crate::hook::Hook;
 use crate::journal::{Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;
@@ -108,7 +108,7 @@ impl Ledger {
 
 /// Adds the changes of an operation to the evidence of its stop, unless it leaves none behind, or
 /// someone else may have changed them.
-pub(super) fn with_evidence(state: &State, mut stopped: Stopped) -> End {
+pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> End {
     if !stopped.reason.is_final() && !state.ledger.is_outdated {
         stopped.evidence.extend(state.ledger.standing(stopped.reason));
         stopped.evidence.extend(describe_certificates(state));

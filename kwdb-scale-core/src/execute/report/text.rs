@@ -4,7 +4,7 @@ use std::fmt;
 
 use jiff::SignedDuration;
 
-use super::event::{Progress, WaitReason};
+use crate::execute::event::{Progress, WaitReason};
 use crate::journal::{Act, End, Stopped};
 use crate::topology::{HostName, format_node_ids};
 use crate::words::{about, size};
@@ -54,7 +54,7 @@ impl fmt::Display for Stopped {
 }
 
 /// Describes an action, such as `drain node 4`.
-pub(super) fn describe_action(act: &Act) -> String {
+pub(in crate::execute) fn describe_action(act: &Act) -> String {
     match act {
         Act::SetSetting { name, value, .. } => format!("set {name} = {value}"),
         Act::RestoreSetting { name, value } => format!("restore {name} = {value}"),

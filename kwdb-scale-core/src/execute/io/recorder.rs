@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, poll_fn, select};
 use jiff::{SignedDuration, Timestamp};
 
-use super::machine::JournalState;
+use crate::execute::machine::JournalState;
 use crate::journal::{JournalRecord, Record};
 use crate::ports::{Clock, Journal, PortError};
 use crate::util::time::later;

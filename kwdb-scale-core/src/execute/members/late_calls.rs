@@ -14,13 +14,13 @@ use crate::journal::{Act, Ledger};
 use crate::topology::NodeId;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Call {
+pub(in crate::execute) enum Call {
     Mark,
     Recommission,
 }
 
 impl Call {
-    pub(super) fn of(act: &Act) -> Option<Self> {
+    pub(in crate::execute) fn of(act: &Act) -> Option<Self> {
         match act {
             Act::Recommission { .. } => Some(Self::Recommission),
             _ => act.marks().then_some(Self::Mark),
@@ -30,7 +30,7 @@ impl Call {
 
 /// The calls that may still arrive, by the member that they were sent to.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct LateCalls(BTreeMap<(Call, NodeId), Times>);
+pub(in crate::execute) struct LateCalls(BTreeMap<(Call, NodeId), Times>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Times {
@@ -40,7 +40,7 @@ struct Times {
 
 impl LateCalls {
     /// The journal does not say which member a call was sent to, so a resumed run suspects each.
-    pub(super) fn of_earlier_runs(ledger: &Ledger) -> Self {
+    pub(in crate::execute) fn of_earlier_runs(ledger: &Ledger) -> Self {
         let mut calls = Vec::from_iter(ledger.pending.as_ref().and_then(Call::of));
         calls.extend(ledger.has_unanswered_mark.then_some(Call::Mark));
         calls.extend(ledger.has_unanswered_recommission.then_some(Call::Recommission));
@@ -52,22 +52,22 @@ impl LateCalls {
         late
     }
 
-    pub(super) fn expect(&mut self, call: Call, members: impl IntoIterator<Item = NodeId>) {
+    pub(in crate::execute) fn expect(&mut self, call: Call, members: impl IntoIterator<Item = NodeId>) {
         for member in members {
             self.0.insert((call, member), Times::default());
         }
     }
 
-    pub(super) fn involve(&self, member: NodeId) -> bool {
+    pub(in crate::execute) fn involve(&self, member: NodeId) -> bool {
         self.0.keys().any(|(_, via)| *via == member)
     }
 
-    pub(super) fn include(&self, call: Call) -> bool {
+    pub(in crate::execute) fn include(&self, call: Call) -> bool {
         self.0.keys().any(|(other, _)| *other == call)
     }
 
     /// Forgets the calls whose member has been a witness for `deadline`, or is being removed.
-    pub(super) fn update(
+    pub(in crate::execute) fn update(
         &mut self,
         at: Timestamp,
         roll_call: &RollCall,
@@ -86,12 +86,17 @@ impl LateCalls {
     }
 
     /// Returns the members whose `call` is still awaited.
-    pub(super) fn awaited(&self, call: Call) -> Vec<NodeId> {
+    pub(in crate::execute) fn awaited(&self, call: Call) -> Vec<NodeId> {
         self.0.keys().filter(|(other, _)| *other == call).map(|(_, member)| *member).collect()
     }
 
     /// Forgets each `call` whose member is still away after it has been awaited for `patience`. Returns those members.
-    pub(super) fn give_up(&mut self, at: Timestamp, call: Call, patience: SignedDuration) -> Vec<NodeId> {
+    pub(in crate::execute) fn give_up(
+        &mut self,
+        at: Timestamp,
+        call: Call,
+        patience: SignedDuration,
+    ) -> Vec<NodeId> {
         let mut given_up = Vec::new();
         for ((_, member), times) in self.0.iter_mut().filter(|((other, _), _)| *other == call) {
             let is_overdue = at.duration_since(*times.awaited_since.get_or_insert(at)) >= patience;

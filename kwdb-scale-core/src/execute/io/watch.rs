@@ -9,10 +9,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all, select, select_all};
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::{Look, Looked, Order};
-use super::machine::Machine;
 use super::perform::{perform_act, perform_poll, yield_now};
-use super::roll_call;
+use crate::execute::event::{Look, Looked, Order};
+use crate::execute::machine::Machine;
+use crate::execute::members::roll_call;
 use crate::journal::ActResult;
 use crate::observation::Reply;
 use crate::ports::{Gateway, PortError, Ports};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::state::State;
+use super::State;
 use crate::journal::{Cancel, Ledger};
 use crate::plan::Step;
 use crate::request::NodeRef;
@@ -13,14 +13,14 @@ use crate::topology::{HostName, NodeId};
 
 impl State {
     /// Returns `true` if the caller has stated that the machine of a leaving node is gone.
-    pub(super) fn is_node_gone(&self, node: NodeId) -> bool {
+    pub(in crate::execute) fn is_node_gone(&self, node: NodeId) -> bool {
         let host = self.ledger.plan.leaving(node).and_then(|leaving| leaving.host.as_ref());
         self.ledger.lost.contains(&node)
             || self.run.gone.contains(&NodeRef::Id(node))
             || host.is_some_and(|host| self.is_host_gone(host))
     }
 
-    pub(super) fn is_host_gone(&self, host: &HostName) -> bool {
+    pub(in crate::execute) fn is_host_gone(&self, host: &HostName) -> bool {
         self.run.gone.contains(&NodeRef::Host(host.clone()))
     }
 }
@@ -43,19 +43,19 @@ impl Ledger {
     }
 
     /// Names the machine of a leaving node by its host, if that is configured.
-    pub(super) fn machine_of(&self, node: NodeId) -> NodeRef {
+    pub(in crate::execute) fn machine_of(&self, node: NodeId) -> NodeRef {
         let host = self.plan.leaving(node).and_then(|leaving| leaving.host.clone());
         host.map_or(NodeRef::Id(node), NodeRef::Host)
     }
 
     /// Returns the new hosts on which an undo has to look for certificates, or to remove an installation.
-    pub(super) fn hosts_to_clean(&self) -> BTreeSet<&HostName> {
+    pub(in crate::execute) fn hosts_to_clean(&self) -> BTreeSet<&HostName> {
         let certified = self.restorable_certificates().chain(self.joined_by_archive()).map(|job| &job.host);
         certified.chain(self.unused_installations()).collect()
     }
 
     /// Returns the hosts with an installation whose node was never started.
-    pub(super) fn unused_installations(&self) -> impl Iterator<Item = &HostName> {
+    pub(in crate::execute) fn unused_installations(&self) -> impl Iterator<Item = &HostName> {
         let present = self.installed.iter().filter(|(_, removal)| removal.is_none());
         present.map(|(host, _)| host).filter(|host| !self.started.contains(*host))
     }

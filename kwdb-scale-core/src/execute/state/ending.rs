@@ -8,7 +8,7 @@ use crate::journal::{Ledger, Purpose};
 ///
 /// The two parts are independent, because the caller can also halt an undo or a pause.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Ending {
+pub(in crate::execute) struct Ending {
     pub course: Course,
     /// The run ends where it is, as soon as no range drops replicas.
     pub halt: Option<Halt>,
@@ -16,7 +16,7 @@ pub(super) struct Ending {
 
 /// The end that an operation works towards. The journal has it, except for a pause that is not due yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Course {
+pub(in crate::execute) enum Course {
     #[default]
     Finish,
     /// Follows the plan until this time.
@@ -32,14 +32,14 @@ pub(super) enum Course {
 
 /// The origin of a request to end a run without undoing anything.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Halt {
+pub(in crate::execute) enum Halt {
     /// A person has asked, so only a person resumes the operation.
     Stop,
     Shutdown,
 }
 
 impl Ending {
-    pub(super) fn from_ledger(ledger: &Ledger) -> Self {
+    pub(in crate::execute) fn from_ledger(ledger: &Ledger) -> Self {
         let course = match ledger.purpose() {
             None => Course::Finish,
             Some(Purpose::Suspend) => Course::Pause { since: None },
@@ -49,7 +49,7 @@ impl Ending {
         Self { course, halt: None }
     }
 
-    pub(super) fn pause_no_later_than(&mut self, when: Timestamp) {
+    pub(in crate::execute) fn pause_no_later_than(&mut self, when: Timestamp) {
         let earliest = self.pause_time().map_or(when, |before| before.min(when));
         match self.course {
             Course::Finish | Course::PauseAt(_) => self.course = Course::PauseAt(earliest),
@@ -59,7 +59,7 @@ impl Ending {
     }
 
     /// Returns the time at which a pause falls due, or fell due.
-    pub(super) fn pause_time(&self) -> Option<Timestamp> {
+    pub(in crate::execute) fn pause_time(&self) -> Option<Timestamp> {
         match self.course {
             Course::PauseAt(when) => Some(when),
             Course::Pause { since } => since,
@@ -67,15 +67,15 @@ impl Ending {
         }
     }
 
-    pub(super) fn is_pausing(&self) -> bool {
+    pub(in crate::execute) fn is_pausing(&self) -> bool {
         matches!(self.course, Course::Pause { .. })
     }
 
-    pub(super) fn is_undoing(&self) -> bool {
+    pub(in crate::execute) fn is_undoing(&self) -> bool {
         matches!(self.course, Course::Undo | Course::GiveWay)
     }
 
-    pub(super) fn gives_way(&self) -> bool {
+    pub(in crate::execute) fn gives_way(&self) -> bool {
         self.course == Course::GiveWay
     }
 }

@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use super::names::names;
 use super::verdict::{Ctx, Verdict};
-use crate::execute::late_calls::Call;
+use crate::execute::members::late_calls::Call;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 

@@ -13,9 +13,9 @@ use jiff::Timestamp;
 
 use super::canceller::Canceller;
 use super::driver::{Advance, Driver};
-use super::event::Progress;
 use super::inputs::Caller;
-use super::machine::Machine;
+use crate::execute::event::Progress;
+use crate::execute::machine::Machine;
 use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step, Violation, check};
@@ -243,7 +243,7 @@ impl Operation {
         self.driver.machine.state_gone(machines);
     }
 
-    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](super::Cancel::Undo), this leaves nodes marked that are down.
+    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](crate::execute::Cancel::Undo), this leaves nodes marked that are down.
     pub fn give_way(&mut self) {
         self.driver.machine.give_way();
     }
@@ -299,7 +299,7 @@ impl Operation {
     /// Does work for about `budget`, so that one loop can hold many operations. An action or a hook that the
     /// operation waits for is finished even if that takes longer; each has its own deadline.
     ///
-    /// If a port panics, the operation stops with [`StopReason::Panicked`](super::StopReason::Panicked).
+    /// If a port panics, the operation stops with [`StopReason::Panicked`](crate::execute::StopReason::Panicked).
     pub async fn advance(&mut self, budget: Duration) -> Advance {
         self.driver.advance(budget).await
     }

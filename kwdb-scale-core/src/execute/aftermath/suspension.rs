@@ -48,7 +48,7 @@ impl Ledger {
     }
 
     /// Returns the nodes that have yet to be emptied before another node joins.
-    pub(super) fn leaving_next(&self) -> Vec<NodeId> {
+    pub(in crate::execute) fn leaving_next(&self) -> Vec<NodeId> {
         let ahead = self.plan.steps.iter().skip(self.cursor);
         let until_join = ahead.take_while(|step| !matches!(step, Step::Join { .. }));
         until_join
@@ -58,7 +58,7 @@ impl Ledger {
     }
 
     /// Returns a request to remove `nodes` with the options of this operation.
-    pub(super) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
+    pub(in crate::execute) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
         let goal = Goal::ScaleIn { nodes: nodes.into_iter().map(NodeRef::Id).collect() };
         Request {
@@ -68,7 +68,7 @@ impl Ledger {
         }
     }
 
-    /// Returns `true` if the operation has to [give way](super::Operation::give_way) before dead nodes are removed: it has changed
+    /// Returns `true` if the operation has to [give way](crate::execute::Operation::give_way) before dead nodes are removed: it has changed
     /// settings, or has marked a node that could take replicas.
     pub fn hinders_repair(&self, observation: &Observation) -> bool {
         !self.restorable().is_empty() || !self.needed_for_repair(observation).is_empty()
@@ -78,7 +78,7 @@ impl Ledger {
     ///
     /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one, which takes no replicas until it is
     /// restarted.
-    pub(super) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
+    pub(in crate::execute) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
         let mut nodes = self.withdrawable();
         nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| self.could_take_replicas(node)));
         nodes

@@ -18,11 +18,11 @@ use crate::rows::{LivenessRow, NodeRow, Query, Rows};
 use crate::topology::{Address, Gateway, NodeId};
 
 /// The queries that a member must answer to be a witness. It answers both from its gossip, without any range.
-pub(super) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
+pub(in crate::execute) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
 
 /// The role of a member in a roll call.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Role {
+pub(in crate::execute) enum Role {
     Witness,
     /// It answers, but is not live, or has not heard from members that are.
     CutOff,
@@ -31,7 +31,7 @@ pub(super) enum Role {
 
 /// The state of a node, as one member sees it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Seen {
+pub(in crate::execute) struct Seen {
     epoch: Option<i64>,
     /// Its liveness is unexpired, and gossip has not missed it. Gossip is quicker: it takes 4 s.
     pub is_live: Option<bool>,
@@ -46,13 +46,13 @@ type View = BTreeMap<NodeId, Seen>;
 
 /// The members that a poll has asked, and what they have said about all nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct RollCall {
+pub(in crate::execute) struct RollCall {
     roles: BTreeMap<NodeId, Role>,
     views: BTreeMap<NodeId, View>,
 }
 
 impl RollCall {
-    pub(super) fn new(members: &[&Gateway], replies: &[Reply]) -> Self {
+    pub(in crate::execute) fn new(members: &[&Gateway], replies: &[Reply]) -> Self {
         let mut call = Self::default();
         for member in members {
             let own = Vec::from_iter(replies.iter().filter(|reply| reply.gateway == member.sql_address));
@@ -75,49 +75,49 @@ impl RollCall {
     }
 
     /// Returns the role of a member, or `None` if it was not asked.
-    pub(super) fn role(&self, member: NodeId) -> Option<Role> {
+    pub(in crate::execute) fn role(&self, member: NodeId) -> Option<Role> {
         self.roles.get(&member).copied()
     }
 
-    pub(super) fn is_witness(&self, member: NodeId) -> bool {
+    pub(in crate::execute) fn is_witness(&self, member: NodeId) -> bool {
         self.role(member) == Some(Role::Witness)
     }
 
-    pub(super) fn with_role(&self, role: Role) -> Vec<NodeId> {
+    pub(in crate::execute) fn with_role(&self, role: Role) -> Vec<NodeId> {
         self.roles.keys().copied().filter(|member| self.role(*member) == Some(role)).collect()
     }
 
-    pub(super) fn count_witnesses(&self) -> usize {
+    pub(in crate::execute) fn count_witnesses(&self) -> usize {
         self.with_role(Role::Witness).len()
     }
 
-    pub(super) fn has_answered(&self, member: NodeId) -> bool {
+    pub(in crate::execute) fn has_answered(&self, member: NodeId) -> bool {
         self.views.contains_key(&member)
     }
 
     /// Returns what the witnesses say about each node. Without a witness, returns what any member says.
-    pub(super) fn sightings(&self) -> impl Iterator<Item = (NodeId, &Seen)> {
+    pub(in crate::execute) fn sightings(&self) -> impl Iterator<Item = (NodeId, &Seen)> {
         let has_witness = self.count_witnesses() > 0;
         let believed = self.views.iter().filter(move |(member, _)| !has_witness || self.is_witness(**member));
         believed.flat_map(|(_, view)| view).map(|(node, seen)| (*node, seen))
     }
 
     /// Returns the unmarked nodes that any of the [`sightings`](Self::sightings) shows as not live.
-    pub(super) fn down_members(&self) -> BTreeSet<NodeId> {
+    pub(in crate::execute) fn down_members(&self) -> BTreeSet<NodeId> {
         let down =
             self.sightings().filter(|(_, seen)| seen.is_marked == Some(false) && seen.is_live == Some(false));
         down.map(|(node, _)| node).collect()
     }
 
     /// Returns `true` if one witness sees a node live, and another does not.
-    pub(super) fn do_witnesses_disagree(&self) -> bool {
+    pub(in crate::execute) fn do_witnesses_disagree(&self) -> bool {
         let down = self.down_members();
         self.sightings().any(|(node, seen)| seen.is_live == Some(true) && down.contains(&node))
     }
 
     /// Returns `true` if most members are witnesses, each of them sees `lost` alone down, and no answer sees it live.
     /// `others` are all members but `lost`.
-    pub(super) fn proves_sole_loss(&self, lost: NodeId, others: &BTreeSet<NodeId>) -> bool {
+    pub(in crate::execute) fn proves_sole_loss(&self, lost: NodeId, others: &BTreeSet<NodeId>) -> bool {
         let has_majority = 2 * self.count_witnesses() > others.len() + 1;
 
         let agrees = |(member, view): (&NodeId, &View)| {
@@ -133,7 +133,7 @@ impl RollCall {
     }
 
     /// Returns `true` unless the members that answer both times report the same nodes, epochs, liveness and marks.
-    pub(super) fn has_changed_since(&self, earlier: &Self) -> bool {
+    pub(in crate::execute) fn has_changed_since(&self, earlier: &Self) -> bool {
         let pairs = self.views.iter().filter_map(|(member, view)| Some((view, earlier.views.get(member)?)));
         let mut pairs = pairs.peekable();
         pairs.peek().is_none() || pairs.any(|(view, earlier_view)| view != earlier_view)
@@ -141,7 +141,7 @@ impl RollCall {
 }
 
 /// Returns the asks of a roll call.
-pub(super) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway>) -> Vec<(Address, Query)> {
+pub(in crate::execute) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway>) -> Vec<(Address, Query)> {
     let mut asks = Vec::new();
     for member in members {
         asks.extend(QUERIES.map(|query| (member.sql_address.clone(), query)));

@@ -1,0 +1,5 @@
+//! What an operation leaves for the next one, by its ledger.
+
+pub(super) mod overlap;
+pub(super) mod owed;
+mod suspension;
