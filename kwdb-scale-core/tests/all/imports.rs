@@ -97,6 +97,13 @@ fn modules_have_no_import_cycles() {
     assert_eq!(hosts.count(), 0, "no other module imports hosts");
 }
 
+#[test]
+fn model_of_the_simulator_has_no_import_cycles() {
+    let edges = imports(&modules_of("kwdb-scale-sim"), &["model".to_owned()]);
+    assert!(edges["links"].contains("cluster"));
+    assert_eq!(cycle(&edges), [""; 0]);
+}
+
 fn assert_no_cycle(name: &str) {
     let all = modules_of(name);
     let parents: BTreeSet<&[String]> =

@@ -9,7 +9,7 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, StoreId};
 
 use super::config::Config;
-use super::links::Network;
+use super::network::Network;
 use super::settings::ReadSettings;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};
 use super::time::{self, Nanos, Queue, Rng, nanos};

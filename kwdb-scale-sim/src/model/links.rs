@@ -4,15 +4,15 @@
 //! sends no heartbeats, and its replicas count for no quorum. It answers from the gossip that it had, and hangs on
 //! whatever needs a range.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::PortState;
-use kwdb_scale_core::rows::{LivenessRow, NodeRow, Query, Rows};
+use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, NodeId};
 
 use super::cluster::{Cluster, Event};
-use super::time::{Nanos, nanos};
+use super::network::{HeldCall, Link, StaleGossip};
+use super::time::nanos;
 use super::types::{Phase, QueryError};
 
 /// The index of the range that holds the liveness records.
@@ -21,52 +21,6 @@ const LIVENESS_RANGE: usize = 1;
 const RETRANSMISSION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 /// The time after which a call that was held up is lost for good.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(300);
-
-/// A connection that can drop packets. Nodes and hosts are named by the node's RPC address.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-#[non_exhaustive]
-pub enum Link {
-    /// Between a node and all other nodes, in both directions. The node is cut off, and still answers the operator.
-    Peers(Address),
-    /// From one node to another. If either of them holds the lease of the liveness range when the link is cut, the
-    /// other one is cut off. Otherwise nothing changes. Cut two links for both directions.
-    OneWay {
-        /// The node whose packets are lost.
-        from: Address,
-        /// The node that does not receive them.
-        to: Address,
-    },
-    /// Between the operator and the ports of a node. Commands on its host still work.
-    Node(Address),
-    /// Between the operator and a whole host, including the ports of its node.
-    Host(Address),
-}
-
-/// The links that are cut, and the calls that they hold up.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Network {
-    /// Each link has the address of the node that it cuts off, if there is one.
-    cut: BTreeMap<Link, Option<Address>>,
-    held_calls: Vec<HeldCall>,
-}
-
-/// A decommission or a recommission that has not arrived.
-#[derive(Clone, Debug)]
-struct HeldCall {
-    via: Address,
-    process: usize,
-    nodes: Vec<NodeId>,
-    mark: bool,
-    sent: Nanos,
-}
-
-/// The gossip of a node at the moment when it was cut off.
-#[derive(Clone, Debug)]
-pub(crate) struct StaleGossip {
-    since: Nanos,
-    liveness: Vec<LivenessRow>,
-    nodes: Vec<NodeRow>,
-}
 
 impl Cluster {
     /// Makes a link drop packets until it is [healed](Self::heal).

@@ -47,6 +47,7 @@ mod idle;
 mod lifecycle;
 mod links;
 mod membership;
+mod network;
 mod pool;
 mod raft;
 mod replicas;
@@ -68,8 +69,8 @@ pub use cluster::Cluster;
 pub(crate) use cluster::uuid;
 pub use config::{Config, Security, Timings};
 pub use enqueue::{Enqueue, EnqueueRun};
-pub use links::Link;
 pub use membership::MembershipStatus;
+pub use network::Link;
 pub(crate) use settings::parse_duration;
 pub use types::{
     Health, NodeStart, Phase, ProcessView, QueryError, RpcError, SqlRefusal, StartError, StartReply,

@@ -7,7 +7,7 @@ use kwdb_scale_core::rows::{RangeKind, StoreRow};
 use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
 
-use super::links::StaleGossip;
+use super::network::StaleGossip;
 use super::time::Nanos;
 use super::types::{NodeStart, Phase};
 

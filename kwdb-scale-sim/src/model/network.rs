@@ -1,0 +1,54 @@
+//! The state of the network. `links.rs` has its behaviour.
+
+use std::collections::BTreeMap;
+
+use kwdb_scale_core::rows::{LivenessRow, NodeRow};
+use kwdb_scale_core::topology::{Address, NodeId};
+
+use super::time::Nanos;
+
+/// A connection that can drop packets. Nodes and hosts are named by the node's RPC address.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Link {
+    /// Between a node and all other nodes, in both directions. The node is cut off, and still answers the operator.
+    Peers(Address),
+    /// From one node to another. If either of them holds the lease of the liveness range when the link is cut, the
+    /// other one is cut off. Otherwise nothing changes. Cut two links for both directions.
+    OneWay {
+        /// The node whose packets are lost.
+        from: Address,
+        /// The node that does not receive them.
+        to: Address,
+    },
+    /// Between the operator and the ports of a node. Commands on its host still work.
+    Node(Address),
+    /// Between the operator and a whole host, including the ports of its node.
+    Host(Address),
+}
+
+/// The links that are cut, and the calls that they hold up.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Network {
+    /// Each link has the address of the node that it cuts off, if there is one.
+    pub(super) cut: BTreeMap<Link, Option<Address>>,
+    pub(super) held_calls: Vec<HeldCall>,
+}
+
+/// A decommission or a recommission that has not arrived.
+#[derive(Clone, Debug)]
+pub(super) struct HeldCall {
+    pub(super) via: Address,
+    pub(super) process: usize,
+    pub(super) nodes: Vec<NodeId>,
+    pub(super) mark: bool,
+    pub(super) sent: Nanos,
+}
+
+/// The gossip of a node at the moment when it was cut off.
+#[derive(Clone, Debug)]
+pub(crate) struct StaleGossip {
+    pub(super) since: Nanos,
+    pub(super) liveness: Vec<LivenessRow>,
+    pub(super) nodes: Vec<NodeRow>,
+}
