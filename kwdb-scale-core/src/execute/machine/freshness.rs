@@ -17,16 +17,16 @@ const FRESH_FOR: SignedDuration = SignedDuration::from_secs(5);
 impl Machine {
     /// Begins an action that has its record and its lease, or else returns the poll that must come first.
     pub(super) fn begin_action_if_fresh(&mut self, at: Timestamp, order: Box<Order>) -> Output {
-        let run = &self.state.run;
-        let is_fresh = run.asked_at.is_some_and(|asked| at.duration_since(asked) <= FRESH_FOR);
+        let witnesses = &self.state.witnesses;
+        let is_fresh = witnesses.asked_at().is_some_and(|asked| at.duration_since(asked) <= FRESH_FOR);
         if is_fresh || !order.act.needs_witnesses() {
             return self.begin_action(order);
         }
 
         let members =
-            self.state.members().into_iter().filter(|member| run.roll_call.has_answered(member.node));
+            self.state.members().into_iter().filter(|member| witnesses.roll_call().has_answered(member.node));
         let look = Look { asks: roll_call::asks(members), ..Look::default() };
-        self.state.run.held_order = Some(order);
+        self.state.held_order = Some(order);
         Output::Effect(Effect::Look(look))
     }
 
@@ -34,12 +34,12 @@ impl Machine {
     pub(super) fn judge_held_order(&mut self, at: Timestamp, order: Box<Order>, looked: &Looked) {
         let call = RollCall::new(&self.state.members(), &looked.replies);
         if call.count_witnesses() < self.state.views_needed()
-            || call.has_changed_since(&self.state.run.roll_call)
+            || call.has_changed_since(self.state.witnesses.roll_call())
         {
             return self.refuse_outdated_action();
         }
 
-        self.state.run.asked_at = Some(at);
+        self.state.witnesses.note_question(at);
         self.turn = Turn::Refreshed(order);
     }
 

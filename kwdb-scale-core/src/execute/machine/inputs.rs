@@ -29,10 +29,10 @@ impl Machine {
             Input::Event(Event::Looked(looked)) => self.accept_poll(at, looked),
             Input::Checked(looked, checked) => {
                 self.accept_poll(at, looked);
-                self.state.run.checked = Some(checked);
+                self.state.checked = Some(checked);
             }
             Input::Event(Event::Acted(result)) => self.accept_outcome(result),
-            Input::Unanswered(members) => self.state.run.late_calls.expect(Call::Recommission, members),
+            Input::Unanswered(members) => self.state.late_calls.expect(Call::Recommission, members),
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(report) => self.begin_repair(at, report),
 
@@ -61,9 +61,9 @@ impl Machine {
     fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
         looked.can_nudge &= !self.fence.is_poll_stale();
         self.nudged.append(&mut looked.nudged);
-        self.state.run.checked = None;
+        self.state.checked = None;
 
-        if let Some(order) = self.state.run.held_order.take() {
+        if let Some(order) = self.state.held_order.take() {
             self.judge_held_order(at, order, &looked);
         } else if self.outage.is_some()
             && let Some(change) = outage::find_death_or_foreign_mark(&self.state, &self.observation(&looked))
@@ -112,7 +112,7 @@ impl Machine {
         if self.queued_action().is_some() {
             self.refuse_stale_action();
         }
-        if self.state.run.held_order.take().is_some() {
+        if self.state.held_order.take().is_some() {
             self.refuse_outdated_action();
         }
         if let Some(outcome @ Event::Acted(_)) = self.answer.take() {
@@ -127,7 +127,7 @@ impl Machine {
         // The removal of dead nodes is never paused.
         if !self.state.ledger.plan.marks_dead_nodes() {
             self.state.ending.pause_no_later_than(when);
-            self.state.pacing.rest = None;
+            self.state.schedule.end_rest();
             self.sleep = None;
         }
     }

@@ -129,11 +129,11 @@ impl Machine {
     }
 
     pub(super) fn cede_settings(&mut self, names: Vec<String>) {
-        self.state.run.ceded_settings.extend(names);
+        self.state.others.cede_settings(names);
     }
 
     pub(super) fn state_gone(&mut self, machines: Vec<NodeRef>) {
-        self.state.run.gone.extend(machines);
+        self.state.gone.state(machines);
     }
 
     pub(super) fn ignore_streams(&mut self) {
@@ -147,14 +147,12 @@ impl Machine {
     }
 
     pub(super) fn displace(&mut self, others: Vec<Ledger>) {
-        self.state.run.displaced = others;
+        self.state.others.displace(others);
         self.must_make_way = true;
     }
 
     pub(super) fn inherit_from_displaced(&mut self, observation: &Observation) {
-        let State { ledger, run, .. } = &mut self.state;
-        let records = run.displaced.iter().find_map(|older| ledger.inherit_dead_time(older, observation));
-        run.inheritance = records.unwrap_or_default();
+        self.state.others.bequeath_to(&self.state.ledger, observation);
     }
 
     pub(super) fn ledger(&self) -> &Ledger {
@@ -220,7 +218,7 @@ impl Machine {
     }
 
     fn is_hook_due(&self) -> bool {
-        !self.state.run.hooks.is_empty() && self.hook == HookState::NotStarted
+        self.state.hooks.current().is_some() && self.hook == HookState::NotStarted
     }
 
     fn queued_action(&self) -> Option<&Act> {

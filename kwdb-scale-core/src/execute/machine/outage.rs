@@ -17,7 +17,6 @@ use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation};
 use crate::plan::Step;
 use crate::topology::{NodeClass, NodeId};
-use crate::util::time::later;
 
 /// An outage of the shared store that the run is waiting out.
 #[derive(Debug)]
@@ -73,14 +72,4 @@ fn has_died(state: &State, obs: &Observation, node: &Node) -> bool {
     let planned = state.ledger.plan.fingerprint.nodes.get(&node.id);
     let was_dead = planned.is_some_and(|planned| planned.class == NodeClass::Dead);
     is_down(obs, node) && !was_dead && !state.ledger.stopped.contains(&node.id)
-}
-
-/// Keeps an outage from counting against the deadlines of the current step.
-pub(super) fn extend_step_deadlines(state: &mut State, outage: &Outage, at: Timestamp) {
-    let pacing = &mut state.pacing;
-    if let Some(entered) = &mut pacing.entered {
-        *entered = later(*entered, at.duration_since(outage.since)).min(at);
-    }
-    pacing.gate_since = None;
-    pacing.failing_since = None;
 }

@@ -20,7 +20,7 @@ impl Machine {
         }
 
         // The poll for a held action was abandoned.
-        if self.state.run.held_order.take().is_some() {
+        if self.state.held_order.take().is_some() {
             self.refuse_outdated_action();
         }
         if !matches!(self.turn, Turn::Act(_) | Turn::Refreshed(_)) && mem::take(&mut self.is_lease_extended) {
@@ -103,7 +103,7 @@ impl Machine {
         }
 
         self.fence.begin_poll();
-        self.state.run.asked_at = Some(at);
+        self.state.witnesses.note_question(at);
         if self.outage.is_some() {
             self.fence.distrust_poll();
             outage::add_liveness_queries(&self.state, at, &mut look);
@@ -128,16 +128,16 @@ impl Machine {
 
     pub(super) fn begin_action(&mut self, order: Box<Order>) -> Output {
         if let Act::Drain { node } | Act::Stop { node } = order.act {
-            self.state.run.finishing.insert(node);
+            self.state.stops.begin(node);
         }
         self.ledger_before_action = None;
         Output::Effect(Effect::Act(order))
     }
 
     fn begin_hook(&mut self) -> Option<Output> {
-        let &(hook, node) = self.state.run.hooks.first()?;
+        let (hook, node) = self.state.hooks.current()?;
         if hook == Hook::Leaving {
-            self.state.run.finishing.insert(node);
+            self.state.stops.begin(node);
         }
         self.hook = HookState::Running;
         Some(Output::StartHook(hook, node))
@@ -169,7 +169,7 @@ impl Machine {
 
         Some(match &self.sleep {
             // Do not sleep on the clock: a virtual one would race ahead of a hook that takes real time.
-            Some(_) if self.state.run.awaits_hook && self.hook == HookState::Running => Output::AwaitHook,
+            Some(_) if self.state.hooks.is_awaited() && self.hook == HookState::Running => Output::AwaitHook,
             Some(sleep) => Output::Effect(sleep.clone()),
             None => Output::Yield,
         })

@@ -33,8 +33,8 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     let mut members = state.gateways(at);
     for member in state.members() {
         let is_asked = look.asks.iter().any(|(gateway, _)| *gateway == member.sql_address);
-        let is_awaited = state.run.late_calls.involve(member.node) && state.is_rested(member, at);
-        if is_asked || is_awaited || state.run.asks_everyone {
+        let is_awaited = state.late_calls.involve(member.node) && state.witnesses.is_rested(member, at);
+        if is_asked || is_awaited || state.witnesses.are_in_doubt() {
             members.push(member);
         }
     }
@@ -48,23 +48,13 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
 pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) -> BTreeSet<NodeId> {
     let call = RollCall::new(&state.members(), &looked.replies);
     update_backoffs(state, at, &call, looked);
-    state.run.late_calls.update(at, &call, &state.roster, state.ledger.plan.policy.act_deadline);
+    state.late_calls.update(at, &call, &state.roster, state.ledger.plan.policy.act_deadline);
 
-    let mut returned = BTreeSet::new();
-    if call.count_witnesses() > 0 {
-        let down = call.down_members();
-        let is_live =
-            |node: &NodeId| call.sightings().any(|(id, seen)| id == *node && seen.is_live == Some(true));
-        returned = state.run.down_members.difference(&down).copied().filter(is_live).collect();
-        state.run.down_members = down;
-    }
-
+    let returned = state.witnesses.hear(call);
     let rested = state.members().into_iter().filter(|member| returned.contains(&member.node));
     for address in Vec::from_iter(rested.map(|member| member.sql_address.clone())) {
-        state.run.resting.remove(&address);
+        state.witnesses.trust_again(&address);
     }
-
-    state.run.roll_call = call;
     returned
 }
 
@@ -79,29 +69,26 @@ fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &L
             reply.gateway == gateway && needs_ranges && reply.result.is_err()
         };
         if is_doubted(state, call, &gateway) || looked.replies.iter().any(has_failed) {
-            state.back_off(gateway, at);
+            state.witnesses.back_off(gateway, at);
         } else {
-            state.run.resting.remove(&gateway);
+            state.witnesses.trust_again(&gateway);
         }
     }
 }
 
 /// Judges the last roll call.
 pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
-    let call = &state.run.roll_call;
+    let call = state.witnesses.roll_call();
     let has_enough = looked.replies.is_empty() || state.has_enough_witnesses();
-    let is_in_doubt = !has_enough || call.do_witnesses_disagree();
-    let has_asked_everyone =
-        state.run.asks_everyone || state.members().iter().all(|member| call.role(member.node).is_some());
+    let has_asked_everyone = state.witnesses.are_in_doubt()
+        || state.members().iter().all(|member| call.role(member.node).is_some());
 
-    let asked_at = state.run.asked_at.unwrap_or(at);
-    state.run.blind_since = (!has_enough).then(|| state.run.blind_since.unwrap_or(asked_at));
-    state.run.asks_everyone = is_in_doubt;
-    if is_in_doubt && !has_asked_everyone {
+    state.witnesses.judge(has_enough, at);
+    if state.witnesses.are_in_doubt() && !has_asked_everyone {
         return Sight::AskOthers;
     }
 
-    let Some(since) = state.run.blind_since else { return Sight::Enough };
+    let Some(since) = state.witnesses.too_few_since() else { return Sight::Enough };
     let limit = state.policy().stall_after;
     if at.duration_since(since) < limit {
         return Sight::Enough;
@@ -121,7 +108,7 @@ pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight
 
 /// Describes the wait if there are too few witnesses. The step's own reason would hide that.
 pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String> {
-    let since = state.run.blind_since?;
+    let since = state.witnesses.too_few_since()?;
     if looked.replies.iter().any(|reply| reply.result.is_ok()) {
         let needed = state.views_needed();
         return Some(format!(
@@ -156,7 +143,7 @@ fn describe_missing_members(state: &State) -> String {
         (Role::CutOff, "answers, but is not live for the others", "answer, but are not live for each other"),
         (Role::Silent, "does not answer", "do not answer"),
     ] {
-        let members = state.run.roll_call.with_role(role);
+        let members = state.witnesses.roll_call().with_role(role);
         if !members.is_empty() {
             parts.push(format!("{} {}", names(&state.ledger, &members), verb(&members, one, many)));
         }
@@ -203,7 +190,7 @@ pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     obs.owned.clone_from(&looked.owned);
 
     if state.stage == Stage::Preflight {
-        for other in &state.run.displaced {
+        for other in state.others.displaced() {
             other.assume_gave_way(&mut obs);
         }
     }

@@ -17,12 +17,11 @@ const SHORT_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Omits or shortens the search for the processes on silent hosts.
 pub(super) fn limit_searches(state: &State, at: Timestamp, look: &mut Look) {
-    let silent = &state.run.silent_hosts;
     look.processes.retain(|target| {
-        silent.get(&target.node).is_none_or(|asked| at.duration_since(*asked) >= ASKED_EVERY)
+        state.gone.last_silence(target.node).is_none_or(|asked| at.duration_since(asked) >= ASKED_EVERY)
     });
 
-    for target in look.processes.iter_mut().filter(|target| silent.contains_key(&target.node)) {
+    for target in look.processes.iter_mut().filter(|target| state.gone.last_silence(target.node).is_some()) {
         target.deadline = SHORT_DEADLINE;
     }
 }
@@ -39,10 +38,6 @@ pub(super) fn record_answers(state: &mut State, at: Timestamp, looked: &Looked) 
             (None, None) => continue,
         };
 
-        if is_silent {
-            state.run.silent_hosts.insert(node, at);
-        } else {
-            state.run.silent_hosts.remove(&node);
-        }
+        state.gone.note_attempt(node, is_silent, at);
     }
 }

@@ -42,8 +42,7 @@ impl Machine {
         // Members may have changed while the lease was expired. Check them again, as after a resume. Doing
         // that before the lease is back would repeat the checks without a pause.
         if self.fence.is_poll_stale() && !self.fence.is_lease_expired() && self.outage.is_none() {
-            self.state.run.is_resumed = true;
-            self.state.run.is_rechecked = false;
+            self.state.clearance.note_gap();
         }
     }
 
@@ -87,13 +86,12 @@ impl Machine {
     /// Ends the wait because the store is back, or because the guard has work that cannot wait.
     fn end_outage(&mut self, at: Timestamp) {
         let Some(outage) = self.outage.take() else { return };
-        outage::extend_step_deadlines(&mut self.state, &outage, at);
+        self.state.timers.excuse_outage(outage.since, at);
         self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
 
         // A step decides again on a hook that was held, because a pause may have fallen due since.
         if self.state.stage == Stage::Step && self.is_hook_due() {
-            self.state.run.hooks.clear();
-            self.state.pacing.hooks.clear();
+            self.state.hooks.cancel_all();
         }
 
         if !self.fence.is_lease_expired() && !self.fence.may_repeat_append() {

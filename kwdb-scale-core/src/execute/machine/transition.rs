@@ -128,7 +128,7 @@ impl Transition<'_> {
         self.state.enter(stage, self.at);
 
         if stage == Stage::Step && self.state.current_step().is_some() {
-            for record in std::mem::take(&mut self.state.run.inheritance) {
+            for record in self.state.others.take_inheritance() {
                 self.record(record);
             }
 
@@ -144,8 +144,7 @@ impl Transition<'_> {
 
     /// Ends a sleep with a poll. During a rest that is only a roll call, unless something has ended the sleep early.
     fn wake(&mut self) {
-        let rest = self.state.pacing.rest.as_ref();
-        if !rest.is_some_and(|rest| (rest.next_roll_call..rest.until).contains(&self.at)) {
+        if !self.state.schedule.is_only_roll_call_due(self.at) {
             return self.poll();
         }
 
@@ -159,27 +158,27 @@ impl Transition<'_> {
             return;
         }
 
-        state.run.awaits_hook = false;
-        state.pacing.rest = None;
+        state.hooks.set_awaited(false);
+        state.schedule.end_rest();
         if state.stage == Stage::Step
             && state.current_step().is_none()
-            && state.run.interrupted_hooks.is_empty()
+            && state.hooks.next_interrupted().is_none()
         {
             return self.finish_plan();
         }
 
         let mut look = steps::build_poll(state, self.at);
         look.begun.extend(steps::support::interrupted::checks_to_poll(state, self.at));
-        look.longest_scan = state.run.longest_scan;
+        look.longest_scan = state.schedule.longest_scan();
         sight::add_roll_call(state, self.at, &mut look);
         silent_hosts::limit_searches(state, self.at, &mut look);
 
         let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
-        state.run.requests.add_to(&mut look, self.at, via.as_ref());
+        state.requests.add_to(&mut look, self.at, via.as_ref());
         if state.stage == Stage::Step
             && let Some(via) = &via
         {
-            state.run.sleepers.add_to(&mut look, self.at, via);
+            state.sleepers.add_to(&mut look, self.at, via);
         }
 
         // A failed query skips the later queries to its gateway. So the roll call comes first, the optional
@@ -196,50 +195,50 @@ impl Transition<'_> {
     }
 
     fn evaluate_poll(&mut self, looked: &Looked) {
-        let earlier = self.state.run.roll_call.clone();
+        let earlier = self.state.witnesses.roll_call().clone();
         self.take_roll_call(looked);
-        if let Some(text) = self.state.run.requests.record_answers(self.at, looked) {
+        if let Some(text) = self.state.requests.record_answers(self.at, looked) {
             self.note(text);
         }
 
-        if let Some(rest) = self.state.pacing.rest.take() {
-            let has_news = self.state.run.roll_call.has_changed_since(&earlier) || !looked.nudged.is_empty();
+        if let Some(rest) = self.state.schedule.end_rest() {
+            let has_news =
+                self.state.witnesses.roll_call().has_changed_since(&earlier) || !looked.nudged.is_empty();
             return if has_news { self.poll() } else { self.rest(rest.until, rest.waiting_for) };
         }
 
-        self.state.pacing.scan_took = looked.scan_took;
-        self.state.pacing.wake = None;
-        self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
+        self.state.schedule.note_poll(looked.scan_took);
         silent_hosts::record_answers(self.state, self.at, looked);
 
         // The guard does not wait for witnesses.
         let is_emergency =
-            emergency::find(self.state, &self.state.work, &self.state.run.roll_call, self.at).is_some();
+            emergency::find(self.state, &self.state.work, self.state.witnesses.roll_call(), self.at)
+                .is_some();
         match sight::assess(self.state, self.at, looked) {
             Sight::AskOthers if !is_emergency => return self.poll(),
             Sight::Blind(stopped) if !is_emergency => return self.stop(stopped),
             _ => {}
         }
 
-        let (obs, assessment) = match self.state.run.checked.take() {
+        let (obs, assessment) = match self.state.checked.take() {
             Some(checked) => (checked.0, Some(checked.1)),
             None => (sight::observation(self.state, looked), None),
         };
         self.state.roster.update(&self.state.ledger, &obs);
-        self.state.run.requests.expire(self.at, &obs);
-        self.state.run.sleepers.record_answers(self.at, looked);
-        self.state.run.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
+        self.state.requests.expire(self.at, &obs);
+        self.state.sleepers.record_answers(self.at, looked);
+        self.state.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
 
-        let believed = sight::believed(self.state, &self.state.run.roll_call, looked);
+        let believed = sight::believed(self.state, self.state.witnesses.roll_call(), looked);
         let verdict = self.ask_step(&believed, &obs, assessment);
         if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
-            self.state.run.requests.withdraw();
+            self.state.requests.withdraw();
         }
 
         if self.state.is_undo_pending()
             && (matches!(verdict, Verdict::Stop(_) | Verdict::Yield(_)) || self.may_halt_instead_of(&verdict))
         {
-            self.state.run.requests.withdraw();
+            self.state.requests.withdraw();
             return self.begin(Stage::Undo);
         }
         if let Some(halt) = self.state.ending.halt
@@ -259,7 +258,7 @@ impl Transition<'_> {
     fn take_roll_call(&mut self, looked: &Looked) {
         for member in sight::take_roll_call(self.state, self.at, looked) {
             // Another outage deserves another warning.
-            self.state.pacing.said.clear();
+            self.state.notes.allow_repeats();
             self.note(format!("{} was down, and is live again", name(&self.state.ledger, member)));
         }
     }
@@ -305,7 +304,7 @@ impl Transition<'_> {
             self.warn(Warning::new(WarningKind::StopDeferred, stopped.message));
         }
 
-        self.state.run.requests.withdraw();
+        self.state.requests.withdraw();
         self.record(Record::Suspending { since: self.at });
         self.begin(Stage::Suspend);
     }
@@ -314,7 +313,7 @@ impl Transition<'_> {
         let text = "pausing as soon as no range is dropping replicas, no hook runs, and no node is being drained \
                     or stopped";
         let waits = matches!(verdict, Verdict::Wait(_) | Verdict::Moving(_) | Verdict::AwaitHook);
-        if self.state.stage == Stage::Step && waits && self.state.pacing.said.insert(text.to_owned()) {
+        if self.state.stage == Stage::Step && waits && self.state.notes.say_once(text.to_owned()) {
             self.note(text.to_owned());
         }
     }
@@ -323,7 +322,7 @@ impl Transition<'_> {
         match verdict {
             Verdict::Again => self.poll(),
             Verdict::Wait(waiting_for) => {
-                self.state.pacing.reason = None;
+                self.state.notes.change_wait_reason(None);
                 self.wait(sight::describe_silence(self.state, looked).unwrap_or(waiting_for));
             }
             Verdict::Act(act) if act.needs_witnesses() && !self.state.has_enough_witnesses() => {
@@ -345,20 +344,19 @@ impl Transition<'_> {
 
     fn wait_for_moves(&mut self, reason: WaitReason) {
         let waiting_for = reason.to_string();
-        if self.state.pacing.reason.as_ref() != Some(&reason) {
-            self.state.pacing.reason = Some(reason.clone());
+        if self.state.notes.change_wait_reason(Some(reason.clone())) {
             self.notify(Progress::WaitReason { reason });
         }
         self.wait(waiting_for);
     }
 
     fn wait(&mut self, waiting_for: String) {
-        let entered = *self.state.pacing.entered.get_or_insert(self.at);
+        let entered = self.state.timers.enter(self.at);
         let deadline = later(entered, waits::time_limit(self.state));
 
         if self.at >= deadline {
             self.stop(waits::timed_out(self.state, &waiting_for));
-        } else if self.state.run.requests.has_due() {
+        } else if self.state.requests.has_due() {
             self.poll();
         } else {
             self.rest(waits::time_of_next_poll(self.state, self.at).min(deadline), waiting_for);
@@ -369,7 +367,7 @@ impl Transition<'_> {
     fn rest(&mut self, until: Timestamp, waiting_for: String) {
         let next_roll_call = later(self.at, self.state.policy().poll);
         if next_roll_call < until {
-            self.state.pacing.rest = Some(Rest { until, next_roll_call, waiting_for: waiting_for.clone() });
+            self.state.schedule.begin_rest(Rest { until, next_roll_call, waiting_for: waiting_for.clone() });
         }
         self.sleep(until.min(next_roll_call), waiting_for);
     }
@@ -382,11 +380,10 @@ impl Transition<'_> {
     /// Handles a cluster that is unhealthy before the first action. If a node has just died, the preflight
     /// reports it as a change from the plan once its liveness has expired.
     fn return_to_preflight(&mut self, problems: Vec<String>) {
-        let since = *self.state.run.unfit_since.get_or_insert(self.at);
         let limit = self.state.policy().stall_after;
         let first = problems.first().cloned().unwrap_or_default();
 
-        if self.at.duration_since(since) >= limit {
+        if self.state.clearance.unfit_for(self.at) >= limit {
             return self.stop(Stopped {
                 reason: StopReason::Refused,
                 message: format!("could not start within {limit:#}: {first}; nothing was done"),
@@ -406,15 +403,14 @@ impl Transition<'_> {
             return self.stop(Stopped::new(StopReason::GateClosed, message));
         };
 
-        self.state.run.over.retain(|(earlier, _)| *earlier != act);
-        self.state.pacing.quiet.retain(|(earlier, _)| *earlier != act);
+        self.state.interrupted.note_running(&act);
         self.record(Record::Intent { step: self.state.ledger.cursor, act: act.clone() });
         if self.state.has_ended() {
             return;
         }
 
-        self.state.pacing.reason = None;
-        self.state.pacing.acted_via = Some(order.via.clone());
+        self.state.notes.change_wait_reason(None);
+        self.state.timers.begin_action(order.via.clone());
         self.notify(Progress::Acting { act });
         self.effects.push_back(Effect::Act(Box::new(order)));
     }
@@ -432,7 +428,7 @@ impl Transition<'_> {
             Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
                 order.certify = Some(steps::certify::job(state, self.at, job));
             }
-            Act::Recommission { .. } => state.run.is_rechecked = false,
+            Act::Recommission { .. } => state.clearance.expire_recheck(),
             _ => {}
         }
         Some(order)
@@ -440,7 +436,7 @@ impl Transition<'_> {
 
     fn finish_action(&mut self, result: ActResult) {
         let state = &mut *self.state;
-        state.pacing.acted_at = Some(self.at);
+        state.timers.end_action(self.at);
         state.work.forget_stale_facts();
 
         if let ActResult::Failed { kind, message } = &result {
@@ -453,8 +449,7 @@ impl Transition<'_> {
 
     fn note_failure(&mut self, kind: PortErrorKind, message: &str) {
         let state = &mut *self.state;
-        state.pacing.tries += 1;
-        state.pacing.failing_since.get_or_insert(self.at);
+        let via = state.timers.note_failure(self.at);
 
         // The step reports any other failure itself.
         let Some(act) = state.ledger.pending.clone() else { return };
@@ -462,12 +457,12 @@ impl Transition<'_> {
             return;
         }
 
-        if let Some(gateway) = state.pacing.acted_via.clone() {
-            state.back_off(gateway.sql_address, self.at);
+        if let Some(gateway) = via {
+            state.witnesses.back_off(gateway.sql_address, self.at);
             if kind.may_arrive_late()
                 && let Some(call) = Call::of(&act)
             {
-                state.run.late_calls.expect(call, [gateway.node]);
+                state.late_calls.expect(call, [gateway.node]);
             }
         }
         self.note(format!("failed to {}: {message}", describe_action(&act)));
@@ -475,28 +470,27 @@ impl Transition<'_> {
 
     fn queue_hook(&mut self, hook: Hook, node: NodeId) {
         self.record(Record::HookStarted { hook, node });
-        self.state.pacing.hooks.insert((hook, node));
-        self.state.run.hooks.push((hook, node));
+        self.state.hooks.start((hook, node));
         self.poll();
     }
 
     /// Sleeps until the running hook has ended. The hook has its own deadline.
     fn await_hook(&mut self) {
-        let Some(&(hook, node)) = self.state.run.hooks.first() else {
+        let Some((hook, node)) = self.state.hooks.current() else {
             return self.poll();
         };
 
-        self.state.run.awaits_hook = true;
+        self.state.hooks.set_awaited(true);
         let waiting_for = format!("the {hook} hook for {}", name(&self.state.ledger, node));
         self.sleep(later(self.at, self.state.policy().poll), waiting_for);
     }
 
     pub(super) fn finish_hook(&mut self, result: Result<(), String>) {
-        if self.state.has_ended() || self.state.run.hooks.is_empty() {
+        if self.state.has_ended() {
             return;
         }
 
-        let (hook, node) = self.state.run.hooks.remove(0);
+        let Some((hook, node)) = self.state.hooks.finish_current() else { return };
         self.record(Record::HookEnded { hook, node, error: result.err() });
 
         let ledger = &self.state.ledger;
@@ -520,7 +514,7 @@ impl Transition<'_> {
             }
             Stage::Step => {
                 let step = self.state.ledger.cursor;
-                self.state.run.is_rechecked = false;
+                self.state.clearance.expire_recheck();
                 self.record(Record::StepDone { step, note: note.clone() });
                 self.notify(Progress::StepDone { step: step + 1, note });
             }
@@ -532,14 +526,14 @@ impl Transition<'_> {
 
     /// Returns to the step that the checks have interrupted, without announcing it again.
     fn finish_recheck(&mut self, note: String) {
-        self.state.run.is_rechecked = true;
+        self.state.clearance.finish_recheck();
         self.notify(Progress::Detail { text: note });
         self.state.enter(Stage::Step, self.at);
         self.poll();
     }
 
     fn finish_undo(&mut self, note: String) {
-        if !self.state.run.hooks.is_empty() {
+        if self.state.hooks.current().is_some() {
             return self.await_hook();
         }
 
@@ -557,7 +551,7 @@ impl Transition<'_> {
     }
 
     fn finish_plan(&mut self) {
-        if !self.state.run.hooks.is_empty() {
+        if self.state.hooks.current().is_some() {
             return self.await_hook();
         }
 
@@ -565,7 +559,7 @@ impl Transition<'_> {
 
         let ledger = &self.state.ledger;
         let mut notes = ledger.notes.clone();
-        notes.append(&mut self.state.run.closing_lines);
+        notes.extend_from_slice(self.state.notes.closing_lines());
         notes.extend(ledger.failed_hooks());
         notes.extend(ledger.plan.never_again());
         let lost = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));

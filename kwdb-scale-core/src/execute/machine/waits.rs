@@ -21,7 +21,7 @@ pub(super) fn time_limit(state: &State) -> SignedDuration {
         Stage::Step => limits::deadline(state),
         _ => state.policy().join_deadline,
     };
-    if state.pacing.has_awaited_late_call {
+    if state.timers.has_awaited_late_call() {
         limit = limit.saturating_add(state.policy().act_deadline);
     }
     limit.saturating_add(interrupted::extra_time(state))
@@ -46,7 +46,7 @@ pub(super) fn timed_out(state: &State, waiting_for: &str) -> Stopped {
 
 pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
     let mut interval = usual_interval(state);
-    if let Some(wake) = state.pacing.wake {
+    if let Some(wake) = state.schedule.wake() {
         interval = interval.min(wake.duration_since(at)).max(SHORTEST_INTERVAL);
     }
 

@@ -3,3 +3,4 @@
 pub(super) mod late_calls;
 pub(super) mod roll_call;
 pub(super) mod roster;
+pub(super) mod witnesses;

@@ -3,7 +3,9 @@
 //! Silence proves nothing, so an operation waits for such a machine until the caller states that it is gone. That
 //! replaces the proof that an emptied node has exited, and spares an undo the cleaning of a new host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
 
 use super::State;
 use crate::journal::{Cancel, Ledger};
@@ -11,17 +13,42 @@ use crate::plan::Step;
 use crate::request::NodeRef;
 use crate::topology::{HostName, NodeId};
 
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::execute) struct GoneMachines {
+    stated: BTreeSet<NodeRef>,
+    /// The nodes whose host has failed to answer, each with the time of the last attempt.
+    silent: BTreeMap<NodeId, Timestamp>,
+}
+
+impl GoneMachines {
+    pub(in crate::execute) fn state(&mut self, machines: Vec<NodeRef>) {
+        self.stated.extend(machines);
+    }
+
+    pub(in crate::execute) fn note_attempt(&mut self, node: NodeId, is_silent: bool, at: Timestamp) {
+        if is_silent {
+            self.silent.insert(node, at);
+        } else {
+            self.silent.remove(&node);
+        }
+    }
+
+    pub(in crate::execute) fn last_silence(&self, node: NodeId) -> Option<Timestamp> {
+        self.silent.get(&node).copied()
+    }
+}
+
 impl State {
     /// Returns `true` if the caller has stated that the machine of a leaving node is gone.
     pub(in crate::execute) fn is_node_gone(&self, node: NodeId) -> bool {
         let host = self.ledger.plan.leaving(node).and_then(|leaving| leaving.host.as_ref());
         self.ledger.lost.contains(&node)
-            || self.run.gone.contains(&NodeRef::Id(node))
+            || self.gone.stated.contains(&NodeRef::Id(node))
             || host.is_some_and(|host| self.is_host_gone(host))
     }
 
     pub(in crate::execute) fn is_host_gone(&self, host: &HostName) -> bool {
-        self.run.gone.contains(&NodeRef::Host(host.clone()))
+        self.gone.stated.contains(&NodeRef::Host(host.clone()))
     }
 }
 

@@ -111,7 +111,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
 fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdict> {
     let fallen = verdict::fallen_members(ctx);
     if fallen.is_empty() {
-        ctx.state.pacing.gate_since = None;
+        ctx.state.timers.note_preconditions_met();
         return None;
     }
 

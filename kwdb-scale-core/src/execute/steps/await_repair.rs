@@ -101,7 +101,7 @@ pub(super) fn build_poll(state: &State, work: &Removal, at: Timestamp, nodes: &[
 
     let mut look = emptiness::build_poll(state, work, at, nodes, first);
     let stores = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
-    work.moves.query_lease_holders(at, &state.gateways(at), &state.run.sleepers, stores, &mut look);
+    work.moves.query_lease_holders(at, &state.gateways(at), &state.sleepers, stores, &mut look);
     look
 }
 

@@ -269,7 +269,7 @@ pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
     let ended = |(act, unseen): &(Act, Option<String>)| {
         matches!(act, Act::Start { host: started, .. } if started == host) && unseen.is_none()
     };
-    !state.ledger.joined.contains_key(host) && state.run.over.iter().any(ended)
+    !state.ledger.joined.contains_key(host) && state.interrupted.over().iter().any(ended)
 }
 
 /// Restores the old certificates on hosts where no node runs with the new ones. Returns `None` if nothing is

@@ -117,7 +117,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
         };
     }
 
-    let was_started_here = ctx.state.pacing.hooks.contains(&(hook, node));
+    let was_started_here = ctx.state.hooks.was_started_in_stage((hook, node));
     match run.and_then(|run| run.result.as_ref()) {
         Some(Ok(())) => Verdict::Done(format!("{what} has succeeded")),
         Some(Err(error)) if was_started_here => {
@@ -134,14 +134,14 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
 
 /// Restarts the hooks of a repair that an earlier run did not finish. Their steps are already done.
 pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let (hook, node) = *ctx.state.run.interrupted_hooks.first()?;
+    let (hook, node) = ctx.state.hooks.next_interrupted()?;
     let verdict = start_or_skip(ctx, hook, node);
     if matches!(verdict, Verdict::Wait(_)) {
         // The repair continues meanwhile, but later hooks must not overtake this one.
         return matches!(ctx.state.current_step(), Some(Step::Hook { .. }) | None).then_some(verdict);
     }
 
-    ctx.state.run.interrupted_hooks.remove(0);
+    ctx.state.hooks.note_repeated();
     let Verdict::Done(skipped) = verdict else { return Some(verdict) };
     ctx.note(skipped);
     Some(Verdict::Again)
@@ -180,8 +180,8 @@ pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Opti
 /// Returns `true` unless the hook has succeeded, was started by this step, or is running.
 fn has_yet_to_start(state: &State, hook: Hook, node: NodeId) -> bool {
     !has_succeeded(&state.ledger, hook, node)
-        && !state.pacing.hooks.contains(&(hook, node))
-        && !state.run.hooks.contains(&(hook, node))
+        && !state.hooks.was_started_in_stage((hook, node))
+        && !state.hooks.is_queued((hook, node))
 }
 
 /// Returns a warning if this run of a hook has failed.

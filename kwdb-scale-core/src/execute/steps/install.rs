@@ -21,9 +21,7 @@ fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
 pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installation) -> Verdict {
     let next = match &ctx.state.ledger.last {
         Some((Act::Install { action, .. }, ActResult::Done(_))) => {
-            // The failures of one action do not count against the next.
-            ctx.state.pacing.tries = 0;
-            ctx.state.pacing.failing_since = None;
+            ctx.state.timers.turn_to_next_action();
             installation.actions().skip_while(|done| done != action).nth(1)
         }
         Some((Act::Install { action, .. }, _)) => Some(*action),

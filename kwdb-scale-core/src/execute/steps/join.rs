@@ -68,7 +68,7 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
 
     inbound::add_connection_tests(state, work, at, host, &mut look);
     started::add_inspection(&work.started, state.current_step(), &mut look);
-    work.moves.query_lease_holders(at, &state.gateways(at), &state.run.sleepers, Vec::new(), &mut look);
+    work.moves.query_lease_holders(at, &state.gateways(at), &state.sleepers, Vec::new(), &mut look);
     look
 }
 
@@ -202,8 +202,9 @@ fn stop_for_failed_start(host: &HostName, message: String, evidence: Vec<String>
 
 /// Returns `true` until an attempted start was seen to end, or its deadline has passed.
 fn may_be_starting(ctx: &Ctx<'_>, start: &Act) -> bool {
-    let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
-    let is_over = ctx.state.run.over.iter().any(|(act, why_unseen)| act == start && why_unseen.is_none());
+    let since = ctx.state.timers.acted_at().unwrap_or_else(|| ctx.entered());
+    let is_over =
+        ctx.state.interrupted.over().iter().any(|(act, why_unseen)| act == start && why_unseen.is_none());
     !is_over && ctx.at.duration_since(since) < ctx.state.policy().start_deadline
 }
 
@@ -315,9 +316,7 @@ fn prove_membership(
     let startable = ensure_restartable(ctx, work, host, address, mode, id)?;
 
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
-    if let Some(checked) = &mut ctx.state.run.checked_members {
-        checked.insert(id);
-    }
+    ctx.state.clearance.add_member(id);
 
     let cluster = &ctx.state.ledger.plan.cluster_id;
     let proof = format!(
@@ -460,7 +459,7 @@ fn ensure_restartable(
     }
 
     let act = Act::WriteStartMode { host: host.clone(), mode: mode.clone() };
-    let tries = ctx.state.pacing.tries;
+    let tries = ctx.state.timers.failures();
     match ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act) {
         Some((_, ActResult::Failed { kind, message })) if !kind.is_transient() || tries >= verdict::TRIES => {
             return Ok(format!(

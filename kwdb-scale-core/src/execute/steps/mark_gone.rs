@@ -210,8 +210,7 @@ fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> O
     };
 
     // The mark gets retries of its own.
-    ctx.state.pacing.tries = 0;
-    ctx.state.pacing.failing_since = None;
+    ctx.state.timers.turn_to_next_action();
     work.has_tried_lowering = true;
     ctx.note(failure);
     None

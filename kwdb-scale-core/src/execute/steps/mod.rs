@@ -34,7 +34,7 @@ use support::verdict::{Ctx, Verdict};
 
 pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     let mut look = look_for_step(state, at);
-    if !state.run.interrupted_hooks.is_empty() {
+    if state.hooks.next_interrupted().is_some() {
         hook::add_queries(state, at, &mut look);
     }
     look

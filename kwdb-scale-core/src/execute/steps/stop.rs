@@ -72,7 +72,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     }
 
     let notes_before = ctx.notify.len();
-    let pacing = ctx.state.pacing.clone();
+    let before = (ctx.state.timers.clone(), ctx.state.schedule.clone(), ctx.state.notes.clone());
     let next = nodes.into_iter().find(|n| *n != node && !ctx.state.ledger.stopped.contains(n));
     if let Some(next) = next
         && may_stop_early(ctx, next)
@@ -84,7 +84,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     // The next node cannot be stopped yet. Discard its notes and timers, because its own step will wait and
     // report the reason.
     ctx.notify.truncate(notes_before);
-    ctx.state.pacing = pacing;
+    (ctx.state.timers, ctx.state.schedule, ctx.state.notes) = before;
     gate.reads_health = false;
     verdict
 }
@@ -92,7 +92,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
 /// Returns `true` if a node may be stopped before its own step: no pause holds it back, and no poll goes
 /// through it.
 fn may_stop_early(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    let may_begin = !ctx.state.ledger.is_suspending() || ctx.state.run.finishing.contains(&node);
+    let may_begin = !ctx.state.ledger.is_suspending() || ctx.state.stops.has_begun(node);
     may_begin && ctx.state.gateways(ctx.at).iter().all(|gateway| gateway.node != node)
 }
 
@@ -245,7 +245,7 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
 /// Returns `true` if this poll began soon after the final count. Its own length does not matter, because it counts
 /// the replicas too, and a slow poll would otherwise outdate every count.
 fn is_count_recent(ctx: &Ctx<'_>) -> bool {
-    let times = ctx.state.pacing.acted_at.zip(ctx.state.run.asked_at);
+    let times = ctx.state.timers.acted_at().zip(ctx.state.witnesses.asked_at());
     times.is_some_and(|(counted, asked)| asked.duration_since(counted) < CONFIRMATION_LASTS)
 }
 
@@ -321,7 +321,7 @@ fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
 
 /// Returns `true` for a while after a stop without an answer, unless the host shows that the node runs on without one.
 fn may_still_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    let is_command_over = ctx.state.run.over.contains(&(Act::Stop { node }, None));
+    let is_command_over = ctx.state.interrupted.over().contains(&(Act::Stop { node }, None));
     let is_running = ctx.looked.processes.get(&node) == Some(&ProcessState::Running);
     !(is_command_over && is_running) && ctx.has_acted_within(ctx.state.policy().removed_deadline)
 }
@@ -340,7 +340,7 @@ fn request_final_count(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &
     if let Some(verdict) = check_preconditions(ctx, gate, node) {
         return verdict;
     }
-    ctx.state.pacing.gate_since = None;
+    ctx.state.timers.note_preconditions_met();
     let act = Act::Confirm { nodes: vec![node] };
     verdict::attempt(ctx, act, &format!("counting the replicas on {name}"))
 }

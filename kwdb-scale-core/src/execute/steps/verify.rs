@@ -41,7 +41,7 @@ pub(super) fn decide(
     finish: Finish,
 ) -> Verdict {
     if work.shares.take().is_some() {
-        ctx.state.run.closing_lines.extend(shares::describe(ctx));
+        ctx.state.notes.say_at_end(shares::describe(ctx));
     }
 
     let mut why = Vec::new();
@@ -83,7 +83,7 @@ pub(super) fn decide(
     if let Some(verdict) = super::certify::clean_up_after_joins(ctx) {
         return verdict;
     }
-    if ctx.state.run.closing_lines.is_empty()
+    if ctx.state.notes.closing_lines().is_empty()
         && let Some(query) = shares::query(ctx)
     {
         work.shares = Some(query);

@@ -87,7 +87,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         refusing.iter().map(ToString::to_string).chain(changes_in_old_data(&plan, ctx.obs)).collect();
     if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
         crate::execute::steps::support::streams::record_gaps(ctx);
-        ctx.state.run.checked_members = Some(ctx.state.unmarked_by_others(ctx.obs));
+        ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
 

@@ -25,9 +25,7 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[No
         return false;
     }
 
-    let have_members_changed =
-        state.run.checked_members.as_ref().is_some_and(|checked| *checked != state.unmarked_by_others(obs));
-    have_members_changed || (state.run.is_resumed && !state.run.is_rechecked)
+    state.clearance.is_recheck_due(&state.unmarked_by_others(obs))
 }
 
 pub(in crate::execute) fn checks(state: &State) -> Checks {
@@ -46,7 +44,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     let assessment = ctx.assess(&checks(ctx.state));
     let refusals = Vec::from_iter(assessment.refusals());
     let Some(first) = refusals.first() else {
-        ctx.state.run.checked_members = Some(ctx.state.unmarked_by_others(obs));
+        ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(obs));
         return Verdict::Done("the remaining members can still take over the data".to_owned());
     };
 

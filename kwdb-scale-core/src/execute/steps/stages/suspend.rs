@@ -32,7 +32,9 @@ use crate::util::time::later;
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`.
 pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
-    if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend) || !state.run.hooks.is_empty() {
+    if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend)
+        || state.hooks.current().is_some()
+    {
         return false;
     }
 
@@ -53,7 +55,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
         Some(Step::Mark { nodes }) => !nodes.iter().any(|node| ledger.marked.contains(node)),
         Some(Step::SetSetting { .. }) => ledger.adopted.is_empty(),
         Some(Step::Drain { node } | Step::Stop { node } | Step::Hook { node: NodeRef::Id(node), .. }) => {
-            !state.run.finishing.contains(node)
+            !state.stops.has_begun(*node)
         }
         // No data is left to move.
         Some(Step::RestoreSetting { .. } | Step::Verify { .. }) | None => false,

@@ -152,7 +152,7 @@ pub(in crate::execute) fn clear_marks(ctx: &mut Ctx<'_>, nodes: Vec<NodeId>) -> 
     let list = names(&ctx.state.ledger, &nodes);
 
     let is_done = matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
-    let has_mark_arrived_late = ctx.state.run.late_calls.include(Call::Mark)
+    let has_mark_arrived_late = ctx.state.late_calls.include(Call::Mark)
         && !ctx.has_acted_within(ACT_SHOWS_WITHIN)
         && nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Set);
     if is_done && !has_mark_arrived_late {
@@ -228,7 +228,7 @@ fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BT
 fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
     for name in ctx.state.ledger.temporary_settings().keys().rev() {
-        if ctx.state.run.ceded_settings.contains(name) {
+        if ctx.state.others.own_setting(name) {
             let text = format!("{name} stays as a newer operation has set it");
             // A newer repair restores the setting that it has taken over.
             if name != TIME_UNTIL_DEAD {
@@ -461,7 +461,7 @@ fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
         return;
     }
 
-    let why_unseen = state.run.over.iter().find_map(|(act, why)| match act {
+    let why_unseen = state.interrupted.over().iter().find_map(|(act, why)| match act {
         Act::Start { host: started, .. } if started == host => why.as_ref(),
         _ => None,
     });

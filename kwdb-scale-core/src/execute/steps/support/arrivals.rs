@@ -19,8 +19,8 @@ pub(in crate::execute) fn await_arrival(ctx: &mut Ctx<'_>, call: Call, nodes: &[
         ctx.state.policy().join_deadline / 2
     };
 
-    let given_up = ctx.state.run.late_calls.give_up(ctx.at, call, patience);
-    let awaited = ctx.state.run.late_calls.awaited(call);
+    let given_up = ctx.state.late_calls.give_up(ctx.at, call, patience);
+    let awaited = ctx.state.late_calls.awaited(call);
 
     let what = match call {
         Call::Mark => "mark",
@@ -40,7 +40,7 @@ pub(in crate::execute) fn await_arrival(ctx: &mut Ctx<'_>, call: Call, nodes: &[
         return None;
     }
 
-    ctx.state.pacing.has_awaited_late_call = true;
+    ctx.state.timers.extend_for_late_call();
     Some(Verdict::Wait(format!(
         "{} to be live and reachable for {:#}, because an earlier {what} may still arrive",
         names(&ctx.state.ledger, &awaited),

@@ -9,13 +9,12 @@ use crate::topology::{HostName, NodeId};
 use crate::warning::{Warning, WarningKind};
 
 pub(in crate::execute) fn add_inspection(state: &State, look: &mut Look) {
-    look.hosts.extend(state.run.inspects_after_stop.clone());
+    look.hosts.extend(state.stops.host_to_inspect());
 }
 
 /// Warns if the unit of a stopped node will start again. Returns a verdict until its host has been inspected.
 pub(in crate::execute) fn check_unit(ctx: &mut Ctx<'_>, node: NodeId, host: HostName) -> Option<Verdict> {
-    if ctx.state.run.inspects_after_stop.take().as_ref() != Some(&host) {
-        ctx.state.run.inspects_after_stop = Some(host);
+    if ctx.state.stops.request_inspection(&host) {
         return Some(Verdict::Again);
     }
 
@@ -32,7 +31,7 @@ pub(in crate::execute) fn check_unit(ctx: &mut Ctx<'_>, node: NodeId, host: Host
             Warning::new(WarningKind::Untested, format!("whether {name} starts at boot is unknown: {why}"))
         }
     };
-    ctx.state.run.closing_lines.push(warning.to_string());
+    ctx.state.notes.say_at_end([warning.to_string()]);
     ctx.warn(warning.with_node(node));
     None
 }

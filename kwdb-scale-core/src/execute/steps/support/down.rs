@@ -46,7 +46,7 @@ pub(in crate::execute) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     let is_replaced = successor(ctx, node).is_some();
 
     let at = ctx.at;
-    let down = ctx.state.run.down.entry(node).or_default();
+    let down = ctx.state.stops.track(node);
     down.is_told |= told;
     if is_replaced || answers < needed {
         return;
@@ -73,18 +73,18 @@ pub(in crate::execute) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
 /// Resets the node's state just before its stop command, and remembers when its process started.
 pub(in crate::execute) fn reset_before_stop(ctx: &mut Ctx<'_>, node: NodeId) {
     let started_at = ctx.obs.nodes.get(&node).and_then(|n| n.started_at.known().copied());
-    ctx.state.run.down.insert(node, Down { started_at, ..Down::default() });
+    *ctx.state.stops.track(node) = Down { started_at, ..Down::default() };
 }
 
 /// Returns `true` if the node's stop command succeeded in this run.
 pub(in crate::execute) fn was_told_to_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    ctx.state.run.down.get(&node).is_some_and(|down| down.is_told)
+    ctx.state.stops.tracked(node).is_some_and(|down| down.is_told)
 }
 
 /// Returns `true` if the node is up again after being down, or has restarted since its stop, typically
 /// through its service manager.
 pub(in crate::execute) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
-    let Some(down) = ctx.state.run.down.get(&node) else { return false };
+    let Some(down) = ctx.state.stops.tracked(node) else { return false };
     let started_again = match (down.started_at, ctx.obs.nodes.get(&node).map(|n| &n.started_at)) {
         (Some(was), Some(Fact::Known(now))) => *now > was,
         _ => false,
@@ -97,7 +97,7 @@ pub(in crate::execute) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -
 /// expiry instead, if that is sooner.
 pub(in crate::execute) fn must_stay_down_until(ctx: &Ctx<'_>, node: NodeId) -> Timestamp {
     let stays_down = ctx.state.policy().stays_down;
-    let down = ctx.state.run.down.get(&node);
+    let down = ctx.state.stops.tracked(node);
     let since_expiry = later(down.and_then(|d| d.expired_since).unwrap_or(ctx.at), stays_down);
     let since_end =
         down.and_then(|d| d.ended_since).map(|since| later(since, LEAST_EXPIRY.saturating_add(stays_down)));

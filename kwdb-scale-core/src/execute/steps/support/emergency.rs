@@ -55,7 +55,7 @@ pub(in crate::execute) fn respond(ctx: &mut Ctx<'_>, work: &mut Work) -> Option<
     if let Work::Empty(work) = work {
         guard::prepare(ctx, &mut work.guard);
     }
-    let Emergency { trouble, nodes } = find(ctx.state, work, &ctx.state.run.roll_call, ctx.at)?;
+    let Emergency { trouble, nodes } = find(ctx.state, work, ctx.state.witnesses.roll_call(), ctx.at)?;
     let why = trouble.describe(ctx.state);
     let list = names(&ctx.state.ledger, &nodes);
 
@@ -74,7 +74,7 @@ pub(in crate::execute) fn respond(ctx: &mut Ctx<'_>, work: &mut Work) -> Option<
     }
 
     work.guard = Guard::default();
-    ctx.state.pacing.gate_since = None;
+    ctx.state.timers.note_progress();
     Some(verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}")))
 }
 
@@ -86,7 +86,7 @@ fn endangers_ranges(state: &State, work: &Work, trouble: Trouble, at: Timestamp)
     match &guard.left {
         _ if !state.ledger.withdrawn.is_empty() => true,
         _ if guard.is_over => false,
-        None => state.pacing.entered.is_none_or(|entered| at.duration_since(entered) >= FIRST_COUNT),
+        None => state.timers.entered().is_none_or(|entered| at.duration_since(entered) >= FIRST_COUNT),
         Some(left) if !left.ranges.is_empty() => true,
         // At this point a member that is draining but up does no harm.
         Some(left) => {
@@ -99,7 +99,7 @@ fn endangers_ranges(state: &State, work: &Work, trouble: Trouble, at: Timestamp)
 
 fn may_be_marked(state: &State, call: &RollCall, node: NodeId, at: Timestamp) -> bool {
     let has_just_acted =
-        state.pacing.acted_at.is_some_and(|acted| at.duration_since(acted) < ACT_SHOWS_WITHIN);
+        state.timers.acted_at().is_some_and(|acted| at.duration_since(acted) < ACT_SHOWS_WITHIN);
     let is_emptying = matches!(state.current_step(), Some(Step::AwaitEmpty { .. }));
 
     match &state.ledger.last {

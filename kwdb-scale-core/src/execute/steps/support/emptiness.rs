@@ -166,7 +166,7 @@ impl Counts {
         };
 
         if left > 0 || status_objection(ctx, nodes).is_none() {
-            ctx.state.pacing.gate_since = None;
+            ctx.state.timers.note_preconditions_met();
         }
         report_replicas(ctx, work, nodes, left);
 

@@ -92,8 +92,7 @@ pub(in crate::execute) fn add_queries(state: &State, guard: &Guard, at: Timestam
 pub(in crate::execute) fn prepare(ctx: &mut Ctx<'_>, guard: &mut Guard) {
     if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. })) {
         // The last action succeeded, so reset the retry count for the next one.
-        ctx.state.pacing.tries = 0;
-        ctx.state.pacing.failing_since = None;
+        ctx.state.timers.turn_to_next_action();
     }
 
     let plan = ctx.plan();
@@ -167,7 +166,7 @@ pub(in crate::execute) fn follow_shrinking_ranges(ctx: &mut Ctx<'_>, guard: &mut
         return;
     }
     let Some(left) = guard.left.clone() else { return };
-    let troubles = find_troubles(ctx.state, &ctx.state.run.roll_call);
+    let troubles = find_troubles(ctx.state, ctx.state.witnesses.roll_call());
 
     if left.ranges.is_empty() {
         guard.urgent.pause();
@@ -205,13 +204,13 @@ fn count_shrinking(ctx: &Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) {
 
     // At first, counting may take half of the time, because this phase is short.
     let is_young = ctx.at.duration_since(ctx.entered()) < FREQUENT_COUNTS_FOR;
-    let pause = if is_young { ctx.state.pacing.scan_took } else { scan_pause(ctx.state) };
+    let pause = if is_young { ctx.state.schedule.last_scan() } else { scan_pause(ctx.state) };
     guard.next_count = Some(later(ctx.at, pause));
 }
 
 fn explain_delayed_stop(ctx: &mut Ctx<'_>, left: &Shrinking) {
     let kinds = left.ranges.iter().map(|range| range.kind);
-    let takes = time_to_shrink(kinds, ctx.state.run.requests.are_possible(ctx.looked));
+    let takes = time_to_shrink(kinds, ctx.state.requests.are_possible(ctx.looked));
     ctx.note(format!(
         "stopping when no range is dropping replicas, which takes {takes}; until then a member's failure \
          could cost live replicas (ask again to stop at once)"
@@ -311,7 +310,7 @@ pub(in crate::execute) fn decide_while_recommissioned(
     let is_clear = marks.iter().all(|b| *b == MarkState::Clear);
     work.guard.is_withdrawn = is_clear;
 
-    if !is_clear && !find_troubles(ctx.state, &ctx.state.run.roll_call).is_empty() {
+    if !is_clear && !find_troubles(ctx.state, ctx.state.witnesses.roll_call()).is_empty() {
         return Verdict::Wait(format!(
             "{needed} members to see that {list} {} no longer marked",
             verb(&taken_back, "is", "are")
@@ -341,14 +340,14 @@ fn mark_again_when_healthy(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[Node
     // Restart the timeout whenever ranges regain replicas.
     if ctx.obs.ranges.known().is_some() && work.guard.least_lacking.is_none_or(|least| lacking < least) {
         work.guard.least_lacking = Some(lacking);
-        ctx.state.pacing.gate_since = None;
+        ctx.state.timers.note_progress();
     }
 
     // If all nodes are marked already, skip the health check and repeat the mark, so that the journal records
     // it.
     let why = if marked.len() < nodes.len() { health_problems(ctx, &marked, counted) } else { Vec::new() };
     let Some(first) = why.first().cloned() else {
-        ctx.state.pacing.gate_since = None;
+        ctx.state.timers.note_preconditions_met();
         if marked.len() < nodes.len()
             && let Some(waiting) = arrivals::await_arrival(ctx, Call::Recommission, nodes)
         {

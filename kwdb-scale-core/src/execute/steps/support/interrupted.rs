@@ -43,7 +43,7 @@ fn possibly_running_acts(state: &State) -> Vec<Act> {
         }
     }
 
-    acts.retain(|act| !state.run.over.iter().any(|(over, _)| over == act));
+    acts.retain(|act| !state.interrupted.over().iter().any(|(over, _)| over == act));
     acts.retain(|act| !is_on_gone_machine(state, act));
     acts
 }
@@ -119,7 +119,7 @@ pub(in crate::execute) fn await_ends(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     for act in open {
         match await_end(ctx, &act) {
             Ok(why_unseen) => {
-                ctx.state.run.over.push((act, why_unseen));
+                ctx.state.interrupted.presume_over(act, why_unseen);
                 // This poll's facts may predate the end of the action.
                 verdict = Some(Verdict::Again);
             }
@@ -142,17 +142,17 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
     }
 
     let limit = limits::act_deadline(ctx.state, act).saturating_add(ACT_MARGIN);
-    let since = ctx.state.pacing.acted_at.map_or(ctx.entered(), |acted| acted.max(ctx.entered()));
+    let since = ctx.state.timers.acted_at().map_or(ctx.entered(), |acted| acted.max(ctx.entered()));
     let is_late = ctx.at.duration_since(since) >= limit;
 
     let running = ctx.looked.begun.iter().find(|(a, _)| a == act).map(|(_, fact)| fact.clone());
     if matches!(running, Some(Fact::Known(Some(_)))) {
-        ctx.state.pacing.quiet.retain(|(a, _)| a != act);
+        ctx.state.interrupted.note_running(act);
     }
 
     match running.unwrap_or_else(|| Fact::unknown("it was not inspected")) {
         Fact::Known(None) => {
-            if confirm_absence(ctx, act) {
+            if ctx.state.interrupted.confirm_absence(act, ctx.at) {
                 return Ok(None);
             }
             Err(Verdict::Wait(format!(
@@ -192,16 +192,6 @@ fn live_new_node(ctx: &Ctx<'_>, host: &HostName, address: &Address) -> Option<No
     let views = gateway_views(ctx.looked);
     let mut rows = views.iter().filter_map(|view| find_new_node(ctx.state, view.nodes()?, host, address));
     rows.find(|row| row.is_live == Some(true)).map(|row| row.node_id)
-}
-
-/// Records that this poll found no trace of `act`. Returns `true` if an earlier poll found none either.
-fn confirm_absence(ctx: &mut Ctx<'_>, act: &Act) -> bool {
-    let quiet = &mut ctx.state.pacing.quiet;
-    if let Some((_, since)) = quiet.iter().find(|(other, _)| other == act) {
-        return *since < ctx.at;
-    }
-    quiet.push((act.clone(), ctx.at));
-    false
 }
 
 fn is_forward_start(ctx: &Ctx<'_>, act: &Act) -> bool {

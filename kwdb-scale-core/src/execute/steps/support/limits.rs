@@ -42,7 +42,7 @@ fn join_deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
     let limit = policy.start_deadline.saturating_add(policy.join_deadline);
     let Work::Join(work) = &state.work else { return limit };
-    let Some(entered) = state.pacing.entered else { return limit };
+    let Some(entered) = state.timers.entered() else { return limit };
     let Some(moved) = work.moves.watch.moved_at() else { return limit };
 
     let extended = moved.duration_since(entered) + policy.stall_after;
@@ -58,8 +58,8 @@ fn empty_deadline(state: &State) -> SignedDuration {
         _ => return limit,
     };
 
-    let Some(entered) = state.pacing.entered else { return limit };
-    let Some(progressed) = watch.moved_at().max(state.pacing.acted_at) else { return limit };
+    let Some(entered) = state.timers.entered() else { return limit };
+    let Some(progressed) = watch.moved_at().max(state.timers.acted_at()) else { return limit };
     limit.saturating_add(progressed.duration_since(entered))
 }
 

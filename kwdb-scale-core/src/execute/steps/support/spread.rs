@@ -54,7 +54,7 @@ pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Times
     {
         look.add(&via.sql_address, Query::Settings(vec![TS_REBALANCE.to_owned()]));
     }
-    work.moves.query_lease_holders(at, &gateways, &state.run.sleepers, Vec::new(), look);
+    work.moves.query_lease_holders(at, &gateways, &state.sleepers, Vec::new(), look);
 }
 
 /// Processes the result of a poll, and sends the requests that are due.
@@ -107,7 +107,7 @@ fn are_requests_harmless(ctx: &Ctx<'_>) -> bool {
     let ledger = &ctx.state.ledger;
     let plan = &ledger.plan;
 
-    ctx.state.run.requests.are_possible(ctx.looked)
+    ctx.state.requests.are_possible(ctx.looked)
         && !ledger.is_suspending()
         && plan.start_mode == StartMode::MultiReplica
         && obs.membership.why_unknown().is_none()
@@ -154,7 +154,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let shortfall = if requests_series { series } else { relational };
     let chosen = choose_ranges(ranges, &shortfall, rounds);
     rounds.filling = shortfall.nodes.iter().flat_map(|node| node.stores.keys().copied()).collect();
-    rounds.before.retain(|range, _| ctx.state.run.requests.is_open(*range));
+    rounds.before.retain(|range, _| ctx.state.requests.is_open(*range));
     for range in &chosen {
         rounds.before.entry(range.range_id).or_insert(replicas_on(&new, range));
     }

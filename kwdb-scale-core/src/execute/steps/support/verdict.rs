@@ -105,32 +105,32 @@ impl Ctx<'_> {
 
     /// Returns the time at which this run entered the current step.
     pub(in crate::execute) fn entered(&self) -> Timestamp {
-        self.state.pacing.entered.unwrap_or(self.at)
+        self.state.timers.entered().unwrap_or(self.at)
     }
 
     /// Returns `true` if the last action of this step began less than `limit` ago.
     pub(in crate::execute) fn has_acted_within(&self, limit: SignedDuration) -> bool {
-        self.state.pacing.acted_at.is_some_and(|acted| self.at.duration_since(acted) < limit)
+        self.state.timers.acted_at().is_some_and(|acted| self.at.duration_since(acted) < limit)
     }
 
     /// Sends a note to the caller, unless this step has already sent the same text.
     pub(in crate::execute) fn note(&mut self, text: impl Into<String>) {
         let text = text.into();
-        if self.state.pacing.said.insert(text.clone()) {
+        if self.state.notes.say_once(text.clone()) {
             self.notify.push(Progress::Note { text });
         }
     }
 
     /// Sends a warning and its note, unless this step has already sent them.
     pub(in crate::execute) fn warn(&mut self, warning: Warning) {
-        if self.state.pacing.said.insert(warning.to_string()) {
+        if self.state.notes.say_once(warning.to_string()) {
             self.notify.extend(Progress::from_warning(warning));
         }
     }
 
     /// Like [`warn`](Self::warn), where the step's wait or evidence takes the place of the note.
     pub(in crate::execute) fn warn_without_note(&mut self, warning: Warning) {
-        if self.state.pacing.said.insert(warning.to_string()) {
+        if self.state.notes.say_once(warning.to_string()) {
             self.notify.push(Progress::Warning { warning });
         }
     }
@@ -151,7 +151,7 @@ impl Ctx<'_> {
             may_request_series: self.state.ledger.plan.may_request_series(),
             gone: self.state.ledger.plan.gone(),
             poll: self.state.policy().poll,
-            requests: &mut self.state.run.requests,
+            requests: &mut self.state.requests,
             notes: Vec::new(),
             wake: None,
         };
@@ -168,14 +168,12 @@ impl Ctx<'_> {
 
     /// Schedules the next poll for `at` or sooner.
     pub(in crate::execute) fn wake(&mut self, at: Timestamp) {
-        let wake = &mut self.state.pacing.wake;
-        *wake = Some(wake.map_or(at, |wake| wake.min(at)));
+        self.state.schedule.wake_no_later_than(at);
     }
 
     /// Returns how long a precondition of the next action has been unmet. The first call starts the timer.
     pub(in crate::execute) fn gate_closed_for(&mut self) -> SignedDuration {
-        let since = *self.state.pacing.gate_since.get_or_insert(self.at);
-        self.at.duration_since(since)
+        self.state.timers.blocked_for(self.at)
     }
 }
 
@@ -200,7 +198,7 @@ pub(in crate::execute) fn yielded(state: &State, evidence: Vec<String>) -> Stopp
 /// Further retries follow with growing pauses, for four times the policy's action deadline. So a restart of
 /// sshd or a short network outage does not stop the operation. Any other failure does.
 pub(in crate::execute) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
-    let pacing = &ctx.state.pacing;
+    let timers = &ctx.state.timers;
     let Some((_, ActResult::Failed { kind, message })) =
         ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act)
     else {
@@ -211,9 +209,9 @@ pub(in crate::execute) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdic
     }
 
     // After a resume the retries start from scratch.
-    let Some(since) = pacing.failing_since else { return Verdict::Act(act) };
-    let Some(last) = pacing.acted_at else { return Verdict::Act(act) };
-    if pacing.tries < TRIES {
+    let Some(since) = timers.failing_since() else { return Verdict::Act(act) };
+    let Some(last) = timers.acted_at() else { return Verdict::Act(act) };
+    if timers.failures() < TRIES {
         return Verdict::Act(act);
     }
 
@@ -223,11 +221,11 @@ pub(in crate::execute) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdic
         // a person.
         return Verdict::stop(
             StopReason::GateClosed,
-            format!("{what} failed, {} times in {patience:#}: {message}", pacing.tries),
+            format!("{what} failed, {} times in {patience:#}: {message}", timers.failures()),
         );
     }
 
-    let doublings = (pacing.tries - TRIES).min(DOUBLINGS);
+    let doublings = (timers.failures() - TRIES).min(DOUBLINGS);
     let pause = FIRST_PAUSE.saturating_mul(1 << doublings);
     if ctx.at.duration_since(last) >= pause {
         return Verdict::Act(act);

@@ -193,7 +193,7 @@ pub(in crate::execute) fn member_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<Node
             NodeClass::Leaving if node.is_drained() => {}
             NodeClass::Leaving => why.push(format!("{name} is being decommissioned by someone else")),
             NodeClass::Unknown => why.push(format!("the state of {name} is unknown")),
-            NodeClass::Member if ctx.state.run.roll_call.role(node.id) == Some(Role::CutOff) => {
+            NodeClass::Member if ctx.state.witnesses.roll_call().role(node.id) == Some(Role::CutOff) => {
                 why.push(format!("{name} answers, but is not live for the other members"));
             }
             NodeClass::Member => match node.is_healthy() {
