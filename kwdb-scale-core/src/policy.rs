@@ -135,6 +135,9 @@ pub struct Policy {
     pub min_disk_percent: u32,
 }
 
+/// Time within which a mark or a setting shows, even if its command has failed.
+pub(crate) const ACT_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
+
 impl Default for Policy {
     fn default() -> Self {
         let secs = SignedDuration::from_secs;

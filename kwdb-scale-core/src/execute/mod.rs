@@ -8,6 +8,7 @@
 
 mod aftermath;
 mod event;
+mod guard;
 mod io;
 mod machine;
 mod members;

@@ -293,6 +293,11 @@ impl Ledger {
         }
     }
 
+    /// Returns `true` if the latest action of the current step has marked live nodes.
+    pub(crate) fn has_just_marked(&self) -> bool {
+        matches!(&self.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_))))
+    }
+
     /// Returns `true` if the last attempt to mark this node failed. It may be marked anyway.
     pub fn mark_failed(&self, node: NodeId) -> bool {
         matches!(

@@ -1,7 +1,7 @@
 //! Decides what the journal and the lock allow.
 //!
 //! An action needs a durable record, and a lease that has lasted since the poll on which the action is based.
-//! The one exception is the [guard](crate::execute::steps::support::guard): a range that loses its quorum is worse
+//! The one exception is the [guard](crate::execute::guard): a range that loses its quorum is worse
 //! than a gap in the journal.
 
 use jiff::{SignedDuration, Timestamp};

@@ -27,8 +27,6 @@ use super::event::{Effect, Event, Looked, Nudged, Order, Progress};
 use super::members::roll_call::RollCall;
 use super::state::ending::Course;
 use super::state::{Stage, State};
-use super::steps::support::emergency;
-use super::steps::support::guard;
 use crate::journal::{Act, Ledger, Record};
 use crate::observation::{Observation, Reply};
 use crate::plan::{Plan, Step};
@@ -160,13 +158,13 @@ impl Machine {
     }
 
     pub(super) fn is_guarding(&self) -> bool {
-        !self.state.has_ended() && guard::is_needed(&self.state)
+        !self.state.has_ended() && self.state.is_guarding()
     }
 
     /// Returns `true` if the guard must act on these answers at once.
     pub(super) fn is_emergency(&self, at: Timestamp, replies: &[Reply]) -> bool {
         let call = RollCall::new(&self.state.members(), replies);
-        emergency::find(&self.state, &self.state.work, &call, at).is_some()
+        self.state.is_emergency(&call, at)
     }
 
     /// Returns `true` if the driver must watch the members during a poll or a mark.

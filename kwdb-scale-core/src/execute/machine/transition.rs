@@ -21,8 +21,7 @@ use crate::execute::state::ending::{Course, Halt};
 use crate::execute::state::{Rest, Stage, State};
 use crate::execute::steps;
 use crate::execute::steps::hook;
-use crate::execute::steps::support::emergency;
-use crate::execute::steps::support::guard;
+use crate::execute::steps::support::guarding;
 use crate::execute::steps::support::limits;
 use crate::execute::steps::support::names::name;
 use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
@@ -80,7 +79,7 @@ impl Transition<'_> {
     /// Ends the run. The first request waits while ranges drop replicas.
     fn halt(&mut self, halt: Halt) {
         let is_first = self.state.ending.halt.replace(halt).is_none();
-        if is_first && guard::is_needed(self.state) {
+        if is_first && self.state.is_guarding() {
             return self.poll();
         }
 
@@ -106,7 +105,7 @@ impl Transition<'_> {
 
         if self.state.ending.is_undoing() {
             self.poll();
-        } else if self.state.stage == Stage::Step && guard::is_needed(self.state) {
+        } else if self.state.stage == Stage::Step && self.state.is_guarding() {
             // The guard keeps watching until the journal and the lock allow the undo to begin.
             self.accept_undo(Record::CancelAsked { how: Cancel::Undo });
         } else {
@@ -211,9 +210,7 @@ impl Transition<'_> {
         silent_hosts::record_answers(self.state, self.at, looked);
 
         // The guard does not wait for witnesses.
-        let is_emergency =
-            emergency::find(self.state, &self.state.work, self.state.witnesses.roll_call(), self.at)
-                .is_some();
+        let is_emergency = self.state.is_emergency(self.state.witnesses.roll_call(), self.at);
         match sight::assess(self.state, self.at, looked) {
             Sight::AskOthers if !is_emergency => return self.poll(),
             Sight::Blind(stopped) if !is_emergency => return self.stop(stopped),
@@ -278,7 +275,7 @@ impl Transition<'_> {
             notify: &mut events,
             records: &mut records,
         };
-        let verdict = emergency::respond(&mut ctx, &mut work)
+        let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
             .or_else(|| steps::support::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
 
@@ -295,7 +292,7 @@ impl Transition<'_> {
         match verdict {
             Verdict::Stop(_) => false,
             Verdict::Act(act) => !matches!(act, Act::Recommission { .. }),
-            _ => !guard::is_needed(self.state),
+            _ => !self.state.is_guarding(),
         }
     }
 

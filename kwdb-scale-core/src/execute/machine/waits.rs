@@ -4,7 +4,6 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::state::work::{Removal, Work};
 use crate::execute::state::{Stage, State, scan_pause};
-use crate::execute::steps::support::guard;
 use crate::execute::steps::support::interrupted;
 use crate::execute::steps::support::limits;
 use crate::journal::{StopReason, Stopped};
@@ -62,8 +61,8 @@ pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
 fn usual_interval(state: &State) -> SignedDuration {
     let poll = state.policy().poll;
     match &state.work {
-        _ if state.stage == Stage::Step && guard::is_needed(state) => poll.min(NEAR_THE_END),
-        Work::Empty(_) if !state.ledger.withdrawn.is_empty() => poll.max(scan_pause(state)),
+        _ if state.stage == Stage::Step && state.is_guarding() => poll.min(NEAR_THE_END),
+        Work::Empty(_) if state.guard.is_withdrawn() => poll.max(scan_pause(state)),
         Work::Empty(work) => interval_of_removal(&work.removal, poll),
         Work::MarkGone(work) if !work.gate.reads_health => poll,
         Work::Repair(removal) => interval_of_removal(removal, poll),

@@ -30,7 +30,9 @@ use self::stops::Stops;
 use self::timers::Timers;
 use self::work::{Undoing, Work};
 use super::event::{Effect, Order};
+use super::guard::{Input, Phase, Sighting, Timing};
 use super::members::late_calls::LateCalls;
+use super::members::roll_call::RollCall;
 use super::members::roster::Roster;
 use super::members::witnesses::Witnesses;
 use super::moves::requests::Requests;
@@ -52,6 +54,7 @@ pub struct State {
     pub(super) stage: Stage,
     pub(super) ending: Ending,
     pub(super) work: Work,
+    pub(super) guard: Phase,
 
     // The members and their machines.
     pub(super) roster: Roster,
@@ -136,6 +139,7 @@ impl State {
             stage,
             ending,
             work: stage.initial_work(&ledger),
+            guard: Phase::from_ledger(&ledger),
             roster: Roster::new(&ledger.plan),
             witnesses: Witnesses::default(),
             clearance,
@@ -168,6 +172,30 @@ impl State {
     /// Returns `true` if an undo was accepted, and the guard still runs in its place.
     pub(super) fn is_undo_pending(&self) -> bool {
         self.ending.is_undoing() && self.stage == Stage::Step
+    }
+
+    /// Returns `true` while the guard needs the operation to keep running. An undo has yet to recommission its nodes.
+    pub(super) fn is_guarding(&self) -> bool {
+        !matches!(self.stage, Stage::Suspend | Stage::Continue | Stage::Recheck)
+            && self.guard.is_needed(&self.ledger)
+    }
+
+    /// Returns a roll call as the guard sees it. It acts only during a step.
+    pub(super) fn sighting(&self, call: &RollCall, at: Timestamp) -> Sighting {
+        if self.stage != Stage::Step {
+            return Sighting::default();
+        }
+
+        let age = |time| at.duration_since(time);
+        let timing = Timing {
+            since_entry: self.timers.entered().map(age),
+            since_action: self.timers.acted_at().map(age),
+        };
+        Sighting::new(&self.ledger, &self.roster, call, timing)
+    }
+
+    pub(super) fn is_emergency(&self, call: &RollCall, at: Timestamp) -> bool {
+        self.guard.emergency(&self.sighting(call, at)).is_some()
     }
 
     pub(super) fn policy(&self) -> &Policy {
@@ -240,6 +268,7 @@ impl State {
     pub(super) fn enter(&mut self, stage: Stage, at: Timestamp) {
         self.stage = stage;
         self.work = stage.initial_work(&self.ledger);
+        self.guard = Phase::from_ledger(&self.ledger);
 
         self.timers = Timers::default();
         self.timers.enter(at);
@@ -257,6 +286,7 @@ impl State {
             self.ledger.ended = Some(End::Stopped(Stopped::new(StopReason::Journal, e.to_string())));
             return;
         }
+        self.guard.advance(Input::Recorded { is_withdrawn: !self.ledger.withdrawn.is_empty() });
         effects.push_back(Effect::Record(record));
     }
 }

@@ -15,7 +15,6 @@ use crate::execute::moves::watch::{DrainWatch, Samples};
 use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::rows::Query;
-use crate::shrinking::Shrinking;
 use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 
 /// How long ranges that drop replicas wait for another operation to recommission its nodes.
@@ -155,7 +154,8 @@ pub(in crate::execute) struct Gate {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Emptying {
     pub removal: Removal,
-    pub guard: Guard,
+    pub errands: Errands,
+    pub rivals: Rivals,
     /// The next count also lists the ranges that are left.
     pub lists_ranges: bool,
     /// A remaining member was down at the last poll.
@@ -241,34 +241,15 @@ impl Moves {
     }
 }
 
-/// Ranges that drop replicas because nodes are marked, as seen since the step began. See `steps::support::guard`.
+/// The pace of the counts and requests that are made for the guard. See `steps::support::guarding`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::execute) struct Guard {
-    /// `None` before the first count.
-    pub left: Option<Shrinking>,
+pub(in crate::execute) struct Errands {
     pub next_count: Option<Timestamp>,
-    /// The lowest count so far, and the time when it was first seen.
-    pub lowest: Option<(usize, Timestamp)>,
-    /// Members that have not renewed their liveness record since the last range finished, each with the
-    /// record's expiration at that time.
-    pub unproven: Option<BTreeMap<NodeId, Timestamp>>,
-    /// All ranges have finished dropping replicas, and every remaining member was up throughout.
-    pub is_over: bool,
-    /// A poll has confirmed the temporary recommission.
-    pub is_withdrawn: bool,
+    pub urgent: Urgent,
     /// The lowest number of missing replicas since the temporary recommission.
     pub least_lacking: Option<usize>,
     /// The caller has been notified why a requested stop has to wait.
     pub is_explained: bool,
-    pub urgent: Urgent,
-    pub rivals: Rivals,
-}
-
-impl Guard {
-    /// Returns `true` while ranges drop replicas.
-    pub(in crate::execute) fn is_urgent(&self) -> bool {
-        !self.is_over && self.left.as_ref().is_some_and(|left| !left.ranges.is_empty())
-    }
 }
 
 /// Marks that another operation or a person has set. See `steps::support::rivals`.

@@ -1,9 +1,9 @@
-//! Waits until marked nodes are empty, while the [guard] protects the ranges that drop replicas.
+//! Waits until marked nodes are empty, while the [guard](crate::execute::guard) protects the ranges that drop replicas.
 
 use jiff::Timestamp;
 
 use super::support::emptiness::{self, Count, Counts, planned_stores};
-use super::support::guard;
+use super::support::guarding;
 use super::support::names::{name, names, verb};
 use super::support::rivals;
 use super::support::stall;
@@ -20,12 +20,12 @@ use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let mut look = if state.ledger.withdrawn.is_empty() {
-        build_emptying_poll(state, work, at, nodes)
-    } else {
+    let mut look = if state.guard.is_withdrawn() {
         poll_gateways(state, at, &health_queries(), &[Query::Liveness])
+    } else {
+        build_emptying_poll(state, work, at, nodes)
     };
-    guard::add_queries(state, &work.guard, at, &mut look);
+    guarding::add_queries(state, &work.errands, at, &mut look);
     look
 }
 
@@ -40,7 +40,7 @@ fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[N
     // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
     // on one that has no quorum.
     if let Some(via) = state.gateways(at).first()
-        && !work.guard.is_urgent()
+        && !state.guard.is_dropping()
         && !work.is_hindered
     {
         work.removal.moves.nudges.add_list_queries(at, via, stores, &[], &mut look);
@@ -52,29 +52,14 @@ fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[N
 }
 
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
-    if !ctx.state.ledger.withdrawn.is_empty() {
-        return guard::decide_while_recommissioned(ctx, work, nodes);
-    }
-    if let Some(verdict) = guard::await_visible_mark(ctx, nodes) {
-        return verdict;
-    }
-
-    guard::follow_shrinking_ranges(ctx, &mut work.guard, nodes);
-    if let Some(verdict) = rivals::resolve_race(ctx, &mut work.guard, nodes) {
+    let obstacle =
+        guarding::decide(ctx, work, nodes).or_else(|| rivals::resolve_race(ctx, &mut work.rivals, nodes));
+    if let Some(verdict) = obstacle {
         return verdict;
     }
 
     let verdict = decide_emptying(ctx, work, nodes);
-    if work.guard.is_over {
-        return verdict;
-    }
-
-    // Until the nodes are empty, their replicas are the measure of progress.
-    let verdict = match verdict {
-        Verdict::Done(_) => guard::stop_if_stalled(ctx, &work.guard).unwrap_or(verdict),
-        verdict => verdict,
-    };
-    guard::hold_while_guarding(&work.guard, verdict)
+    guarding::hold_until_over(ctx, &work.errands, verdict)
 }
 
 fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
@@ -100,7 +85,7 @@ fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> 
         only_drops: false,
         wanted: &|row| row.range.replicas.iter().any(|store| stores.contains(store)),
     };
-    if !work.guard.is_urgent() {
+    if !ctx.state.guard.is_dropping() {
         ctx.send(|sender| moves.nudges.send_due(sender, &drain));
     }
 

@@ -25,6 +25,7 @@ mod verify;
 use jiff::Timestamp;
 
 use super::event::Look;
+use super::guard::Phase;
 use super::state::work::Work;
 use super::state::{Stage, State};
 use crate::plan::Step;
@@ -117,6 +118,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         // events.
         (step, work) => {
             *work = Work::for_step(step);
+            ctx.state.guard = Phase::from_ledger(&ctx.state.ledger);
             Verdict::Again
         }
     }

@@ -16,7 +16,6 @@ use crate::execute::state::work::Work;
 use crate::execute::state::{Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
 use crate::execute::steps::set_setting::ensure_set;
-use crate::execute::steps::support::guard;
 use crate::execute::steps::support::setting::{current_value, queries, unless_done};
 use crate::execute::steps::support::verdict::{Ctx, Verdict};
 use crate::execute::steps::support::view::{
@@ -43,7 +42,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
         // An operation whose node was recommissioned can only be undone.
         Verdict::Stop(stopped) => return stopped.reason != StopReason::Recommissioned,
         Verdict::Act(Act::Mark { .. }) => return true,
-        _ if guard::is_needed(state) || is_proving_empty(state, at) => return false,
+        _ if state.is_guarding() || is_proving_empty(state, at) => return false,
         _ if state.stage != Stage::Step => return true,
         _ => {}
     }
@@ -67,7 +66,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
 /// ranges regain replicas needlessly.
 fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     let Work::Empty(work) = &state.work else { return false };
-    if !work.removal.is_confirming || !state.ledger.withdrawn.is_empty() {
+    if !work.removal.is_confirming || state.guard.is_withdrawn() {
         return false;
     }
 

@@ -3,9 +3,8 @@
 pub(in crate::execute) mod arrivals;
 pub(in crate::execute) mod boot;
 pub(in crate::execute) mod down;
-pub(in crate::execute) mod emergency;
 pub(in crate::execute) mod emptiness;
-pub(in crate::execute) mod guard;
+pub(in crate::execute) mod guarding;
 pub(in crate::execute) mod inbound;
 pub(in crate::execute) mod interrupted;
 pub(in crate::execute) mod jobs;
@@ -19,6 +18,5 @@ pub(in crate::execute) mod stall;
 pub(in crate::execute) mod started;
 pub(in crate::execute) mod streams;
 pub(in crate::execute) mod targets;
-pub(in crate::execute) mod trouble;
 pub(in crate::execute) mod verdict;
 pub(in crate::execute) mod view;

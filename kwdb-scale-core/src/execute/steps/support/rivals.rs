@@ -17,7 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, gateway_views, mark_state};
-use crate::execute::state::work::Guard;
+use crate::execute::state::work::Rivals;
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 use crate::util::time::later;
@@ -50,7 +50,7 @@ pub(in crate::execute) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
 /// continue.
 pub(in crate::execute) fn resolve_race(
     ctx: &mut Ctx<'_>,
-    guard: &mut Guard,
+    rivals: &mut Rivals,
     nodes: &[NodeId],
 ) -> Option<Verdict> {
     // Once our nodes are removed, neither waiting nor yielding changes anything.
@@ -60,15 +60,14 @@ pub(in crate::execute) fn resolve_race(
 
     let theirs = marked_by_others(ctx);
     let Some(lowest) = theirs.first().copied() else {
-        guard.rivals.since = None;
-        guard.rivals.are_late = false;
+        rivals.since = None;
+        rivals.are_late = false;
         if ctx.at.duration_since(ctx.entered()) < GOSSIP_WINDOW {
             ctx.wake(later(ctx.at, QUICK_POLL));
         }
-        return restore_shared_mark(ctx, guard, nodes);
+        return restore_shared_mark(ctx, rivals, nodes);
     };
 
-    let rivals = &mut guard.rivals;
     if rivals.since.is_none() && ctx.at.duration_since(ctx.entered()) > RACE_WINDOW {
         rivals.are_late = true;
     }
@@ -90,7 +89,7 @@ pub(in crate::execute) fn resolve_race(
     }
 
     // Do not stop while ranges are dropping replicas, because they need the guard.
-    if guard.is_urgent() {
+    if ctx.state.guard.is_dropping() {
         return None;
     }
     let ours = names(&ctx.state.ledger, nodes);
@@ -110,10 +109,10 @@ fn node_to_compare(ctx: &Ctx<'_>, since: Timestamp) -> Option<NodeId> {
 }
 
 /// Marks our nodes again if the other operation has just recommissioned one that both had marked.
-fn restore_shared_mark(ctx: &Ctx<'_>, guard: &Guard, nodes: &[NodeId]) -> Option<Verdict> {
+fn restore_shared_mark(ctx: &Ctx<'_>, rivals: &Rivals, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let is_cleared = nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Clear);
-    let had_rival = guard.rivals.last.is_some_and(|last| ctx.at.duration_since(last) < ROUND);
+    let had_rival = rivals.last.is_some_and(|last| ctx.at.duration_since(last) < ROUND);
     if !is_cleared || !had_rival {
         return None;
     }

@@ -16,6 +16,7 @@ use crate::host_facts::HostFacts;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
+pub(in crate::execute) use crate::policy::ACT_SHOWS_WITHIN;
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 use crate::warning::Warning;
 
@@ -24,9 +25,6 @@ pub(in crate::execute) const TRIES: u32 = 3;
 /// The first pause between later attempts. It doubles up to `DOUBLINGS` times.
 const FIRST_PAUSE: SignedDuration = SignedDuration::from_secs(2);
 const DOUBLINGS: u32 = 4;
-
-/// Time within which a mark or a setting shows, even if its command has failed.
-pub(in crate::execute) const ACT_SHOWS_WITHIN: SignedDuration = SignedDuration::from_secs(5);
 
 /// A step's decision on what to do next.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,0 +1,213 @@
+//! The phases of the guard, and the transitions between them.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+
+use super::recovery::{Health, Recovery, Withdrawal};
+use super::sighting::{Sighting, Trouble};
+use crate::journal::{Act, Ledger};
+use crate::plan::Step;
+use crate::shrinking::{Shrinking, ShrinkingRange};
+use crate::topology::NodeId;
+
+/// The time at which the liveness of each remaining member expires.
+type Expirations = BTreeMap<NodeId, Timestamp>;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::execute) enum Phase {
+    /// The step `mark` is under way. It ends when the members see the mark, or at once if a recommission is due.
+    Marking,
+    /// The nodes are marked, and the ranges have not been counted yet.
+    Counting,
+    /// Ranges have surplus replicas.
+    Dropping {
+        ranges: Vec<ShrinkingRange>,
+        /// The lowest count so far, and the time when it was first seen.
+        lowest: (usize, Timestamp),
+    },
+    /// No range has surplus replicas. A member that has just died may still look live, so each must renew its liveness.
+    Proving(Proof),
+    /// The nodes are recommissioned, by the guard or for a pause, until they are marked again.
+    Withdrawn(Withdrawal),
+    /// Nothing needs protection.
+    Over,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::execute) enum Proof {
+    /// The marks lower no zone's number of replicas.
+    Needless,
+    NotBegun,
+    /// These members have not renewed their liveness since the last range finished.
+    Lacks(Expirations),
+}
+
+/// What the guard learns. One poll gives several inputs, in this order. A phase ignores those that do not concern it.
+pub(in crate::execute) enum Input<'a> {
+    /// The ranges were counted while the marks were set.
+    Count(Shrinking, Timestamp),
+    RollCall(&'a Sighting),
+    /// `expirations` is `None` if the poll had no witness.
+    Heartbeats {
+        expirations: Option<Expirations>,
+        troubles: &'a [Trouble],
+    },
+    Health(&'a Health),
+    /// The recommissioned nodes are about to be marked.
+    MarkingAgain,
+    /// The journal has a new record, and now does or does not show a temporary recommission.
+    Recorded {
+        is_withdrawn: bool,
+    },
+}
+
+/// What the step must do.
+#[derive(Debug, PartialEq)]
+pub(in crate::execute) enum Response {
+    Nothing,
+    Recommission {
+        nodes: Vec<NodeId>,
+        trouble: Trouble,
+    },
+    /// Ask the servers to drop the surplus replicas now.
+    Hurry,
+    /// Warn that a member is in trouble, and no leaving node can return.
+    Helpless(Trouble),
+    Recovery(Recovery),
+}
+
+impl Phase {
+    /// Returns the phase in which a step begins or is resumed. The journal has no counts, so they are repeated.
+    pub(in crate::execute) fn from_ledger(ledger: &Ledger) -> Self {
+        match ledger.plan.steps.get(ledger.cursor) {
+            Some(Step::Mark { .. }) => Self::Marking,
+            Some(Step::AwaitEmpty { .. }) if ledger.withdrawn.is_empty() => Self::Counting,
+            Some(Step::AwaitEmpty { .. }) => Self::Withdrawn(Withdrawal::default()),
+            _ => Self::Over,
+        }
+    }
+
+    /// Makes the transition for one input.
+    pub(in crate::execute) fn advance(&mut self, input: Input<'_>) -> Response {
+        match (&mut *self, input) {
+            (phase, Input::RollCall(sighting)) => {
+                let Some(trouble) = phase.emergency(sighting) else { return Response::Nothing };
+
+                // The record of the recommission leads on to `Withdrawn`, unless the operation is being undone.
+                match phase {
+                    Self::Marking => {}
+                    Self::Withdrawn(withdrawal) => withdrawal.restart(),
+                    _ => *phase = Self::Counting,
+                }
+                return Response::Recommission { nodes: sighting.returnable_nodes(), trouble };
+            }
+
+            (Self::Counting | Self::Dropping { .. } | Self::Proving(_), Input::Count(count, at)) => {
+                *self = self.after_count(count, at);
+            }
+            (Self::Dropping { .. }, Input::Heartbeats { troubles, .. }) => {
+                return troubles.first().copied().map_or(Response::Hurry, Response::Helpless);
+            }
+
+            (Self::Proving(Proof::Needless), Input::Heartbeats { .. }) => *self = Self::Over,
+            (Self::Proving(proof), Input::Heartbeats { expirations: Some(expirations), troubles }) => {
+                let is_complete = proof.note_heartbeats(expirations);
+
+                // The roll call has found no node that can return, so waiting for a lost member protects nothing.
+                let lost = troubles.iter().copied().find(|trouble| proof.is_broken_by(*trouble));
+                if is_complete || lost.is_some() {
+                    *self = Self::Over;
+                }
+                return lost.map_or(Response::Nothing, Response::Helpless);
+            }
+
+            (Self::Counting, Input::Recorded { is_withdrawn: true }) => {
+                *self = Self::Withdrawn(Withdrawal::default())
+            }
+            (Self::Withdrawn(withdrawal), Input::Health(health)) => {
+                return Response::Recovery(withdrawal.decide(health));
+            }
+            (Self::Withdrawn(withdrawal), Input::MarkingAgain) => withdrawal.restart(),
+            (Self::Withdrawn(_), Input::Recorded { is_withdrawn: false }) => *self = Self::Counting,
+            _ => {}
+        }
+        Response::Nothing
+    }
+
+    fn after_count(&self, count: Shrinking, at: Timestamp) -> Self {
+        let left = count.ranges.len();
+        match self {
+            Self::Dropping { lowest, .. } if lowest.0 <= left => {
+                Self::Dropping { ranges: count.ranges, lowest: *lowest }
+            }
+            _ if left > 0 => Self::Dropping { ranges: count.ranges, lowest: (left, at) },
+            _ if !count.concerns_a_zone => Self::Proving(Proof::Needless),
+            Self::Proving(Proof::Lacks(_)) => self.clone(),
+            _ => Self::Proving(Proof::NotBegun),
+        }
+    }
+
+    /// Returns the trouble for which nodes must be recommissioned now. This is the invariant.
+    pub(in crate::execute) fn emergency(&self, sighting: &Sighting) -> Option<Trouble> {
+        if sighting.returnable_nodes().is_empty() {
+            return None;
+        }
+
+        sighting.troubles.iter().copied().find(|trouble| match self {
+            Self::Marking | Self::Dropping { .. } | Self::Withdrawn(_) => true,
+            Self::Counting => sighting.is_count_overdue,
+            Self::Proving(proof) => proof.is_broken_by(*trouble),
+            Self::Over => false,
+        })
+    }
+
+    /// Returns `true` while the operation must keep running, because a node may be marked and ranges may drop replicas.
+    pub(in crate::execute) fn is_needed(&self, ledger: &Ledger) -> bool {
+        match self {
+            Self::Marking => ledger.has_just_marked() || ledger.begun.iter().any(Act::marks),
+            Self::Counting | Self::Dropping { .. } | Self::Proving(_) => true,
+            Self::Withdrawn(withdrawal) => !withdrawal.is_confirmed(),
+            Self::Over => false,
+        }
+    }
+
+    pub(in crate::execute) fn is_withdrawn(&self) -> bool {
+        matches!(self, Self::Withdrawn(_))
+    }
+
+    pub(in crate::execute) fn is_dropping(&self) -> bool {
+        matches!(self, Self::Dropping { .. })
+    }
+
+    pub(in crate::execute) fn needs_counts(&self) -> bool {
+        matches!(self, Self::Counting | Self::Dropping { .. } | Self::Proving(_))
+    }
+
+    /// Returns the ranges that are known to have surplus replicas.
+    pub(in crate::execute) fn ranges(&self) -> &[ShrinkingRange] {
+        if let Self::Dropping { ranges, .. } = self { ranges } else { &[] }
+    }
+}
+
+impl Proof {
+    /// Returns `true` once every member has renewed its liveness since the first call.
+    fn note_heartbeats(&mut self, now: Expirations) -> bool {
+        let mut unproven =
+            if let Self::Lacks(earlier) = self { std::mem::take(earlier) } else { now.clone() };
+        unproven.retain(|member, earlier| now.get(member).is_none_or(|now| now <= earlier));
+
+        let is_complete = unproven.is_empty();
+        *self = Self::Lacks(unproven);
+        is_complete
+    }
+
+    /// Returns `true` if ranges may have dropped replicas while the member was down. One that only drains does no harm now.
+    fn is_broken_by(&self, trouble: Trouble) -> bool {
+        match self {
+            Self::Needless => false,
+            Self::NotBegun => trouble.is_down,
+            Self::Lacks(unproven) => trouble.is_down && unproven.contains_key(&trouble.member),
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Passes the facts of each poll to the [guard](crate::execute::guard), and carries out its responses.
+//!
+//! Ranges that must drop or regain replicas are sent to their replicate queues. Time-series ranges that may not be
+//! requested wait up to 20 minutes for KWDB's scanner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::arrivals;
+use super::names::{name, names, verb};
+use super::rivals;
+use super::verdict::{self, Ctx, Verdict};
+use super::view::{MarkState, health_problems, mark_state, remaining_members};
+use crate::execute::event::Look;
+use crate::execute::guard::{Health, Input, Marks, Phase, Recovery, Response, Trouble, find_troubles};
+use crate::execute::members::late_calls::Call;
+use crate::execute::moves::urgent::Wanted;
+use crate::execute::state::work::{Emptying, Errands, Rivals, Work};
+use crate::execute::state::{State, scan_pause};
+use crate::fact::Fact;
+use crate::health::range_health;
+use crate::journal::{Act, ActResult, StopReason};
+use crate::plan::Step;
+use crate::rows::{Query, RangeRow};
+use crate::shrinking::{shrinking_from, time_to_shrink};
+use crate::topology::{NodeId, RangeId};
+use crate::util::time::later;
+use crate::warning::{Warning, WarningKind};
+
+/// Time after the start of the step during which ranges are counted more often. Ranges that we send to the
+/// replicate queues have dropped their replicas by then.
+const FREQUENT_COUNTS_FOR: SignedDuration = SignedDuration::from_mins(1);
+
+/// Adds what the guard needs to a poll.
+pub(in crate::execute) fn add_queries(state: &State, errands: &Errands, at: Timestamp, look: &mut Look) {
+    if state.guard == Phase::Over {
+        return;
+    }
+
+    let gateways = state.gateways(at);
+    let Some(first) = gateways.first() else { return };
+    if state.guard.needs_counts() && errands.next_count.is_none_or(|next| next <= at) {
+        for query in [Query::Stores, Query::Ranges, Query::Zones] {
+            look.add(&first.sql_address, query);
+        }
+    }
+
+    // Ask every remaining member for the mark, because each computes the number of replicas from its own view
+    // of the members.
+    for gateway in state.rested_gateways(at) {
+        if !gateways.contains(&gateway) {
+            look.asks.push((gateway.sql_address.clone(), Query::Liveness));
+        }
+    }
+    errands.urgent.add_lookup(first, look);
+}
+
+/// Passes the count and the roll call to the guard. This comes before any other decision on a poll.
+pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work) -> Option<Verdict> {
+    if let Work::Empty(work) = work {
+        if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. }))
+        {
+            ctx.state.timers.turn_to_next_action();
+        }
+        pass_count(ctx, &mut work.errands);
+    }
+
+    let sighting = ctx.state.sighting(ctx.state.witnesses.roll_call(), ctx.at);
+    let Response::Recommission { nodes, trouble } = ctx.state.guard.advance(Input::RollCall(&sighting))
+    else {
+        return None;
+    };
+    let why = describe_trouble(ctx, trouble);
+    let list = names(&ctx.state.ledger, &nodes);
+
+    // The next step recommissions, so it must not wait until the members confirm the mark.
+    let Work::Empty(work) = work else {
+        return Some(Verdict::Done(format!("{list} {} marked, but {why}", verb(&nodes, "is", "are"))));
+    };
+
+    for node in &nodes {
+        let text = format!(
+            "{why} while ranges drop replicas, and KWDB would drop live ones: {} is recommissioned until \
+             all members are up",
+            name(&ctx.state.ledger, *node)
+        );
+        ctx.warn(Warning::new(WarningKind::Recommissioned, text).with_node(*node));
+    }
+
+    work.errands = Errands::default();
+    work.rivals = Rivals::default();
+    ctx.state.timers.note_progress();
+    Some(verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}")))
+}
+
+/// Passes the rest of a poll to the guard. Returns `None` if the nodes are marked, so that the step can go on.
+pub(in crate::execute) fn decide(
+    ctx: &mut Ctx<'_>,
+    work: &mut Emptying,
+    nodes: &[NodeId],
+) -> Option<Verdict> {
+    let troubles = find_troubles(&ctx.state.ledger, ctx.state.witnesses.roll_call());
+    let response = if ctx.state.guard.is_withdrawn() {
+        let health = read_health(ctx, nodes, &troubles);
+        ctx.state.guard.advance(Input::Health(&health))
+    } else if let Some(waiting) = await_visible_mark(ctx, nodes) {
+        return Some(waiting);
+    } else {
+        let expirations = read_expirations(ctx);
+        ctx.state.guard.advance(Input::Heartbeats { expirations, troubles: &troubles })
+    };
+
+    explain_delayed_stop(ctx, &mut work.errands);
+    match response {
+        Response::Recovery(recovery) => return Some(follow_recovery(ctx, work, nodes, recovery)),
+        Response::Hurry => request_replica_drops(ctx, work, nodes),
+        Response::Helpless(trouble) => {
+            work.errands.urgent.pause();
+            warn_that_nodes_stay_marked(ctx, nodes, trouble);
+        }
+        Response::Nothing | Response::Recommission { .. } => work.errands.urgent.pause(),
+    }
+    None
+}
+
+/// Keeps the step from finishing before the guard has, and adds a warning to a stop that abandons ranges.
+pub(in crate::execute) fn hold_until_over(ctx: &Ctx<'_>, errands: &Errands, mut verdict: Verdict) -> Verdict {
+    if ctx.state.guard == Phase::Over {
+        return verdict;
+    }
+
+    // Until the nodes are empty, their replicas are the measure of progress.
+    if matches!(verdict, Verdict::Done(_)) {
+        verdict = stop_if_stalled(ctx).unwrap_or(verdict);
+    }
+
+    let left = ctx.state.guard.ranges().len();
+    match verdict {
+        Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_) | Verdict::Done(_) if left > 0 => {
+            if errands.urgent.has_work() {
+                return Verdict::Again;
+            }
+            Verdict::Wait(format!("{left} ranges to drop the replicas that a smaller cluster does not need"))
+        }
+        Verdict::Done(_) => Verdict::Wait("the next heartbeat of every remaining member".into()),
+        Verdict::Stop(mut stopped) if left > 0 => {
+            stopped.evidence.push(format!(
+                "{left} ranges still have more replicas than they will need. Until KWDB has dropped these, \
+                 keep every member up: if one goes down, KWDB drops live replicas and keeps the unavailable \
+                 one"
+            ));
+            Verdict::Stop(stopped)
+        }
+        verdict => verdict,
+    }
+}
+
+/// Returns a stop if ranges have yet to drop replicas, and none has finished within the policy's stall time.
+fn stop_if_stalled(ctx: &Ctx<'_>) -> Option<Verdict> {
+    let Phase::Dropping { ranges, lowest: (_, since) } = &ctx.state.guard else { return None };
+    let limit = ctx.state.policy().stall_after;
+    if ctx.at.duration_since(*since) < limit {
+        return None;
+    }
+
+    let message = format!("no range has dropped its surplus replicas for {limit:#}");
+    let next = format!("look for {} in the log of its lease holder, then resume", ranges.first()?.range);
+    Some(Verdict::stop_with(StopReason::Stalled, message, Vec::new(), vec![next]))
+}
+
+/// Counts the ranges that have yet to drop replicas, if this poll has read them, and schedules the next count.
+fn pass_count(ctx: &mut Ctx<'_>, errands: &mut Errands) {
+    let Some(Step::AwaitEmpty { nodes }) = ctx.state.current_step() else { return };
+    if !ctx.state.guard.needs_counts() || !nodes.iter().all(|node| ctx.state.roster.is_marked(*node)) {
+        return;
+    }
+
+    let marked: BTreeSet<NodeId> = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect();
+    let members_before = ctx.obs.counted_members() + marked.len();
+    let Fact::Known(found) = shrinking_from(ctx.obs, members_before) else { return };
+    ctx.state.guard.advance(Input::Count(found, ctx.at));
+
+    // At first, counting may take half of the time, because this phase is short.
+    let is_young = ctx.at.duration_since(ctx.entered()) < FREQUENT_COUNTS_FOR;
+    let pause = if is_young { ctx.state.schedule.last_scan() } else { scan_pause(ctx.state) };
+    errands.next_count = Some(later(ctx.at, pause));
+}
+
+/// A poll without a witness lists no member, which must not pass for a proof.
+fn read_expirations(ctx: &Ctx<'_>) -> Option<BTreeMap<NodeId, Timestamp>> {
+    ctx.obs.membership.known()?;
+    Some(remaining_members(ctx).filter_map(|node| Some((node.id, *node.expiration.known()?))).collect())
+}
+
+fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health {
+    let states = Vec::from_iter(recommissioned_nodes(ctx).into_iter().map(|node| mark_of(ctx, node)));
+    let marks = if states.contains(&MarkState::Unclear) {
+        Marks::Disputed
+    } else if states.contains(&MarkState::Set) {
+        Marks::Set
+    } else {
+        Marks::Cleared
+    };
+
+    // This includes nodes that stayed marked because they are down.
+    let marked =
+        BTreeSet::from_iter(nodes.iter().copied().filter(|node| mark_of(ctx, *node) == MarkState::Set));
+    Health {
+        marks,
+        are_all_marked: marked.len() == nodes.len(),
+        has_trouble: !troubles.is_empty(),
+        problems: health_problems(ctx, &marked, ctx.obs.counted_members()),
+    }
+}
+
+fn mark_of(ctx: &Ctx<'_>, node: NodeId) -> MarkState {
+    mark_state(ctx.looked, node, ctx.state.views_needed())
+}
+
+fn are_seen_marked(ctx: &Ctx<'_>, nodes: &[NodeId]) -> bool {
+    nodes.iter().all(|node| mark_of(ctx, *node) == MarkState::Set)
+}
+
+/// Returns the recommissioned nodes, except those that have died and were marked by a repair.
+fn recommissioned_nodes(ctx: &Ctx<'_>) -> Vec<NodeId> {
+    let withdrawn = ctx.state.ledger.withdrawn.iter().copied();
+    withdrawn.filter(|node| mark_of(ctx, *node) != MarkState::Set || !is_dead(ctx, *node)).collect()
+}
+
+fn is_dead(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    ctx.obs.nodes.get(&node).is_some_and(|node| node.is_healthy() == Fact::Known(false))
+}
+
+/// Returns a wait until the members see a mark that was just set again.
+fn await_visible_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+    let is_recent =
+        ctx.state.ledger.has_just_marked() && ctx.has_acted_within(ctx.state.policy().act_deadline);
+    if !is_recent || are_seen_marked(ctx, nodes) {
+        return None;
+    }
+
+    let needed = ctx.state.views_needed();
+    Some(Verdict::Wait(format!("{needed} members to see the mark of {}", names(&ctx.state.ledger, nodes))))
+}
+
+/// Sends the ranges that must drop replicas to their queues, once all members show the mark.
+fn request_replica_drops(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) {
+    // If a concurrent operation has just marked a node, one of the two is about to recommission, and these
+    // ranges may then need all their replicas.
+    if !are_seen_marked(ctx, nodes) || work.rivals.is_fresh(ctx.at) {
+        return work.errands.urgent.pause();
+    }
+
+    let ranges = ctx.state.guard.ranges().iter();
+    let wanted =
+        Vec::from_iter(ranges.map(|r| Wanted { range: r.range, kind: r.kind, voters: r.voters.clone() }));
+    ctx.send(|sender| work.errands.urgent.send_due(sender, &wanted));
+}
+
+fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], recovery: Recovery) -> Verdict {
+    let needed = ctx.state.views_needed();
+    let returned = recommissioned_nodes(ctx);
+    let list = names(&ctx.state.ledger, &returned);
+    let are = verb(&returned, "is", "are");
+
+    match recovery {
+        Recovery::AwaitClearedMarks => {
+            Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked"))
+        }
+        Recovery::AwaitAgreement => {
+            Verdict::Wait(format!("{needed} members to agree on whether {list} {are} marked"))
+        }
+        Recovery::AwaitHealth(problems) => {
+            request_regrowth(ctx, &mut work.errands);
+            await_health(ctx, &work.errands, nodes, problems)
+        }
+        Recovery::MarkAgain | Recovery::RecordMark => {
+            request_regrowth(ctx, &mut work.errands);
+            ctx.state.timers.note_preconditions_met();
+            if recovery == Recovery::MarkAgain
+                && let Some(waiting) = arrivals::await_arrival(ctx, Call::Recommission, nodes)
+            {
+                return waiting;
+            }
+
+            // Replicas have moved back meanwhile, so reset the step's state.
+            *work = Emptying::default();
+            ctx.state.guard.advance(Input::MarkingAgain);
+            let what = format!("marking {}", names(&ctx.state.ledger, nodes));
+            verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &what)
+        }
+    }
+}
+
+/// Requests the ranges that have dropped replicas and need them back. Omits ranges that have all their voters, even if
+/// one is down, because the queue cannot help them.
+fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
+    let health = range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new());
+    let need: BTreeMap<RangeId, u32> =
+        health.known().into_iter().flat_map(|h| &h.under_replicated).map(|u| (u.range, u.need)).collect();
+    let count_lacking = |r: &RangeRow| {
+        need.get(&r.range_id).map_or(0, |need| (*need as usize).saturating_sub(r.replicas.len()))
+    };
+
+    let short = ctx.obs.ranges.known().into_iter().flatten().filter(|range| count_lacking(range) > 0);
+    let lacking = short.clone().map(count_lacking).sum();
+    let wanted =
+        Vec::from_iter(short.map(|r| Wanted { range: r.range_id, kind: r.kind, voters: r.replicas.clone() }));
+    ctx.send(|sender| errands.urgent.send_due(sender, &wanted));
+
+    if ctx.obs.ranges.known().is_some() && errands.least_lacking.is_none_or(|least| lacking < least) {
+        errands.least_lacking = Some(lacking);
+        ctx.state.timers.note_progress();
+    }
+}
+
+fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems: Vec<String>) -> Verdict {
+    let first = problems.first().cloned().unwrap_or_default();
+    let limit = ctx.state.policy().stall_after;
+    if ctx.gate_closed_for() >= limit {
+        let list = names(&ctx.state.ledger, &recommissioned_nodes(ctx));
+        let message =
+            format!("{list} was recommissioned, and could not be marked again within {limit:#}: {first}");
+        let next = vec!["restart the members that are down, then resume".to_owned()];
+        return Verdict::stop_with(StopReason::GateClosed, message, problems, next);
+    }
+
+    if errands.urgent.has_work() {
+        return Verdict::Again;
+    }
+    let leaving = names(&ctx.state.ledger, nodes);
+    Verdict::Wait(format!("the cluster to be healthy, to mark {leaving} again ({first})"))
+}
+
+fn describe_trouble(ctx: &Ctx<'_>, trouble: Trouble) -> String {
+    format!(
+        "{} is {}",
+        name(&ctx.state.ledger, trouble.member),
+        if trouble.is_down { "down" } else { "draining" }
+    )
+}
+
+fn explain_delayed_stop(ctx: &mut Ctx<'_>, errands: &mut Errands) {
+    if ctx.state.ending.halt.is_none() || !ctx.state.guard.is_dropping() || errands.is_explained {
+        return;
+    }
+    errands.is_explained = true;
+
+    let kinds = ctx.state.guard.ranges().iter().map(|range| range.kind);
+    let takes = time_to_shrink(kinds, ctx.state.requests.are_possible(ctx.looked));
+    ctx.note(format!(
+        "stopping when no range is dropping replicas, which takes {takes}; until then a member's failure \
+         could cost live replicas (ask again to stop at once)"
+    ));
+}
+
+fn warn_that_nodes_stay_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId], trouble: Trouble) {
+    let text = format!(
+        "{} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member again, or add \
+         a host if it does not come back",
+        describe_trouble(ctx, trouble),
+        names(&ctx.state.ledger, nodes),
+        verb(nodes, "leaves", "leave"),
+        verb(nodes, "is", "are"),
+        verb(nodes, "stays", "stay"),
+    );
+    ctx.warn(Warning::new(WarningKind::NodeDown, text));
+}
