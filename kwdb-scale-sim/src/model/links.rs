@@ -54,6 +54,13 @@ impl Cluster {
         }
     }
 
+    /// Makes the other nodes miss a node in their gossip for a while, although it keeps renewing its liveness.
+    ///
+    /// That happens to a real node whose only gossip peer is lost, until it has found another.
+    pub fn miss_in_gossip(&mut self, node: NodeId, length: Duration) {
+        self.network.missed_until.insert(node, self.now + nanos(length));
+    }
+
     /// Returns the links that drop packets.
     pub fn cut_links(&self) -> Vec<Link> {
         self.network.cut.keys().cloned().collect()

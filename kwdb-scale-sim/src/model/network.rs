@@ -33,6 +33,8 @@ pub(crate) struct Network {
     /// Each link has the address of the node that it cuts off, if there is one.
     pub(super) cut: BTreeMap<Link, Option<Address>>,
     pub(super) held_calls: Vec<HeldCall>,
+    /// The time until which the other nodes miss each of these in their gossip.
+    pub(super) missed_until: BTreeMap<NodeId, Nanos>,
 }
 
 /// A decommission or a recommission that has not arrived.

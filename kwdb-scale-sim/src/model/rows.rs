@@ -246,7 +246,7 @@ impl Cluster {
         let period = nanos(t.client_gossip_ttl) / 4;
         let is_live = match silent {
             _ if gateway == m.id => true,
-            None => true,
+            None => self.network.missed_until.get(&m.id).is_none_or(|until| self.now >= *until),
             Some(silent) => {
                 let refreshed = silent - silent.saturating_sub(process.joined_at) % period.max(1);
                 self.now < refreshed + nanos(t.client_gossip_ttl)

@@ -130,6 +130,19 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
+    let world = settled(5);
+    let marked = Moment::when(&world, |model| is_marked(model, 5));
+    marked.cut(&world, Link::Peers(address(3)), seconds(120));
+    world.when(|model| is_marked(model, 5), |model| model.miss_in_gossip(NodeId(5), seconds(30)));
+
+    let cleared = marked.then(&world, |model| !is_marked(model, 5));
+    let lines = finish(start(&connect(&world, without_requests).await, Change::remove(["n5"])).await).await;
+    assert!(cleared.time() < marked.time() + seconds(10));
+    assert_eq!(first_time(&lines, "down too"), None);
+}
+
 /// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after 200 s.
 #[derive(Debug)]
 struct HoldsFirstCall {

@@ -21,6 +21,7 @@ use crate::execute::state::{State, scan_pause};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::journal::{Act, ActResult, StopReason};
+use crate::observation::gone::is_down;
 use crate::plan::Step;
 use crate::rows::{Query, RangeRow};
 use crate::shrinking::{shrinking_from, time_to_shrink};
@@ -229,7 +230,7 @@ fn recommissioned_nodes(ctx: &Ctx<'_>) -> Vec<NodeId> {
 }
 
 fn is_dead(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    ctx.obs.nodes.get(&node).is_some_and(|node| node.is_healthy() == Fact::Known(false))
+    ctx.obs.nodes.get(&node).is_some_and(|node| is_down(ctx.obs, node))
 }
 
 /// Returns a wait until the members see a mark that was just set again.
@@ -316,13 +317,15 @@ fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
 }
 
 fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems: Vec<String>) -> Verdict {
+    let mut next = vec!["restart the members that are down, then resume".to_owned()];
+    next.extend(warn_of_dead_returnees(ctx));
+
     let first = problems.first().cloned().unwrap_or_default();
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_closed_for() >= limit {
         let list = names(&ctx.state.ledger, &recommissioned_nodes(ctx));
         let message =
             format!("{list} was recommissioned, and could not be marked again within {limit:#}: {first}");
-        let next = vec!["restart the members that are down, then resume".to_owned()];
         return Verdict::stop_with(StopReason::GateClosed, message, problems, next);
     }
 
@@ -331,6 +334,24 @@ fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems
     }
     let leaving = names(&ctx.state.ledger, nodes);
     Verdict::Wait(format!("the cluster to be healthy, to mark {leaving} again ({first})"))
+}
+
+/// Warns of each recommissioned node that has proven dead, because it is a dead member now. Returns those warnings.
+fn warn_of_dead_returnees(ctx: &mut Ctx<'_>) -> Vec<String> {
+    let mut dead = recommissioned_nodes(ctx);
+    dead.retain(|node| is_dead(ctx, *node));
+
+    let mut texts = Vec::new();
+    for node in dead {
+        let text = format!(
+            "{} was recommissioned, and is down: start it again, or, if its machine is lost, stop this operation and \
+             plan a scale-in of it with --gone",
+            name(&ctx.state.ledger, node)
+        );
+        ctx.warn(Warning::new(WarningKind::NodeDown, &text).with_node(node));
+        texts.push(text);
+    }
+    texts
 }
 
 fn describe_trouble(ctx: &Ctx<'_>, trouble: Trouble) -> String {
