@@ -6,6 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::Retreats;
 use super::StreamGap;
 use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason};
 use crate::hook::Hook;
@@ -117,6 +118,7 @@ pub struct Ledger {
     pub(crate) has_unanswered_mark: bool,
     /// A recommission since the last mark may have had no answer.
     pub(crate) has_unanswered_recommission: bool,
+    pub(crate) retreats: Retreats,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
     #[doc(hidden)]
     pub is_outdated: bool,
@@ -169,6 +171,7 @@ impl Ledger {
             confirmed_marks: BTreeSet::new(),
             has_unanswered_mark: false,
             has_unanswered_recommission: false,
+            retreats: Retreats::default(),
             is_outdated: false,
         }
     }
@@ -298,6 +301,14 @@ impl Ledger {
         matches!(&self.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_))))
     }
 
+    /// Returns `true` if the operation has stopped because members keep failing while its nodes are marked. Each further mark
+    /// can cost live replicas, so let a person resume it.
+    pub fn has_guard_given_up(&self) -> bool {
+        let has_stopped =
+            matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::GateClosed);
+        has_stopped && self.retreats.are_too_many() && !self.withdrawn.is_empty() && self.purpose().is_none()
+    }
+
     /// Returns `true` if the last attempt to mark this node failed. It may be marked anyway.
     pub fn mark_failed(&self, node: NodeId) -> bool {
         matches!(
@@ -415,6 +426,9 @@ impl Ledger {
     }
 
     fn resume(&mut self) {
+        if self.has_guard_given_up() {
+            self.retreats.acknowledge();
+        }
         self.ended = None;
 
         // A resume clears only a request to stop. An undo must be completed, because the steps cannot
@@ -583,6 +597,9 @@ impl Ledger {
                 self.confirmed_marks.retain(|node| !nodes.contains(node));
                 // A recommission is temporary, except in an undo.
                 if self.cancel != Some(Cancel::Undo) {
+                    if self.withdrawn.is_empty() && self.suspended.is_none() {
+                        self.retreats.add();
+                    }
                     self.withdrawn.extend(nodes);
                 }
             }

@@ -5,7 +5,10 @@
 
 mod ledger;
 mod record;
+mod retreats;
 mod stream_gap;
+
+pub(crate) use retreats::Retreats;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -58,7 +58,7 @@ pub enum Alert {
         cures: Vec<Cure>,
     },
     /// An operation is unfinished, and the controller does not resume it. It cannot be resumed, or it clears data, or a person
-    /// began it before a newer operation that has ended.
+    /// began it before a newer operation that has ended, or members keep failing during its scale-in.
     Unfinished {
         /// The id of the operation.
         operation: String,

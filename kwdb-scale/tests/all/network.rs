@@ -39,7 +39,7 @@ fn is_marked(model: &Model, node: u32) -> bool {
 
 /// The first time at which something was true of the model.
 #[derive(Clone, Default)]
-struct Moment(Arc<OnceLock<Timestamp>>);
+pub(crate) struct Moment(Arc<OnceLock<Timestamp>>);
 
 impl Moment {
     fn when(world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
@@ -53,6 +53,10 @@ impl Moment {
     fn then(&self, world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
         let earlier = self.clone();
         Self::when(world, move |model| earlier.0.get().is_some() && condition(model))
+    }
+
+    pub(crate) fn has_come(&self) -> bool {
+        self.0.get().is_some()
     }
 
     fn time(&self) -> Timestamp {
@@ -141,6 +145,42 @@ async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
     let lines = finish(start(&connect(&world, without_requests).await, Change::remove(["n5"])).await).await;
     assert!(cleared.time() < marked.time() + seconds(10));
     assert_eq!(first_time(&lines, "down too"), None);
+}
+
+/// Cuts n3 off for a minute at each of the next marks of n5, and returns the moments of those marks.
+pub(crate) fn fail_a_member_at_each_mark(world: &World, times: usize) -> Vec<Moment> {
+    let mut marks = Vec::new();
+    let mut cleared = Moment::when(world, |_| true);
+    for _ in 0..times {
+        let marked = cleared.then(world, |model| is_marked(model, 5));
+        marked.cut(world, Link::Peers(address(3)), seconds(60));
+        cleared = marked.then(world, |model| !is_marked(model, 5));
+        marks.push(marked);
+    }
+    marks
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark() {
+    let world = settled(5);
+    let marks = fail_a_member_at_each_mark(&world, 4);
+    let cluster = connect(&world, without_requests).await;
+
+    let mut operation = start(&cluster, Change::remove(["n5"])).await;
+    for expected in [3, 4] {
+        let stopped = operation.wait().await.unwrap_err();
+        assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::GateClosed));
+        assert!(stopped.to_string().contains("n3 (node 3) has failed"), "{stopped}");
+        assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), expected);
+        assert!(!is_marked(&world.cluster(), 5));
+
+        operation = cluster.resume(cluster.history().await.unwrap().last().unwrap()).await.unwrap();
+    }
+    operation.wait().await.unwrap();
+
+    for (earlier, later) in marks.iter().zip(marks.iter().skip(1)) {
+        assert!(later.time() >= earlier.time() + seconds(60 + 30));
+    }
 }
 
 /// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after 200 s.

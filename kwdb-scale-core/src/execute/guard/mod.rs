@@ -15,7 +15,7 @@
 //!   ▲  │           │             │                   and otherwise to Proving. That ends with a heartbeat of
 //!   │  └───────────┼─────────────┘                   each member.
 //!   │              ▼ a member is in trouble: recommission
-//!   └───────── Withdrawn
+//!   └───────── Withdrawn ──► after the third recommission, the operation stops
 //!    the cluster has recovered: mark again
 //! ```
 //!

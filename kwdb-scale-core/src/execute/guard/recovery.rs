@@ -1,14 +1,27 @@
 //! Decides when a recommissioned node is marked again.
+//!
+//! Each mark lets KWDB drop live replicas at the next failure. So the members must first stay healthy for a while, and the
+//! number of attempts is limited. The ledger counts those in `journal/retreats.rs`, so that a resume does not forget them.
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::journal::Retreats;
 
 /// The data of [`Phase::Withdrawn`](super::Phase::Withdrawn).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Withdrawal {
     /// The witnesses of the last poll have seen the marks cleared.
     is_confirmed: bool,
+    /// The time since which every poll has had its witnesses, and has shown no trouble.
+    calm_since: Option<Timestamp>,
 }
 
 /// What a poll shows after a recommission.
 pub(in crate::execute) struct Health {
+    pub at: Timestamp,
+    /// The time for which the members must have been healthy: the policy's `act_deadline`.
+    pub probation: SignedDuration,
+    pub retreats: Retreats,
     pub marks: Marks,
     /// Every leaving node is marked, by a call that had no answer or by a repair.
     pub are_all_marked: bool,
@@ -36,11 +49,15 @@ pub(in crate::execute) enum Recovery {
     MarkAgain,
     /// Repeat the mark that is there, so that the journal records it.
     RecordMark,
+    /// Stop the operation, and leave the nodes recommissioned.
+    GiveUp,
 }
 
 impl Withdrawal {
     pub(super) fn decide(&mut self, health: &Health) -> Recovery {
         self.is_confirmed = health.marks == Marks::Cleared;
+        let is_calm = !health.has_trouble && health.marks != Marks::Disputed;
+        self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(health.at));
 
         if !self.is_confirmed && health.has_trouble {
             return Recovery::AwaitClearedMarks;
@@ -52,8 +69,19 @@ impl Withdrawal {
             return Recovery::RecordMark;
         }
 
+        if self.is_confirmed && health.retreats.are_too_many() {
+            return Recovery::GiveUp;
+        }
         if !health.problems.is_empty() {
             return Recovery::AwaitHealth(health.problems.clone());
+        }
+
+        // A pause also recommissions nodes, but says nothing about the members.
+        let is_proven =
+            self.calm_since.is_some_and(|since| health.at.duration_since(since) >= health.probation);
+        if health.retreats.count() > 0 && !is_proven {
+            let problem = format!("the members have not yet stayed healthy for {:#}", health.probation);
+            return Recovery::AwaitHealth(vec![problem]);
         }
         Recovery::MarkAgain
     }

@@ -246,6 +246,8 @@ impl Moves {
 pub(in crate::execute) struct Errands {
     pub next_count: Option<Timestamp>,
     pub urgent: Urgent,
+    /// The member for which this run has recommissioned the nodes.
+    pub failed_member: Option<NodeId>,
     /// The lowest number of missing replicas since the temporary recommission.
     pub least_lacking: Option<usize>,
     /// The caller has been notified why a requested stop has to wait.

@@ -53,7 +53,7 @@ impl Situation<'_> {
 
         let cures = self.history.outlook(past, Some(self.observation)).cures;
         let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
-        if can_resume && !(goes_on && (is_abandoned || needs_consent)) {
+        if can_resume && !ledger.has_guard_given_up() && !(goes_on && (is_abandoned || needs_consent)) {
             return None;
         }
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })

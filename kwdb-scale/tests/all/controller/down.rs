@@ -166,3 +166,13 @@ async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
     scene.run_for(MINUTE).await;
     assert_eq!(scene.alerts(), "+failing -failing");
 }
+
+#[tokio::test(start_paused = true)]
+async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
+    let mut scene = Scene::on(World::started(5)).await;
+    scene.wrap_ports(|ports| Ports { queue: None, ..ports }).await;
+    let marks = crate::network::fail_a_member_at_each_mark(&scene.world, 4);
+
+    assert!(matches!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::Unfinished { .. })));
+    assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), 3);
+}

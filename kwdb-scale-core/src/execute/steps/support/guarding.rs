@@ -89,7 +89,7 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
         ctx.warn(Warning::new(WarningKind::Recommissioned, text).with_node(*node));
     }
 
-    work.errands = Errands::default();
+    work.errands = Errands { failed_member: Some(trouble.member), ..Errands::default() };
     work.rivals = Rivals::default();
     ctx.state.timers.note_progress();
     Some(verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}")))
@@ -208,6 +208,9 @@ fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health 
     let marked =
         BTreeSet::from_iter(nodes.iter().copied().filter(|node| mark_of(ctx, *node) == MarkState::Set));
     Health {
+        at: ctx.at,
+        probation: ctx.state.policy().act_deadline,
+        retreats: ctx.state.ledger.retreats,
         marks,
         are_all_marked: marked.len() == nodes.len(),
         has_trouble: !troubles.is_empty(),
@@ -272,6 +275,7 @@ fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], rec
         Recovery::AwaitAgreement => {
             Verdict::Wait(format!("{needed} members to agree on whether {list} {are} marked"))
         }
+        Recovery::GiveUp => give_up(ctx, &work.errands, &list),
         Recovery::AwaitHealth(problems) => {
             request_regrowth(ctx, &mut work.errands);
             await_health(ctx, &work.errands, nodes, problems)
@@ -292,6 +296,21 @@ fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], rec
             verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &what)
         }
     }
+}
+
+fn give_up(ctx: &Ctx<'_>, errands: &Errands, recommissioned: &str) -> Verdict {
+    let ledger = &ctx.state.ledger;
+    // The journal does not name the member, so a resumed run knows it only if it is still down.
+    let member = errands.failed_member.or(verdict::fallen_members(ctx).pop());
+    let member = member.map_or_else(|| "a remaining member".to_owned(), |member| name(ledger, member));
+
+    let message = format!(
+        "{member} has failed while ranges dropped replicas, and the mark of {recommissioned} has now been taken back \
+         {} times; it is not set again, because each such failure can cost live replicas",
+        ledger.retreats.count()
+    );
+    let next = vec![format!("find out why {member} fails, and fix or replace it; then resume")];
+    Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next)
 }
 
 /// Requests the ranges that have dropped replicas and need them back. Omits ranges that have all their voters, even if
