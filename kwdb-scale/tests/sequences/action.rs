@@ -151,6 +151,10 @@ pub(crate) enum Cut {
     HideHost(NodeId),
     /// Between the operators and all hosts.
     HideAll,
+    /// Like `Isolate` for the first node, which was the only gossip peer of the second.
+    IsolatePeerOf(NodeId, NodeId),
+    /// No link is cut, but a node crashes at each of the next four marks, and is restarted after that time.
+    CrashAtMarks(NodeId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -372,8 +372,8 @@ impl Generator {
         let other = self.network.pick(&nodes)?;
         let cut = self.network.one_of([
             Cut::Isolate(node),
-            Cut::Isolate(node),
-            Cut::Isolate(node),
+            Cut::IsolatePeerOf(node, other),
+            Cut::CrashAtMarks(node),
             Cut::OneWay(other, node),
             Cut::HideNode(node),
             Cut::HideHost(node),

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kwdb_scale::NodeId;
+use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::Link;
 
 use crate::action::{Cut, Moment};
@@ -15,6 +17,9 @@ const SETTLING: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     planned: Option<PlannedCut>,
+    /// The node that crashes at each of the next marks, and the time until its restart.
+    crashes: Vec<(NodeId, Duration)>,
+    restarted_by: Timestamp,
     /// The time by which the last cut has healed and settled.
     calm_from: Timestamp,
     /// The time until which a link of the operators is cut.
@@ -32,6 +37,12 @@ struct PlannedCut {
 
 impl Probe {
     pub(crate) fn plan_cut(&self, moment: Moment, cut: Cut, seconds: u64) {
+        if let Cut::CrashAtMarks(node) = cut {
+            self.record().network.crashes = vec![(node, Duration::from_secs(seconds)); 4];
+            return;
+        }
+
+        // Any other cut waits for its moment.
         let now = self.world.now();
         let (due, acts_before) = match moment {
             Moment::AfterSeconds(seconds) => (now + Duration::from_secs(seconds), None),
@@ -64,6 +75,36 @@ impl Probe {
         }
     }
 
+    /// Kills the member that keeps crashing, unless another node is in trouble.
+    pub(crate) fn crash_if_planned(&self) {
+        let Some((id, length)) = self.record().network.crashes.pop() else { return };
+        let nodes = self.nodes();
+        let Some(Node { host, .. }) = nodes.iter().find(|node| node.id == id && node.is_member()) else {
+            return;
+        };
+        if self.is_network_disturbed() || nodes.iter().any(Node::is_dead) {
+            return;
+        }
+
+        self.note(format_args!("  {id} crashes for {length:?}"));
+        self.disturb(id, || self.world.kill(host.name.as_str()));
+        self.world.cluster().write_start_mode(&host.store_key(&host.stores[0]), &StartMode::MultiReplica);
+
+        // The start fails if a person has been faster.
+        let join = nodes.iter().map(|node| node.host.address.clone()).collect();
+        let start = host.node_start(StartMode::MultiReplica, join);
+        let back_at = self.world.now() + length;
+        self.world.at(back_at, move |cluster| drop(cluster.start_node(start)));
+        self.record().network.calm_from = back_at + SETTLING;
+        self.record().network.restarted_by = back_at + SETTLING;
+    }
+
+    /// Waits for the restart of a node that has crashed, so that the next action does not take it for lost.
+    pub(crate) fn await_restart(&self) {
+        let restarted_by = self.record().network.restarted_by;
+        self.world.advance_to(restarted_by);
+    }
+
     /// Returns `true` while a cut lasts, or has only just healed.
     pub(crate) fn is_network_disturbed(&self) -> bool {
         let now = self.world.now();
@@ -80,6 +121,7 @@ impl Probe {
     /// Forgets the planned cut, and waits until the last one is over.
     pub(crate) fn end_cuts(&self) {
         self.record().network.planned = None;
+        self.record().network.crashes.clear();
         let calm_from = self.record().network.calm_from;
         self.world.advance_to(calm_from);
     }
@@ -88,7 +130,7 @@ impl Probe {
         // At most one needed node is down or cut off at a time.
         let nodes = self.nodes();
         let links = links_of(cut, &nodes);
-        let is_between_nodes = matches!(cut, Cut::Isolate(_) | Cut::OneWay(..));
+        let is_between_nodes = matches!(cut, Cut::Isolate(_) | Cut::OneWay(..) | Cut::IsolatePeerOf(..));
         if links.is_empty()
             || self.is_network_disturbed()
             || is_between_nodes && nodes.iter().any(Node::is_dead)
@@ -97,6 +139,9 @@ impl Probe {
         }
 
         self.note(format_args!("  {cut:?} for {length:?}"));
+        if let Cut::IsolatePeerOf(_, node) = cut {
+            self.world.cluster().miss_in_gossip(node, length.min(Duration::from_secs(30)));
+        }
         if !is_between_nodes {
             self.record().network.hidden_until = self.world.now() + length;
         }
@@ -124,7 +169,8 @@ fn links_of(cut: Cut, nodes: &[Node]) -> Vec<Link> {
     let address = |id| running.clone().find(|node| node.id == id).map(|node| node.host.address.clone());
 
     let link = match cut {
-        Cut::Isolate(id) => address(id).map(Link::Peers),
+        Cut::CrashAtMarks(_) => None,
+        Cut::Isolate(id) | Cut::IsolatePeerOf(id, _) => address(id).map(Link::Peers),
         Cut::OneWay(from, to) => address(from).zip(address(to)).map(|(from, to)| Link::OneWay { from, to }),
         Cut::HideNode(id) => address(id).map(Link::Node),
         Cut::HideHost(id) => address(id).map(Link::Host),

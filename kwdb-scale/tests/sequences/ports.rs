@@ -204,7 +204,9 @@ impl DecommissionControl for Watched {
 
     async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_mark(nodes);
-        self.inner.control.mark(via, nodes, deadline).await
+        let statuses = self.inner.control.mark(via, nodes, deadline).await?;
+        self.probe.crash_if_planned();
+        Ok(statuses)
     }
 
     async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {

@@ -105,6 +105,7 @@ impl Scene {
             Action::RestartInTurn(nodes) => self.restart_in_turn(self.operator, &nodes).await?,
         }
 
+        self.probe.await_restart();
         self.probe.verdict()
     }
 

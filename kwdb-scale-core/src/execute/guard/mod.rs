@@ -31,6 +31,8 @@
 mod phase;
 mod recovery;
 mod sighting;
+#[cfg(test)]
+mod tests;
 
 pub(super) use phase::{Input, Phase, Response};
 pub(super) use recovery::{Health, Marks, Recovery};

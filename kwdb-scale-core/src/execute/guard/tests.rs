@@ -1,0 +1,165 @@
+//! Feeds every kind of input to every phase that the guard can reach, and compares it with a model of the danger.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::sighting::LeavingNode;
+use super::{Health, Input, Marks, Phase, Recovery, Response, Sighting, Trouble};
+use crate::journal::Retreats;
+use crate::rows::RangeKind;
+use crate::shrinking::{Shrinking, ShrinkingRange};
+use crate::topology::{NodeId, RangeId};
+
+const MEMBER: NodeId = NodeId(1);
+const LEAVING: NodeId = NodeId(5);
+const BOTH: [bool; 2] = [false, true];
+const TROUBLES: [&[Trouble]; 3] =
+    [&[], &[Trouble { member: MEMBER, is_down: false }], &[Trouble { member: MEMBER, is_down: true }]];
+
+fn time(second: i64) -> Timestamp {
+    Timestamp::from_second(second).unwrap()
+}
+
+/// What the inputs so far say about the ranges, whatever the guard has made of them.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Danger {
+    /// The nodes were just marked or recommissioned, so any mark that shows is dangerous.
+    AnyMark {
+        is_withdrawn: bool,
+    },
+    Uncounted,
+    Surplus,
+    /// The last range has finished, when the member's liveness lasted until this time.
+    Unproven(Option<Timestamp>),
+    NoZoneShrinks,
+    Past,
+}
+
+impl Danger {
+    fn needs_recommission(self, sighting: &Sighting) -> bool {
+        let can_return = sighting.leaving.iter().any(|node| node.may_be_marked && node.may_be_live);
+        let Some(trouble) = sighting.troubles.first().filter(|_| can_return) else { return false };
+
+        match self {
+            Self::AnyMark { .. } | Self::Surplus => true,
+            Self::Uncounted => sighting.is_count_overdue,
+            Self::Unproven(_) => trouble.is_down,
+            Self::NoZoneShrinks | Self::Past => false,
+        }
+    }
+
+    fn after(self, input: &Input<'_>) -> Self {
+        match (self, input) {
+            (Self::Uncounted, Input::Recorded { is_withdrawn: true }) => Self::AnyMark { is_withdrawn: true },
+            (Self::AnyMark { is_withdrawn: true }, Input::Recorded { is_withdrawn: false }) => {
+                Self::Uncounted
+            }
+            (Self::AnyMark { .. } | Self::Past, _) => self,
+
+            (_, Input::RollCall(sighting)) if self.needs_recommission(sighting) => Self::Uncounted,
+            (_, Input::Count(count, _)) if !count.ranges.is_empty() => Self::Surplus,
+            (_, Input::Count(count, _)) if !count.concerns_a_zone => Self::NoZoneShrinks,
+            (Self::Unproven(_), Input::Count(..)) => self,
+            (_, Input::Count(..)) => Self::Unproven(None),
+
+            (Self::NoZoneShrinks, Input::Heartbeats { .. }) => Self::Past,
+            (Self::Unproven(first), Input::Heartbeats { expirations: Some(now), troubles }) => {
+                let first = first.unwrap_or(now[&MEMBER]);
+                let is_lost = troubles.iter().any(|trouble| trouble.is_down);
+                if is_lost || now[&MEMBER] > first { Self::Past } else { Self::Unproven(Some(first)) }
+            }
+            _ => self,
+        }
+    }
+}
+
+fn all_sightings() -> Vec<Sighting> {
+    let mut all = Vec::new();
+    for troubles in TROUBLES {
+        for bits in 0..8 {
+            let node = LeavingNode { id: LEAVING, may_be_marked: bits & 1 != 0, may_be_live: bits & 2 != 0 };
+            all.push(Sighting {
+                troubles: troubles.into(),
+                leaving: vec![node],
+                is_count_overdue: bits & 4 != 0,
+            });
+        }
+    }
+    all
+}
+
+fn all_healths() -> Vec<Health> {
+    let mut all = Vec::new();
+    let mut retreats = Retreats::default();
+    for _ in 0..3 {
+        retreats.add();
+        for marks in [Marks::Cleared, Marks::Disputed, Marks::Set] {
+            all.extend((0..8).map(|bits| Health {
+                at: time(30 * (bits & 1)),
+                probation: SignedDuration::from_secs(30),
+                retreats,
+                marks,
+                are_all_marked: marks == Marks::Set,
+                has_trouble: bits & 2 != 0,
+                problems: Vec::from_iter((bits & 4 != 0).then(|| "a range lacks a replica".to_owned())),
+            }));
+        }
+    }
+    all
+}
+
+fn all_inputs<'a>(sightings: &'a [Sighting], healths: &'a [Health]) -> Vec<Input<'a>> {
+    let mut all = vec![Input::MarkingAgain];
+    all.extend(BOTH.map(|is_withdrawn| Input::Recorded { is_withdrawn }));
+    all.extend(sightings.iter().map(Input::RollCall));
+    all.extend(healths.iter().map(Input::Health));
+
+    let range =
+        ShrinkingRange { range: RangeId(1), kind: RangeKind::Relational, voters: Vec::new(), need: 3 };
+    for (left, concerns_a_zone) in [(0, false), (0, true), (1, true), (2, true)] {
+        all.push(Input::Count(Shrinking { concerns_a_zone, ranges: vec![range.clone(); left] }, time(0)));
+    }
+
+    for expiration in [None, Some(time(10)), Some(time(20))] {
+        let expirations = || expiration.map(|end| [(MEMBER, end)].into());
+        all.extend(TROUBLES.map(|troubles| Input::Heartbeats { expirations: expirations(), troubles }));
+    }
+    all
+}
+
+#[test]
+fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
+    let sightings = all_sightings();
+    let healths = all_healths();
+    let mut reached =
+        vec![(Phase::Marking, Danger::AnyMark { is_withdrawn: false }), (Phase::Counting, Danger::Uncounted)];
+    let mut marks = 0;
+
+    let mut next = 0;
+    while let Some((before, danger)) = reached.get(next).cloned() {
+        for input in all_inputs(&sightings, &healths) {
+            let is_due = matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
+            let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
+            let mut after = (before.clone(), danger.after(&input));
+
+            let response = after.0.advance(input);
+            let recommissions =
+                matches!(&response, Response::Recommission { nodes, .. } if *nodes == [LEAVING]);
+            assert_eq!(recommissions, is_due, "{before:?} in {danger:?}");
+            assert_eq!(after.0 == Phase::Over, after.1 == Danger::Past, "{before:?} became {after:?}");
+            if response == Response::Recovery(Recovery::MarkAgain) {
+                assert!(may_mark, "{before:?}");
+                marks += 1;
+            }
+
+            if !reached.contains(&after) {
+                reached.push(after);
+            }
+        }
+        next += 1;
+    }
+    assert!(marks > 0 && reached.contains(&(Phase::Over, Danger::Past)));
+}
+
+fn allows_mark(health: &Health) -> bool {
+    !health.has_trouble && health.problems.is_empty() && health.retreats.count() < 3 && health.at == time(30)
+}
