@@ -77,9 +77,12 @@ pub enum WarningKind {
     OtherOperation,
     /// An operation has left private keys or other files on a host.
     KeysLeft,
+    /// The admin RPC does not answer, so the run uses `kwbase` on hosts, and cannot hurry ranges.
+    NoAdminRpc = 23,
     /// A kind from a newer release.
+    // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]
-    Unknown,
+    Unknown = 22,
 }
 
 /// Prints its stable name in JSON, such as `hook_failed`, which suits the label of a metric.

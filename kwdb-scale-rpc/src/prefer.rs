@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use kwdb_scale_core::ports::{
     BegunMark, DecommissionControl, DecommissionStatus, Gateway, Means, NodeLifecycle, PortError,
     PortErrorKind, RaftProgress, ReplicateQueue,
@@ -16,8 +18,8 @@ use crate::stop::{RpcStop, leftover_command};
 
 /// Timeout for testing the RPC on one node.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of nodes on which the RPC is tested.
-const MAX_PROBED_GATEWAYS: usize = 2;
+/// Time after which the RPC is tested on all other nodes, unless the first one has answered.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Chooses between the admin RPC and `C`, another implementation of the ports, such as `kwbase` on hosts.
 ///
@@ -76,7 +78,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
         self
     }
 
-    /// Chooses the RPC if one of the first two `gateways` accepts it, and the commands otherwise.
+    /// Chooses the RPC if one of the `gateways` accepts it, and the commands otherwise.
     pub async fn choose(self, gateways: &[Gateway]) -> Chosen {
         match first_accepting_gateway(&self.rpc, gateways).await {
             Ok((rpc, via)) => self.over_rpc(rpc, describe_acceptance(&via)),
@@ -144,15 +146,34 @@ async fn first_accepting_gateway(
         Err(e) => return Err(PortError::new(e.kind(), e.chain())),
     };
 
-    let text = "no live remaining member is known, so there is no node to ask over the admin RPC";
-    let mut last_error = PortError::new(PortErrorKind::Unreachable, text);
-    for gateway in gateways.iter().take(MAX_PROBED_GATEWAYS) {
-        match rpc.status(gateway, &[gateway.node], PROBE_TIMEOUT).await {
-            Ok(_) => return Ok((rpc, gateway.clone())),
-            Err(e) => last_error = e,
+    let Some((first, others)) = gateways.split_first() else {
+        let text = "no live remaining member is known, so there is no node to ask over the admin RPC";
+        return Err(PortError::new(PortErrorKind::Unreachable, text));
+    };
+
+    let mut last_error = PortError::new(PortErrorKind::Deadline, "no member has answered");
+    let mut probes = FuturesUnordered::from_iter([probe(&rpc, first)]);
+    match tokio::time::timeout(HEAD_START, probes.next()).await {
+        Ok(Some(Ok(gateway))) => return Ok((rpc.clone(), gateway)),
+        Ok(Some(Err(error))) => last_error = error,
+        Ok(None) | Err(_) => {}
+    }
+
+    // A member that rejects us says more than one that is silent.
+    probes.extend(others.iter().map(|gateway| probe(&rpc, gateway)));
+    while let Some(answer) = probes.next().await {
+        match answer {
+            Ok(gateway) => return Ok((rpc.clone(), gateway)),
+            Err(error) if last_error.kind().is_transient() => last_error = error,
+            Err(_) => {}
         }
     }
     Err(last_error)
+}
+
+async fn probe(rpc: &AdminRpc, gateway: &Gateway) -> Result<Gateway, PortError> {
+    rpc.status(gateway, &[gateway.node], PROBE_TIMEOUT).await?;
+    Ok(gateway.clone())
 }
 
 /// Routes each decommission and status call to the chosen implementation.

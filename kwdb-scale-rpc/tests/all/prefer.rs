@@ -99,7 +99,9 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let via = sim.via(1);
 
     // The first gateway is down, and the second accepts the RPC.
-    let chosen = Prefer::new(Ok(insecure()), commands.clone()).choose(&[nobody.clone(), sim.via(2)]).await;
+    let chosen = Prefer::new(Ok(insecure()), commands.clone())
+        .choose(&[nobody.clone(), nobody.clone(), sim.via(2)])
+        .await;
     let why = format!("node 2 at {} accepts it", sim.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
     assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));

@@ -15,10 +15,11 @@ use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
 use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost, quote};
 use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Means, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::start_command::StartCommand;
 use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::{FileLock, SystemClock};
 use kwdb_scale_sql::{Secure, SqlSource};
 
@@ -26,7 +27,7 @@ pub(crate) use supplied::Supplied;
 pub(crate) use transport::Hosts;
 
 use crate::error::Error;
-use crate::spec::{Resolved, Sql};
+use crate::spec::{Control, Resolved, Sql};
 
 /// The deadline for the SQL login after the TCP connection is established.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -120,6 +121,21 @@ impl Access {
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => Ok(simulated.ports(journal)),
         }
+    }
+
+    /// Returns a warning if a run must do without the admin RPC, although the configuration and the credentials allow it.
+    pub(crate) fn fallback_warning(&self, means: Option<&Means>) -> Option<Warning> {
+        let Means::CommandLine { why, .. } = means? else { return None };
+        let real = self.real()?;
+        if real.resolved.control != Control::Auto || !real.rpc_credentials().as_ref().is_none_or(is_usable) {
+            return None;
+        }
+
+        let text = format!(
+            "this run uses kwbase on the hosts and cannot hurry ranges, because {why}; to use the RPC once it is back, \
+             stop and resume the operation"
+        );
+        Some(Warning::new(WarningKind::NoAdminRpc, text))
     }
 
     pub(crate) fn inventory(&self) -> Inventory {
@@ -239,8 +255,6 @@ impl Real {
     async fn acting_ports(&self, gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
         use kwdb_scale_rpc::{AdminRpc, Prefer};
 
-        use crate::spec::Control;
-
         let mut builder = AdminRpc::builder();
         if let Some(secure) = self.rpc_credentials() {
             builder = builder.security(secure);
@@ -273,7 +287,7 @@ impl Real {
 
     #[cfg(not(feature = "rpc"))]
     async fn acting_ports(&self, _gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
-        if self.resolved.control == crate::spec::Control::Rpc {
+        if self.resolved.control == Control::Rpc {
             let what = "[cluster]: control = \"rpc\", and this program was built without the admin RPC; \
                         build kwdb-scale with its feature rpc, or write \"auto\"";
             return Err(Error::Spec(self.resolved.error(what)));
@@ -481,6 +495,22 @@ mod tests {
     use kwdb_scale_sim::certs;
 
     use crate::{Cluster, ClusterSpec, HostSpec, Secure};
+
+    #[tokio::test]
+    async fn fallback_is_a_warning_only_if_the_rpc_could_have_been_used() {
+        let base = tempfile::tempdir().unwrap();
+        let means = super::Means::CommandLine { why: "no answer".to_owned(), refused: None };
+
+        for (control, warns) in [("auto", true), ("command-line", false)] {
+            let file = base.path().join("cluster.toml");
+            let host = "[[host]]\nname = \"n1\"\ntransport = \"local\"\nlisten_addr = \"127.0.0.1:1\"";
+            std::fs::write(&file, format!("[cluster]\nsecure = false\ncontrol = \"{control}\"\n{host}"))
+                .unwrap();
+
+            let cluster = Cluster::open(&file).await.unwrap();
+            assert_eq!(cluster.0.access.fallback_warning(Some(&means)).is_some(), warns);
+        }
+    }
 
     #[tokio::test]
     async fn rpc_uses_the_given_certificate_of_root_if_the_directory_has_none() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::execute::Operation as CoreOperation;
-use kwdb_scale_core::execute::{Awaited, Cancel, Ledger, Purpose};
+use kwdb_scale_core::execute::{Awaited, Cancel, Ledger, Progress, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
@@ -198,16 +198,18 @@ impl Cluster {
             }
             operation.state_gone(options.gone);
 
+            let means = ports.control.means();
+            let fallback = self.0.access.fallback_warning(means.as_ref());
             let run = Run {
                 id: past.id().to_owned(),
                 operation,
                 lock,
                 clock: ports.clock,
-                means: ports.control.means(),
+                means,
                 began: past.began(),
                 progressed: past.last_progress(),
                 by,
-                notes: Vec::new(),
+                notes: fallback.into_iter().flat_map(Progress::from_warning).collect(),
             };
             Ok(Operation::spawn(run, self))
         })
