@@ -18,6 +18,9 @@ const GRACE: SignedDuration = SignedDuration::from_secs(15);
 /// Longest time that a slow journal delays the guard.
 const GUARD_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
+/// The advice after a takeover.
+pub(super) const WATCH_THE_OTHER: &str = "read the status (kwscale status, or Cluster::status) to see what has happened since, and follow it with kwscale watch";
+
 /// The kind of work that is next, which decides how much it needs from the journal and the lock.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Urgency {
@@ -82,9 +85,7 @@ impl Failure {
     pub(super) fn to_stop(&self) -> Stopped {
         let message = format!("{} failed, so nothing more is done: {}", self.subject, self.error.chain());
         let next = match self.error.kind() {
-            _ if self.is_takeover() => {
-                "read the status (kwscale status, or Cluster::status) to see what has happened since"
-            }
+            _ if self.is_takeover() => WATCH_THE_OTHER,
             PortErrorKind::Denied => "check whether the operation continues elsewhere before you resume it",
             _ => "resume the operation when the journal can be written again",
         };

@@ -83,17 +83,7 @@ impl Machine {
         }
 
         // Only the guard's recommission can run before its record is durable.
-        let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
-                       recommissioned; the journal could not record that, so the operation can only be undone";
-        let next = "undo the operation when the journal can be written again, then make a new plan";
-        self.end_without_record(Stopped {
-            next: vec![next.to_owned()],
-            ..Stopped::new(StopReason::Journal, message)
-        });
-
-        // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the caller
-        // is not advised to resume.
-        self.state.ledger.withdrawn.clear();
+        self.has_acted_unrecorded = true;
     }
 
     fn begin_repair(&mut self, at: Timestamp, report: Vec<Progress>) {

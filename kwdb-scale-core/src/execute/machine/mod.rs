@@ -62,6 +62,8 @@ pub(super) struct Machine {
     is_lease_extended: bool,
     /// The operations that block this repair have yet to be undone.
     must_make_way: bool,
+    /// The guard has recommissioned without a record, so the run ends once it has read its lease.
+    has_acted_unrecorded: bool,
 }
 
 /// The position in the cycle that precedes each effect.
@@ -119,6 +121,7 @@ impl Machine {
             ledger_before_action: None,
             is_lease_extended: false,
             must_make_way: false,
+            has_acted_unrecorded: false,
         }
     }
 

@@ -44,7 +44,7 @@ impl Machine {
     }
 
     fn max_wait_for_record(&self) -> Option<SignedDuration> {
-        if self.fence.may_repeat_append() {
+        if self.fence.may_repeat_append() || self.has_acted_unrecorded {
             Some(SignedDuration::ZERO)
         } else {
             self.urgency().max_wait_for_record()

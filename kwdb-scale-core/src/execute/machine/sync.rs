@@ -4,7 +4,7 @@ use std::mem;
 
 use jiff::Timestamp;
 
-use super::fence::{Failure, Urgency};
+use super::fence::{Failure, Urgency, WATCH_THE_OTHER};
 use super::io::Extension;
 use super::outage::{self, Outage};
 use super::{Machine, Turn};
@@ -12,7 +12,7 @@ use crate::execute::event::{Effect, Event, Order, Progress};
 use crate::execute::report::summary;
 use crate::execute::report::warnings;
 use crate::execute::state::Stage;
-use crate::journal::{ActResult, Stopped};
+use crate::journal::{ActResult, StopReason, Stopped};
 use crate::ports::{PortError, PortErrorKind};
 use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
@@ -20,6 +20,7 @@ use crate::warning::{Warning, WarningKind};
 impl Machine {
     pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         match mem::take(&mut self.turn) {
+            Turn::Sync if self.has_acted_unrecorded => self.end_after_unrecorded_recommission(at, lapses),
             Turn::Sync => self.finish_sync(at, lapses),
             Turn::Extend(order) => self.finish_extension(at, lapses, order),
             other => self.turn = other,
@@ -156,6 +157,39 @@ impl Machine {
         }
         self.state.ledger.is_outdated = failure.is_takeover();
         self.end_without_record(Stopped { evidence, ..failure.to_stop() });
+    }
+
+    fn end_after_unrecorded_recommission(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
+        let failures =
+            [self.fence.check_journal(Urgency::Normal), self.fence.check_lease(at, lapses, Urgency::Normal)];
+        let is_taken_over = failures.iter().any(|result| result.as_ref().is_err_and(Failure::is_takeover));
+
+        let (outcome, next) = if is_taken_over {
+            ("another process has taken the operation over", WATCH_THE_OTHER)
+        } else if self.fence.is_lease_expired() {
+            (
+                "the journal could not record that, and another process may have taken the operation over",
+                "if kwscale status shows it running, follow it with kwscale watch; otherwise undo it, then make a new plan",
+            )
+        } else {
+            (
+                "the journal could not record that, so the operation can only be undone",
+                "undo the operation when the journal can be written again, then make a new plan",
+            )
+        };
+        let message = format!(
+            "a member went down while ranges were dropping replicas, so the leaving nodes were recommissioned; {outcome}"
+        );
+
+        self.state.ledger.is_outdated = is_taken_over;
+        self.end_without_record(Stopped {
+            next: vec![next.to_owned()],
+            ..Stopped::new(StopReason::Journal, message)
+        });
+
+        // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the caller
+        // is not advised to resume.
+        self.state.ledger.withdrawn.clear();
     }
 
     /// Ends the run without a record.

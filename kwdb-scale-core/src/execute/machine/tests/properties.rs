@@ -139,6 +139,22 @@ fn guard_recommissions_without_a_record_and_a_lease() {
 }
 
 #[test]
+fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
+    let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
+    mishaps.push(Mishap::KillStaying);
+    let mut run = shrinking_run();
+    run.store.is_shared = true;
+    run.is_replaced_in_recommission = true;
+
+    let (_, end, _) = run.run(&mishaps);
+    assert_eq!(stop_reason(&end), Some(StopReason::Journal));
+
+    let text = end.to_string();
+    assert!(text.contains("has taken the operation over") && text.contains("kwscale watch"), "{text}");
+    assert!(!text.contains("undo"), "{text}");
+}
+
+#[test]
 fn guard_recommissions_while_an_undo_waits_for_the_store() {
     for trouble in [Trouble::SlowJournal, Trouble::Outage] {
         let mut mishaps = after_the_mark(Mishap::Store(trouble));

@@ -75,6 +75,8 @@ pub(super) struct Run {
     pub killed_in_stop: Option<Event>,
     /// The caller asks for a pause as soon as the machine waits for the store.
     pub pauses_in_outage: bool,
+    /// Another process takes the lock during a recommission.
+    pub is_replaced_in_recommission: bool,
     /// When the machine last decided, the journal was behind or the lease had expired.
     was_store_in_trouble: bool,
     /// The state of the world at the last poll.
@@ -102,6 +104,7 @@ impl Run {
             cut_when_empty: None,
             killed_in_stop: None,
             pauses_in_outage: false,
+            is_replaced_in_recommission: false,
             was_store_in_trouble: false,
             seen: None,
             confirmed: BTreeMap::new(),
@@ -263,7 +266,13 @@ impl Run {
                 Output::Effect(Effect::Look(look)) => {
                     self.poll(&look, script.next().unwrap_or(&Mishap::Nothing))
                 }
-                Output::Effect(Effect::Act(order)) => self.act(*order),
+                Output::Effect(Effect::Act(order)) => {
+                    let is_recommission = matches!(order.act, Act::Recommission { .. });
+                    self.act(*order);
+                    if is_recommission && self.is_replaced_in_recommission {
+                        self.store.suffer(Trouble::LockIsTaken, now);
+                    }
+                }
                 Output::Effect(Effect::Sleep { until, waiting_for }) => {
                     last_wait = waiting_for;
                     self.world.now = until.max(now);
