@@ -30,12 +30,14 @@
 //!
 //! The [guide](crate::guide#a-controller) has a whole service, and the rules that the controller follows.
 
+mod actions;
 mod alert;
 mod decide;
 mod decision;
 mod downtime;
 mod handle;
 mod limits;
+mod look;
 mod machine;
 mod memory;
 mod objection;

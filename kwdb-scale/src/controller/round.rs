@@ -1,71 +1,25 @@
 //! One round of a controller: read, decide, act, and follow the operation.
 
-use std::time::Duration;
-
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::End;
-use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
-use kwdb_scale_local::operator;
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
-use super::decide::{Situation, Verdict, bad_hosts, decide, decide_in_part, is_repair};
 use super::limits::later;
+use super::look::Look;
 use super::memory::only_death;
-use super::reader::{inspect, read_localities};
-use super::repair::{Loss, Repair};
-use super::{Alert, Controller, Decision, Desired, Overview, Report, Wait, repair, service};
+use super::{Alert, Controller, Decision, Report, Wait};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
-use crate::history::initiator::{CONTROLLER, CONTROLLER_WITHOUT_FENCE};
-use crate::history::{History, Past, Revision};
-use crate::operation::{Operation, ResumeOptions};
-use crate::status::Status;
+use crate::operation::Operation;
 
 /// The number of decisions in one round, if they keep turning out to be outdated.
 const MOST_DECISIONS: usize = 3;
 
-/// A verdict, with the facts on which it rests.
-pub(super) struct Look {
-    pub(super) verdict: Verdict,
-    observation: Observation,
-    history: History,
-    revision: Revision,
-    desired: Desired,
-    /// The reason why the journals or the desired members are unknown.
-    unknown: Option<Error>,
-}
-
-impl Look {
-    fn operation(&self, id: &str) -> Result<&Past, Error> {
-        self.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))
-    }
-
-    fn resume_options(&self) -> ResumeOptions {
-        let mut options = ResumeOptions::default().by(initiator(CONTROLLER));
-        options.revision = Some(self.revision.clone());
-        options
-    }
-
-    /// Fails if a fact is unknown. Only a resume does not depend on the desired members.
-    pub(super) fn unless_incomplete(self) -> Result<Self, Error> {
-        match self.unknown {
-            Some(error) if !self.verdict.decision.is_action() => Err(error),
-            _ => Ok(self),
-        }
-    }
-}
-
 impl Controller {
     pub(super) fn now(&self) -> Timestamp {
         self.clock.now()
-    }
-
-    /// Returns the time to compare with journals, which other clocks have written. A new clock starts at the wall clock's time.
-    fn wall_time(&self) -> Timestamp {
-        self.cluster.ports().clock.now()
     }
 
     pub(super) fn run_round(&mut self) -> BoxFuture<'_, Result<Decision, Error>> {
@@ -93,96 +47,6 @@ impl Controller {
                 };
             }
         })
-    }
-
-    /// Decides. An action is decided on a complete observation.
-    pub(super) fn look(&mut self) -> BoxFuture<'_, Result<Look, Error>> {
-        Box::pin(async move {
-            let look = self.look_once().await?;
-            if !look.verdict.decision.is_action() {
-                return Ok(look);
-            }
-
-            if let Decision::Repair { spares, .. } = &look.verdict.decision
-                && spares.len() > 1
-            {
-                self.memory.localities.extend(read_localities(&self.cluster, spares).await);
-            }
-            self.reader.forget_scan();
-            self.look_once().await
-        })
-    }
-
-    async fn look_once(&mut self) -> Result<Look, Error> {
-        self.cluster = self.handle.switch_to_newest();
-
-        // The journals are read first, so that they change if an operation outdates any later answer.
-        let history = self.reader.read_history(&self.cluster).await;
-        let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
-
-        // A node is watched even while the store or the platform is down.
-        self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
-        let observation = observation?;
-        let (mut history, revision, unknown) = match history {
-            Ok((history, revision)) => (history, revision, None),
-            Err(error) => (History::default(), History::default().revision(), Some(error)),
-        };
-        if let Some(cluster) = observation.cluster_id.known() {
-            history = history.only(cluster);
-            self.handle.state().cluster_id = Some(cluster.clone());
-        }
-
-        let overview = self.overview(&observation, &history);
-        let desired = match unknown {
-            Some(error) => Err(error),
-            None => service::ask_desired(&*self.platform, &overview).await,
-        };
-        let (desired, unknown) = match desired {
-            Ok(desired) => (desired, None),
-            Err(error) => {
-                (Desired::members(overview.hosts()).maintenance(self.memory.maintenance.clone()), Some(error))
-            }
-        };
-
-        // The service may have passed a new handle just before it listed a new host.
-        self.cluster = self.handle.switch_to_newest();
-        let inventory = self.cluster.inventory();
-        self.memory.maintenance.clone_from(&desired.maintenance);
-        self.memory.excuse_maintenance(&observation, &inventory);
-
-        let situation = Situation {
-            now: self.wall_time(),
-            observation: &observation,
-            inventory: &inventory,
-            hosts: HostMap::new(&observation, &inventory),
-            history: &history,
-            desired: &desired,
-            limits: &self.limits,
-            can_fence: self.fence.is_some(),
-            memory: &self.memory,
-        };
-        let verdict = if unknown.is_some() { decide_in_part(&situation) } else { decide(&situation) };
-
-        self.memory.note_unlisted(&verdict.unlisted);
-        Ok(Look { verdict, observation, history, revision, desired, unknown })
-    }
-
-    fn overview(&self, observation: &Observation, history: &History) -> Overview {
-        let cluster = &self.cluster;
-        let Status { mut nodes, mut new_hosts, removed_running, .. } =
-            Status::new(cluster.label(), &cluster.inventory(), observation, cluster.policy());
-
-        nodes.retain(|node| node.class != NodeClass::Removed && !removed_running.contains(&node.id));
-
-        // A service that lists the first new host then moves on to the next.
-        let bad = bad_hosts(history, self.wall_time());
-        new_hosts.sort_by_key(|host| bad.contains(&host));
-
-        let additions =
-            history.operations().filter(|past| !past.ledger().joined.is_empty() && !is_repair(past));
-        let since = |time| Duration::try_from(self.wall_time().duration_since(time)).unwrap_or_default();
-        let since_last_addition = additions.map(Past::last_record).max().map(since);
-        Overview { nodes, new_hosts, since_last_addition }
     }
 
     /// Decides, brings the alerts up to date, and clears the way for a repair.
@@ -264,122 +128,6 @@ impl Controller {
         result
     }
 
-    async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
-        let past = look.operation(id)?;
-        let mut options = look.resume_options();
-        if past.withdrawn_at.is_some() {
-            options = options.gone(self.hosts_to_leave(look, past).await);
-        }
-        self.cluster.resume_with(past, options).await
-    }
-
-    async fn withdraw(&self, look: &Look, id: &str, others: &[HostName]) -> Result<Operation, Error> {
-        let past = look.operation(id)?;
-        let lost = past.ledger().plan.gone();
-        let planned = repair::plan_with_any(others, |host| {
-            let change =
-                if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
-            self.cluster.plan(look.desired.with_options(change))
-        });
-        drop(self.unless_outdated(look, planned.await).await?);
-
-        let options = look.resume_options().gone(self.hosts_to_leave(look, past).await);
-        self.cluster.undo_with(past, options).await
-    }
-
-    /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and does not join.
-    async fn hosts_to_leave(&self, look: &Look, past: &Past) -> Vec<HostName> {
-        let plan = &past.ledger().plan;
-        let hosts = HostMap::new(&look.observation, &plan.request.inventory);
-
-        let mut left = Vec::new();
-        for host in plan.change.add.iter().filter(|host| hosts.nodes_on(host).is_empty()) {
-            let facts = inspect(&self.cluster, host).await;
-            let is_idle = facts.is_some_and(|facts| facts.listening.known().is_some_and(Vec::is_empty));
-            if !is_idle {
-                left.push(host.clone());
-            }
-        }
-        left
-    }
-
-    async fn start_change(&self, look: &Look, change: Change) -> Result<Operation, Error> {
-        let cluster = &self.cluster;
-        let plan = cluster.plan(look.desired.with_options(change)).await;
-        let plan = self.unless_outdated(look, plan).await?;
-        self.reporter.report_warnings(&plan);
-        let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
-        cluster.start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&look.revision)).await
-    }
-
-    async fn start_repair(
-        &mut self,
-        look: &Look,
-        node: NodeId,
-        host: &HostName,
-        spares: &[HostName],
-    ) -> Result<Operation, Error> {
-        let loss = Loss { node, host, fences: &look.verdict.fences };
-        let planned = loss.plan(&self.cluster, &look.desired, spares).await;
-        let Repair { plan, still_runs } = self.unless_outdated(look, planned).await?;
-        self.reporter.report_warnings(&plan);
-
-        let cluster = self.cluster.clone();
-        let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
-            self.fence_under(&*lock, look, node, host).await?;
-            self.memory.last_fence = only_death(&look.observation).map(|death| (death, self.now()));
-
-            // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
-            if still_runs && self.cluster.is_running(&look.observation, node).await == Some(true) {
-                return Err(repair::ineffective_fence_error(host));
-            }
-            Ok(())
-        });
-        starting.await
-    }
-
-    async fn finish_removal(
-        &self,
-        look: &Look,
-        id: &str,
-        node: NodeId,
-        host: &HostName,
-    ) -> Result<Operation, Error> {
-        let passing = self.cluster.0.gate.enter().await?;
-        let lock = self.cluster.lock(&format!("the fence of {host}"), false).await?;
-        let fenced = self.fence_under(&*lock, look, node, host).await;
-        lock.unlock().await;
-        drop(passing);
-
-        fenced?;
-        self.cluster.resume_with(look.operation(id)?, look.resume_options().gone([node])).await
-    }
-
-    async fn fence_under(
-        &self,
-        lock: &dyn LockGuard,
-        look: &Look,
-        node: NodeId,
-        host: &HostName,
-    ) -> Result<(), Error> {
-        let Some(fence) = &self.fence else {
-            return Err(Alert::NoFence(host.clone()).into_error(ErrorReason::FenceFailed));
-        };
-        self.cluster.must_have_revision(&look.revision).await?;
-
-        let overview = self.overview(&look.observation, &look.history);
-        service::must_not_be_in_maintenance(&*self.platform, &overview, host).await?;
-        repair::fence(&self.cluster, &**fence, lock, &look.observation, node, host).await
-    }
-
-    /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.
-    async fn unless_outdated<T>(&self, look: &Look, planned: Result<T, Error>) -> Result<T, Error> {
-        if planned.is_err() {
-            self.cluster.must_have_revision(&look.revision).await?;
-        }
-        planned
-    }
-
     /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused or yields.
     async fn follow(&mut self, operation: &Operation, action: &Decision) -> Result<(), Error> {
         let interval = self.limits.interval;
@@ -417,8 +165,4 @@ impl Controller {
         self.memory.forget_failure(Some(action));
         Ok(())
     }
-}
-
-fn initiator(role: &str) -> String {
-    format!("{role}{}", operator())
 }

@@ -3,6 +3,9 @@
 //! Three questions are asked separately: about nodes that are down (`nodes.rs`), about unfinished operations
 //! (`operations.rs`), and about the list of members (`members.rs`). Each gives a [`Decision`]. The first action among
 //! them is taken, and each call for a person becomes an alert.
+//!
+//! `spares.rs` chooses hosts, `fence.rs` judges the plan before a fence, `withdrawal.rs` gives a bad host up, and
+//! `silence.rs` raises an alert for a node that nothing else deals with.
 
 mod fence;
 mod journals;
@@ -103,6 +106,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
     let is_repair_due = possible.iter().any(Decision::is_repair);
     let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
+
     // An inventory may list only the machines that run.
     let mut unlisted = &unlisted & &situation.observation.members();
     unlisted.extend(situation.fence_for_silent_node().map(|(node, _)| node));

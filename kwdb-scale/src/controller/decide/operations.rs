@@ -100,8 +100,10 @@ impl Situation<'_> {
     /// Returns `true` if the controller is about to end the operation by itself.
     fn has_way_out(&self, past: &Past) -> bool {
         let is_overdue = self.now >= later(past.last_progress(), self.limits.longest_silence());
-        let fence = self.fence_for_silent_node().filter(|_| !is_overdue).map(|(_, fence)| fence);
-        let way_out = fence.or_else(|| self.decide_on_withdrawal());
+        let way_out = match self.fence_for_silent_node() {
+            Some((_, fence)) if !is_overdue => Some(fence),
+            _ => self.decide_on_withdrawal(),
+        };
         way_out.is_some_and(|action| self.memory.failure_of(Some(&action)).is_none())
     }
 

@@ -1,0 +1,157 @@
+//! Begins the operation of each decision.
+
+use kwdb_scale_core::observation::HostMap;
+use kwdb_scale_core::ports::LockGuard;
+use kwdb_scale_core::topology::{HostName, NodeId};
+use kwdb_scale_local::operator;
+
+use super::look::Look;
+use super::memory::only_death;
+use super::reader::inspect;
+use super::repair::{Loss, Repair};
+use super::{Alert, Controller, repair, service};
+use crate::change::Change;
+use crate::error::{Error, ErrorReason};
+use crate::history::Past;
+use crate::history::initiator::{CONTROLLER, CONTROLLER_WITHOUT_FENCE};
+use crate::operation::{Operation, ResumeOptions};
+
+impl Controller {
+    pub(super) async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
+        let past = look.operation(id)?;
+        let mut options = look.resume_options();
+        if past.withdrawn_at.is_some() {
+            options = options.gone(self.hosts_to_leave(look, past).await);
+        }
+        self.cluster.resume_with(past, options).await
+    }
+
+    pub(super) async fn withdraw(
+        &self,
+        look: &Look,
+        id: &str,
+        others: &[HostName],
+    ) -> Result<Operation, Error> {
+        let past = look.operation(id)?;
+        let lost = past.ledger().plan.gone();
+        let planned = repair::plan_with_any(others, |host| {
+            let change =
+                if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
+            self.cluster.plan(look.desired.with_options(change))
+        });
+        drop(self.unless_outdated(look, planned.await).await?);
+
+        let options = look.resume_options().gone(self.hosts_to_leave(look, past).await);
+        self.cluster.undo_with(past, options).await
+    }
+
+    /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and does not join.
+    async fn hosts_to_leave(&self, look: &Look, past: &Past) -> Vec<HostName> {
+        let plan = &past.ledger().plan;
+        let hosts = HostMap::new(&look.observation, &plan.request.inventory);
+
+        let mut left = Vec::new();
+        for host in plan.change.add.iter().filter(|host| hosts.nodes_on(host).is_empty()) {
+            let facts = inspect(&self.cluster, host).await;
+            let is_idle = facts.is_some_and(|facts| facts.listening.known().is_some_and(Vec::is_empty));
+            if !is_idle {
+                left.push(host.clone());
+            }
+        }
+        left
+    }
+
+    pub(super) async fn start_change(&self, look: &Look, change: Change) -> Result<Operation, Error> {
+        let cluster = &self.cluster;
+        let plan = cluster.plan(look.desired.with_options(change)).await;
+        let plan = self.unless_outdated(look, plan).await?;
+        self.reporter.report_warnings(&plan);
+
+        let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
+        cluster.start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&look.revision)).await
+    }
+
+    pub(super) async fn start_repair(
+        &mut self,
+        look: &Look,
+        node: NodeId,
+        host: &HostName,
+        spares: &[HostName],
+    ) -> Result<Operation, Error> {
+        let loss = Loss { node, host, fences: &look.verdict.fences };
+        let planned = loss.plan(&self.cluster, &look.desired, spares).await;
+        let Repair { plan, still_runs } = self.unless_outdated(look, planned).await?;
+        self.reporter.report_warnings(&plan);
+
+        let cluster = self.cluster.clone();
+        let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
+            self.fence_under(&*lock, look, node, host).await?;
+            self.memory.last_fence = only_death(&look.observation).map(|death| (death, self.now()));
+
+            // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
+            if still_runs && self.cluster.is_running(&look.observation, node).await == Some(true) {
+                return Err(repair::ineffective_fence_error(host));
+            }
+            Ok(())
+        });
+        starting.await
+    }
+
+    pub(super) async fn finish_removal(
+        &self,
+        look: &Look,
+        id: &str,
+        node: NodeId,
+        host: &HostName,
+    ) -> Result<Operation, Error> {
+        let passing = self.cluster.0.gate.enter().await?;
+        let lock = self.cluster.lock(&format!("the fence of {host}"), false).await?;
+        let fenced = self.fence_under(&*lock, look, node, host).await;
+        lock.unlock().await;
+        drop(passing);
+
+        fenced?;
+        self.cluster.resume_with(look.operation(id)?, look.resume_options().gone([node])).await
+    }
+
+    async fn fence_under(
+        &self,
+        lock: &dyn LockGuard,
+        look: &Look,
+        node: NodeId,
+        host: &HostName,
+    ) -> Result<(), Error> {
+        let Some(fence) = &self.fence else {
+            return Err(Alert::NoFence(host.clone()).into_error(ErrorReason::FenceFailed));
+        };
+        self.cluster.must_have_revision(&look.revision).await?;
+
+        let overview = self.overview(&look.observation, &look.history);
+        service::must_not_be_in_maintenance(&*self.platform, &overview, host).await?;
+        repair::fence(&self.cluster, &**fence, lock, &look.observation, node, host).await
+    }
+
+    /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.
+    async fn unless_outdated<T>(&self, look: &Look, planned: Result<T, Error>) -> Result<T, Error> {
+        if planned.is_err() {
+            self.cluster.must_have_revision(&look.revision).await?;
+        }
+        planned
+    }
+}
+
+impl Look {
+    fn operation(&self, id: &str) -> Result<&Past, Error> {
+        self.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))
+    }
+
+    fn resume_options(&self) -> ResumeOptions {
+        let mut options = ResumeOptions::default().by(initiator(CONTROLLER));
+        options.revision = Some(self.revision.clone());
+        options
+    }
+}
+
+fn initiator(role: &str) -> String {
+    format!("{role}{}", operator())
+}

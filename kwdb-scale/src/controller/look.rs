@@ -1,0 +1,133 @@
+//! Gathers the facts of a round, and decides on them.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use jiff::Timestamp;
+use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::topology::NodeClass;
+
+use super::decide::{Situation, Verdict, bad_hosts, decide, decide_in_part, is_repair};
+use super::reader::read_localities;
+use super::{Controller, Decision, Desired, Overview, service};
+use crate::error::Error;
+use crate::history::{History, Past, Revision};
+use crate::status::Status;
+
+/// A verdict, with the facts on which it rests.
+pub(super) struct Look {
+    pub(super) verdict: Verdict,
+    pub(super) observation: Observation,
+    pub(super) history: History,
+    pub(super) revision: Revision,
+    pub(super) desired: Desired,
+    /// The reason why the journals or the desired members are unknown.
+    pub(super) unknown: Option<Error>,
+}
+
+impl Look {
+    /// Fails if a fact is unknown. Only a resume does not depend on the desired members.
+    pub(super) fn unless_incomplete(self) -> Result<Self, Error> {
+        match self.unknown {
+            Some(error) if !self.verdict.decision.is_action() => Err(error),
+            _ => Ok(self),
+        }
+    }
+}
+
+impl Controller {
+    /// Decides. An action is decided on a complete observation.
+    pub(super) fn look(&mut self) -> BoxFuture<'_, Result<Look, Error>> {
+        Box::pin(async move {
+            let look = self.look_once().await?;
+            if !look.verdict.decision.is_action() {
+                return Ok(look);
+            }
+
+            if let Decision::Repair { spares, .. } = &look.verdict.decision
+                && spares.len() > 1
+            {
+                self.memory.localities.extend(read_localities(&self.cluster, spares).await);
+            }
+            self.reader.forget_scan();
+            self.look_once().await
+        })
+    }
+
+    async fn look_once(&mut self) -> Result<Look, Error> {
+        self.cluster = self.handle.switch_to_newest();
+
+        // The journals are read first, so that they change if an operation outdates any later answer.
+        let history = self.reader.read_history(&self.cluster).await;
+        let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
+
+        // A node is watched even while the store or the platform is down.
+        self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
+        let observation = observation?;
+        let (mut history, revision, unknown) = match history {
+            Ok((history, revision)) => (history, revision, None),
+            Err(error) => (History::default(), History::default().revision(), Some(error)),
+        };
+        if let Some(cluster) = observation.cluster_id.known() {
+            history = history.only(cluster);
+            self.handle.state().cluster_id = Some(cluster.clone());
+        }
+
+        let overview = self.overview(&observation, &history);
+        let desired = match unknown {
+            Some(error) => Err(error),
+            None => service::ask_desired(&*self.platform, &overview).await,
+        };
+        let (desired, unknown) = match desired {
+            Ok(desired) => (desired, None),
+            Err(error) => {
+                (Desired::members(overview.hosts()).maintenance(self.memory.maintenance.clone()), Some(error))
+            }
+        };
+
+        // The service may have passed a new handle just before it listed a new host.
+        self.cluster = self.handle.switch_to_newest();
+        let inventory = self.cluster.inventory();
+        self.memory.maintenance.clone_from(&desired.maintenance);
+        self.memory.excuse_maintenance(&observation, &inventory);
+
+        let situation = Situation {
+            now: self.wall_time(),
+            observation: &observation,
+            inventory: &inventory,
+            hosts: HostMap::new(&observation, &inventory),
+            history: &history,
+            desired: &desired,
+            limits: &self.limits,
+            can_fence: self.fence.is_some(),
+            memory: &self.memory,
+        };
+        let verdict = if unknown.is_some() { decide_in_part(&situation) } else { decide(&situation) };
+
+        self.memory.note_unlisted(&verdict.unlisted);
+        Ok(Look { verdict, observation, history, revision, desired, unknown })
+    }
+
+    pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {
+        let cluster = &self.cluster;
+        let Status { mut nodes, mut new_hosts, removed_running, .. } =
+            Status::new(cluster.label(), &cluster.inventory(), observation, cluster.policy());
+
+        nodes.retain(|node| node.class != NodeClass::Removed && !removed_running.contains(&node.id));
+
+        // A service that lists the first new host then moves on to the next.
+        let bad = bad_hosts(history, self.wall_time());
+        new_hosts.sort_by_key(|host| bad.contains(&host));
+
+        let additions =
+            history.operations().filter(|past| !past.ledger().joined.is_empty() && !is_repair(past));
+        let since = |time| Duration::try_from(self.wall_time().duration_since(time)).unwrap_or_default();
+        let since_last_addition = additions.map(Past::last_record).max().map(since);
+        Overview { nodes, new_hosts, since_last_addition }
+    }
+
+    /// Returns the time to compare with journals, which other clocks have written. A new clock starts at the wall clock's time.
+    fn wall_time(&self) -> Timestamp {
+        self.cluster.ports().clock.now()
+    }
+}
