@@ -268,7 +268,8 @@ impl fmt::Display for Alert {
                 let name = host.as_ref().map_or_else(|| node.to_string(), |host| format!("{host} ({node})"));
                 write!(
                     f,
-                    "{name} stays down or keeps crashing, and is not being repaired; read its log, then {BY_HAND}"
+                    "{name} stays down or keeps crashing; read its log, and put it into maintenance while you work on it, \
+                     because it may be fenced once it counts as lost"
                 )
             }
             Self::UnknownMaintenance(host) => write!(

@@ -20,12 +20,13 @@ const LONGEST_LAPSE: Duration = Duration::from_secs(60);
 impl Situation<'_> {
     pub(super) fn decide_on_nodes(&self) -> Decision {
         let down = deaths(self.observation);
-        let Some(first) = down.iter().min_by_key(|death| death.expired) else {
+        // A node in maintenance comes first only if no other is down.
+        let Some(first) =
+            down.iter().min_by_key(|death| (self.host_in_maintenance(death.node).is_some(), death.expired))
+        else {
             return self.unknown_decommission().map_or(Decision::Nothing, Decision::CallPerson);
         };
-        if let Some(host) = self.host_in_maintenance(first.node)
-            && down.iter().all(|death| self.host_in_maintenance(death.node).is_some())
-        {
+        if let Some(host) = self.host_in_maintenance(first.node) {
             return Decision::Wait(Wait::Maintenance(host.clone()));
         }
         if let Some(death) = only_death(self.observation) {
