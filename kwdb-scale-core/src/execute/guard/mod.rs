@@ -5,7 +5,8 @@
 //! number of replicas need no protection, because KWDB swaps those one for one.
 //!
 //! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving node that is
-//! marked and may be live is recommissioned. That needs only a roll call, from as few as one member, and waits for nothing.
+//! marked and may be live is recommissioned. That needs only a roll call, from as few as one member. Only the
+//! first count of the ranges may come before it, for at most 2 s, because it often shows that no range shrinks.
 //!
 //! ```text
 //!  Marking
@@ -19,9 +20,12 @@
 //!    the cluster has recovered: mark again
 //! ```
 //!
+//! `Marking` ends with its step. `Proving` also ends if the marks lower no zone's replicas, or if a member is lost and no
+//! leaving node can return. A recommission resets the phase to `Counting`, and its record then leads to `Withdrawn`.
+//!
 //! | file | decides |
 //! |---|---|
-//! | `phase.rs` | every transition, in [`Phase::advance`], and the phase of a resumed run, in [`Phase::from_ledger`] |
+//! | `phase.rs` | the transitions within a step, in [`Phase::advance`], and the phase of a new or resumed step, in [`Phase::from_ledger`] |
 //! | `sighting.rs` | which members are in trouble, and which leaving nodes can return |
 //! | `recovery.rs` | when a recommissioned node is marked again |
 //!

@@ -27,7 +27,7 @@ pub(in crate::execute) struct Health {
     pub are_all_marked: bool,
     /// A remaining member is down or draining.
     pub has_trouble: bool,
-    /// The problems of members and ranges that forbid any mark.
+    /// The problems of members and ranges that forbid any mark. They include a member that is down or draining.
     pub problems: Vec<String>,
 }
 
