@@ -99,6 +99,10 @@ impl Record {
         self.last_operation().unwrap()
     }
 
+    pub(crate) fn ledger_of(&self, id: &str) -> &Ledger {
+        &self.operations.iter().find(|((_, other), _)| other == id).unwrap().1.ledger
+    }
+
     /// Returns the operation that wrote the last record.
     pub(crate) fn last_operation(&self) -> Option<&Tracked> {
         self.operations.get(self.running.as_ref()?)

@@ -83,6 +83,9 @@ impl Run<'_> {
         if !self.scene.node(node.id).is_marked {
             self.scene.reinstall(node.machine());
             assert!(self.scene.world.restart(node.host.name.as_str()));
+
+            // No operation runs a hook for this node, so whoever has reinstalled it updates the load balancer.
+            self.scene.probe.record().balancer.insert(node.host.address);
             self.pass(MINUTE).await;
         }
     }

@@ -146,6 +146,11 @@ impl Run<'_> {
         let alerts = self.site.alerts();
         let Some(Alert::TooManyRemovals { hosts, .. }) = alerts.first() else { return };
 
+        // While a node is down, the alert may still be about an earlier list.
+        if !self.scene.ids(Node::is_dead).is_empty() {
+            return;
+        }
+
         let members = &mut self.site.state().members;
         for host in hosts.iter().map(Host::from_name) {
             if !members.contains(&host) {
@@ -179,6 +184,13 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Returns `true` if an operation's guard has given up, or the machine that it has added is lost.
+    fn needs_a_person(&self, id: &str) -> bool {
+        let ledger = self.scene.probe.record().ledger_of(id).clone();
+        let lost = self.scene.nodes(|node| self.scene.lost.contains(&node.id));
+        ledger.has_guard_given_up() || lost.iter().any(|node| ledger.started.contains(&node.host.name))
+    }
+
     /// Returns `true` if the simulator shows that the alert has a cause which the controller cannot remove.
     fn has_real_cause(&self, alert: &Alert) -> bool {
         let scene = &*self.scene;
@@ -191,12 +203,14 @@ impl Run<'_> {
             Alert::SeveralDown(nodes) => nodes.len() == dead,
             Alert::LostInUpgrade(node) => state.lost_in_upgrade.contains(node) && dead > 0,
             Alert::Decommissioning(node) => state.marked_by_hand.contains(node),
-            Alert::Unfinished { .. } => state.has_recommissioned || is_marked_by_hand,
+            Alert::Unfinished { operation, .. } => {
+                state.has_recommissioned || is_marked_by_hand || self.needs_a_person(operation)
+            }
             Alert::Stuck { .. } => is_marked_by_hand,
             // A listed host may have the data of a removed node.
             Alert::Failing { action: Some(action), .. } => match &**action {
                 Decision::Add(host) => {
-                    scene.world.node_on(host.as_str()).is_some_and(|node| scene.node(node).is_removed())
+                    scene.world.node_on(host.as_str()).is_some_and(|node| scene.node(node).is_marked)
                 }
                 _ => false,
             },
