@@ -73,7 +73,8 @@ use runner::{Case, Report, run, run_all};
 type Checked<T = ()> = Result<T, String>;
 
 const DEFAULT_SEEDS: Range<u64> = 1000..1024;
-const DEFAULT_CONTROLLER_SEEDS: Range<u64> = 0..4;
+/// In 489, a second machine is lost during a repair, which must not use up the budget of fences for ever.
+const DEFAULT_CONTROLLER_SEEDS: [u64; 5] = [0, 1, 2, 3, 489];
 
 #[test]
 fn listed_actions_repeat_the_run_of_their_seed() {
@@ -119,7 +120,7 @@ fn random_sequences_keep_the_invariants() {
 fn controllers_keep_the_invariants_and_their_rules() {
     let reports = run_all(match std::env::var("KWDB_SCALE_SEEDS") {
         Ok(list) => list.split(',').flat_map(parse_seeds).map(Case::Controller).collect(),
-        Err(_) => DEFAULT_CONTROLLER_SEEDS.map(Case::Controller).collect(),
+        Err(_) => DEFAULT_CONTROLLER_SEEDS.map(Case::Controller).into(),
     });
     println!("outcomes: {:?}", outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied()));
 

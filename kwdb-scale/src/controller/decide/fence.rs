@@ -4,7 +4,6 @@ use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::topology::NodeId;
 
 use super::Situation;
-use super::journals::fenced_nodes;
 use crate::controller::Objection;
 use crate::controller::limits::{DAY, later};
 use crate::controller::memory::only_death;
@@ -50,14 +49,13 @@ impl Situation<'_> {
     pub(super) fn earlier_fences(&self) -> Fences {
         let Some(death) = only_death(self.observation) else { return Fences::default() };
 
-        let recent = self.history.operations().filter(|past| self.now < later(past.last_record(), 7 * DAY));
-        let mut fenced = Vec::from_iter(recent.flat_map(fenced_nodes));
+        let mut fenced = self.fenced_within(7 * DAY);
 
         // A fence has no journal if its repair has not begun.
         if let Some((last, at)) = self.memory.last_fence
             && self.memory.now < later(at, 7 * DAY)
         {
-            fenced.push(last.node);
+            fenced.insert(last.node);
         }
 
         let other = fenced.into_iter().find(|node| *node != death.node);

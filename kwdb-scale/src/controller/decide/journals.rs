@@ -1,5 +1,8 @@
 //! What the journals say about holds, budgets and spares. All replicas read the same answers.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use kwdb_scale_core::execute::End;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::topology::{HostName, NodeId};
@@ -87,8 +90,14 @@ impl Situation<'_> {
         Some(Alert::Held { operation: past.id().to_owned(), goal: past.goal(), token })
     }
 
+    /// Returns the nodes that were fenced in the last `period`. A repair that is resumed in vain does not count anew.
+    pub(super) fn fenced_within(&self, period: Duration) -> BTreeSet<NodeId> {
+        let recent = self.history.operations().filter(|past| self.now < later(past.last_progress(), period));
+        recent.flat_map(fenced_nodes).collect()
+    }
+
     /// Returns the operations that count against today's budgets.
-    pub(super) fn operations_of_today(&self) -> impl Iterator<Item = &Past> {
+    fn operations_of_today(&self) -> impl Iterator<Item = &Past> {
         let own = self.history.operations().filter(|past| is_by_controller(past));
         own.filter(|past| self.now < later(past.last_record(), DAY))
     }

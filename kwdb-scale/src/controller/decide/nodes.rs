@@ -9,7 +9,7 @@ use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::Situation;
 use super::journals::{Task, fenced_nodes, is_repair};
-use crate::controller::limits::later;
+use crate::controller::limits::{DAY, later};
 use crate::controller::memory::{Death, deaths, only_death};
 use crate::controller::{Alert, Decision, Wait};
 use crate::history::Past;
@@ -109,8 +109,7 @@ impl Situation<'_> {
     }
 
     pub(super) fn has_budget_to_fence(&self) -> bool {
-        let fenced = self.operations_of_today().flat_map(fenced_nodes);
-        BTreeSet::from_iter(fenced).len() < self.limits.repairs_per_day
+        self.fenced_within(DAY).len() < self.limits.repairs_per_day
     }
 
     /// Returns an alert for each machine that is switched off while nothing replaces it.
