@@ -20,10 +20,11 @@ use crate::details::Details;
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
-use crate::observation::gone::time_until_dead;
+use crate::observation::gone::{is_down, time_until_dead};
 use crate::observation::{Node, Observation};
 use crate::policy::{LOW_TIME_UNTIL_DEAD, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::rows::RangeRow;
+use crate::shrinking::shrinking;
 use crate::topology::{Address, HostName, NodeClass, NodeId, StoreId, format_node_ids};
 
 /// Maximum number of ranges listed in one message.
@@ -185,6 +186,8 @@ impl fmt::Display for Answer {
 
 /// Answers yes if every range would keep a live quorum when all of `nodes` stop now, together.
 ///
+/// The answer for a live member is also no while a mark makes ranges drop replicas, or while a marked node that is down has any.
+///
 /// A replica on a draining node counts as lost, because that node is about to stop. The answer is valid for
 /// the moment of the observation. It ignores streams: see [`ok_to_stop_with`].
 ///
@@ -218,7 +221,40 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
         }
         (Fact::Known(ranges), Fact::Known(now)) => check_quorums(&mut answer, obs, ranges, *now),
     }
+
+    let stops_member = obs.of_class(NodeClass::Member).any(|node| nodes.contains(&node.id));
+    if stops_member {
+        check_removals(&mut answer, obs);
+    }
     answer
+}
+
+/// Objects while a removal needs every remaining member. This goes by the marks, because the removal may be another operator's.
+fn check_removals(answer: &mut Answer, obs: &Observation) {
+    let leaving = Vec::from_iter(obs.of_class(NodeClass::Leaving));
+    if leaving.is_empty() {
+        return;
+    }
+
+    let cure = "wait until KWDB has done that, and keep every remaining member up meanwhile";
+    for node in leaving.iter().filter(|node| is_down(obs, node)) {
+        let message = format!("{} is marked and down, and its replicas have yet to be replaced", node.id);
+        answer.add_objection(message, cure, Retry::WhenFactChanges(format!("replicas of {}", node.id)));
+    }
+
+    match shrinking(obs) {
+        Fact::Known(found) if found.ranges.is_empty() => {}
+        Fact::Known(found) => {
+            let marked = format_node_ids(&Vec::from_iter(leaving.iter().map(|node| node.id)));
+            let message = format!(
+                "{} ranges have yet to drop replicas because of the mark of {marked}, and KWDB would drop live ones \
+                 if a member stopped",
+                found.ranges.len()
+            );
+            answer.add_objection(message, cure, Retry::WhenFactChanges("replicas of the ranges".to_owned()));
+        }
+        Fact::Unknown(why) => answer.object_to_unknown("whether ranges are dropping replicas", &why),
+    }
 }
 
 /// Returns `true` if a node is known to be live and not draining.
@@ -283,9 +319,9 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
 /// Like [`ok_to_stop`], but also answers no while a stream is enabled, because the stop of any node ends its capture.
 pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = ok_to_stop(obs, nodes);
-    let is_down =
+    let has_stopped =
         |id| obs.nodes.get(id).is_none_or(|node| matches!(node.class, NodeClass::Removed | NodeClass::Dead));
-    if nodes.iter().all(is_down) {
+    if nodes.iter().all(has_stopped) {
         return answer;
     }
 

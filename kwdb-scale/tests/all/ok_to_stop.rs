@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kwdb_scale::core::ports::{DecommissionControl, PortErrorKind, Ports};
 use kwdb_scale::core::rows::{RangeKind, Rows};
-use kwdb_scale::sim::{Call, Fault, Faulty, Which, World};
+use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
 use kwdb_scale::{Answer, Cluster, ClusterBuilder, NodeId, StopRequest, Untested};
 use kwdb_scale_sim::model::ZoneTarget;
 
@@ -181,4 +181,29 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
 
     let patiently = StopRequest::new(["n2"]).patience(Duration::from_secs(120));
     assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
+}
+
+#[tokio::test]
+async fn answer_is_no_while_a_removal_needs_every_member() {
+    for (members, is_dead) in [(5, false), (4, true)] {
+        let world = world(1, members, RangeKind::Relational, 20, 1);
+        let cluster = Cluster::simulated(&world);
+        let leaving = NodeId(members.into());
+        if is_dead {
+            world.kill("n4");
+            world.advance(Duration::from_secs(30));
+        }
+        world.cluster().decommission(&SimHost::numbered(1).address, &[leaving]).unwrap();
+        world.advance(Duration::from_secs(2));
+
+        let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+        assert!(
+            !answer.is_yes() && answer.to_string().contains("keep every remaining member up"),
+            "{answer}"
+        );
+        assert!(cluster.ok_to_stop([leaving]).await.unwrap().is_yes());
+
+        let patiently = StopRequest::new(["n2"]).patience(3 * PATIENCE);
+        assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
+    }
 }
