@@ -4,6 +4,10 @@ use super::Choice;
 use crate::observation::Observation;
 use crate::topology::{HostName, NodeClass, NodeId};
 
+/// The cure for a marked node that is down. A recommission would end its repair, which may be another operator's.
+pub(super) const AWAIT_REPAIR: &str = "it is down, so wait until its replicas are replaced; if nobody is working on \
+                                       that, scale it in or replace it, with --gone";
+
 /// An action that resolves a finding. [`Finding::cure`](super::Finding::cure) describes it as text.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]

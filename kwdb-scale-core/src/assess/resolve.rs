@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use super::remedy::AWAIT_REPAIR;
 use super::{Change, Choice, Finding, Remedy, Retry, Severity};
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
@@ -247,6 +248,7 @@ impl<'a> Resolver<'a> {
                 "decommissioned and empty, but still running",
                 format!("stop it with a scale-in of {id} first, or recommission it"),
             ),
+            NodeClass::Leaving if first.is_silent() => ("being decommissioned", AWAIT_REPAIR.to_owned()),
             NodeClass::Leaving => {
                 ("being decommissioned", "wait until it is removed, or recommission it".to_owned())
             }

@@ -85,7 +85,7 @@ impl Recommission {
         let mut planned = Self {
             cluster: cluster.clone(),
             to_clear: marked.iter().copied().collect(),
-            warnings: marked.iter().filter_map(|id| drained_warning(&observation, *id)).collect(),
+            warnings: marked.iter().filter_map(|id| find_warning(&observation, *id)).collect(),
             marked,
             not_marked,
             undoes: None,
@@ -192,16 +192,29 @@ impl Recommission {
     }
 }
 
-fn drained_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
-    if observation.nodes.get(&id)?.draining != Fact::Known(true) {
-        return None;
+fn find_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
+    let node = observation.nodes.get(&id)?;
+    let expiration = node.expiration.known().zip(observation.server_time.known());
+    if node.draining == Fact::Known(true) {
+        return Some(drained_warning(id));
     }
+    expiration.is_some_and(|(end, now)| end <= now).then(|| ended_repair_warning(id))
+}
 
+fn ended_repair_warning(id: NodeId) -> Warning {
+    let text = format!(
+        "{id} is down, so this ends its repair: its ranges stay under-replicated until you start it, or remove it with \
+         --gone"
+    );
+    Warning::new(WarningKind::NodeDown, text).with_node(id)
+}
+
+fn drained_warning(id: NodeId) -> Warning {
     let text = format!(
         "{id} is drained: it refuses clients, and no other node may leave, until it is restarted with its \
          existing store"
     );
-    Some(Warning::new(WarningKind::NodeDrained, text).with_node(id))
+    Warning::new(WarningKind::NodeDrained, text).with_node(id)
 }
 
 /// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if

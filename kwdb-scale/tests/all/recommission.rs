@@ -1,6 +1,8 @@
 //! A person keeps a node that an operation has marked.
 
-use kwdb_scale::sim::World;
+use std::time::Duration;
+
+use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, Error, Finish, NodeClass, NodeId, Recommission};
 
 async fn class_of_n4(cluster: &Cluster) -> NodeClass {
@@ -50,4 +52,22 @@ async fn emptied_node_that_has_just_died_is_not_recommissioned() {
         assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
         assert_eq!(class_of_n4(&cluster).await, NodeClass::Removed);
     }
+}
+
+#[tokio::test]
+async fn repair_of_another_operator_is_not_ended_without_a_warning() {
+    let world = World::started(4);
+    world.add_host(SimHost::numbered(5));
+    world.kill("n4");
+    world.advance(Duration::from_secs(30));
+    world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
+    world.advance(Duration::from_secs(2));
+    let cluster = Cluster::simulated(&world);
+
+    let refusal = cluster.plan(Change::add(["n5"])).await.unwrap_err();
+    let told = format!("{refusal} {:?}", refusal.cures()).to_lowercase();
+    assert!(told.contains("already being decommissioned") && !told.contains("recommission"), "{told}");
+
+    let recommission = Recommission::plan(&cluster, ["n4"]).await.unwrap();
+    assert!(recommission.warnings().iter().any(|warning| warning.text.contains("ends its repair")));
 }

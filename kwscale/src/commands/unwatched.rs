@@ -15,6 +15,8 @@ use crate::report::ids;
 #[derive(Clone, Copy)]
 pub(crate) enum WayToFinish {
     Resume,
+    /// A marked node is down, so a recommission would end its repair.
+    OnlyResume,
     TakeOver,
     /// A marked node is down.
     Gone,
@@ -26,9 +28,11 @@ pub(crate) fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeI
     let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
     let newest = survey.newest_unfinished().ok().flatten().filter(resumes);
 
+    let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
+
     if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
-        WayToFinish::Resume
-    } else if status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some()) {
+        if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
+    } else if is_down {
         WayToFinish::Gone
     } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
         WayToFinish::TakeOver
@@ -48,14 +52,15 @@ pub(crate) fn warning(nodes: &[NodeId], ranges: usize) -> String {
 /// Returns the possible commands on new, indented lines.
 pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: WayToFinish) -> String {
     let check = command(global, format_args!("check scale-in {} --take-over", ids(nodes).replace(',', "")));
+    let resume = format!("continue with {}", command_in(global, journal, "resume"));
     let finish = match way {
-        WayToFinish::Resume => format!("continue with {}", command_in(global, journal, "resume")),
+        WayToFinish::Resume => resume,
+        WayToFinish::OnlyResume => return format!("\n  {resume}"),
         WayToFinish::TakeOver => {
             format!("if no other machine is working on it, see how to finish it with {check}")
         }
         WayToFinish::Gone => {
-            return "\n  it is down: restart it with its existing store, or remove it with --gone if its \
-                    machine is lost"
+            return "\n  another machine may be repairing it; if not, scale it in or replace it, with --gone"
                 .to_owned();
         }
         WayToFinish::None => "continue where it was started".to_owned(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::subjects::{comma_separated, name};
 use super::{Problem, gone, take_over};
+use crate::assess::remedy::AWAIT_REPAIR;
 use crate::assess::{Context, OperationKind, Remedy, Retry};
 use crate::fact::Fact;
 use crate::observation::Node;
@@ -133,9 +134,10 @@ pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns the marked nodes that are drained if `is_empty`, and the other marked nodes if not.
+/// Returns the marked nodes that are up. These are the drained ones if `is_empty`, and the others if not.
 fn marked_nodes(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
-    cx.obs.of_class(NodeClass::Leaving).filter(|n| n.is_drained() == is_empty).map(|n| n.id).collect()
+    let marked = cx.running_nodes().filter(|n| n.class == NodeClass::Leaving);
+    marked.filter(|n| n.is_drained() == is_empty).map(|n| n.id).collect()
 }
 
 pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
@@ -156,13 +158,14 @@ pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
 
-        found.push(
-            Problem::new(format!("{} is already being decommissioned", name(node)))
-                .evidence([format!("replicas left: {}", node.replicas)])
-                .cure(&cure)
-                .remedies([Remedy::Recommission(marked_nodes(cx, false))])
-                .retry(Retry::WhenFactChanges(format!("class of {}", node.id))),
-        );
+        let problem = Problem::new(format!("{} is already being decommissioned", name(node)))
+            .evidence([format!("replicas left: {}", node.replicas)])
+            .retry(Retry::WhenFactChanges(format!("class of {}", node.id)));
+        found.push(if is_down(cx.obs, node) {
+            problem.cure(AWAIT_REPAIR)
+        } else {
+            problem.cure(&cure).remedies([Remedy::Recommission(marked_nodes(cx, false))])
+        });
     }
     found
 }
