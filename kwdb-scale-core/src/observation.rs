@@ -29,6 +29,7 @@ use crate::rows::{
 use crate::schema::{self, ReadError};
 use crate::topology::{
     Address, ClusterId, Gateway, HostName, Locality, NodeClass, NodeId, RangeId, StartMode, StoreId,
+    explicit_host,
 };
 use crate::version::{Capabilities, Version};
 use crate::words::parse_size;
@@ -173,6 +174,10 @@ impl Node {
     /// Returns `true` if the node has a voting replica of a range.
     pub(crate) fn holds(&self, range: &RangeRow) -> bool {
         range.replicas.iter().any(|store| self.stores.contains_key(store))
+    }
+
+    fn machine(&self) -> Option<String> {
+        explicit_host(self.address.known().filter(|address| !address.is_loopback())?)
     }
 
     /// Returns the release, parsed from the build tag.
@@ -378,6 +383,19 @@ impl Observation {
             .values()
             .filter(|n| n.class != NodeClass::Removed && n.address.known() == Some(address))
             .collect()
+    }
+
+    /// Returns the other nodes that are up and advertise the host of one of `nodes`. A loopback address does not count, because such
+    /// a cluster has only one machine anyway.
+    #[doc(hidden)]
+    pub fn others_on_machines_of(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        let named = nodes.iter().filter_map(|id| self.nodes.get(id));
+        let machines = BTreeSet::from_iter(named.filter_map(Node::machine));
+
+        let others =
+            self.nodes.values().filter(|node| !nodes.contains(&node.id) && !gone::is_down(self, node));
+        let neighbours = others.filter(|node| node.machine().is_some_and(|own| machines.contains(&own)));
+        neighbours.map(|node| node.id).collect()
     }
 
     /// Returns the start mode that all nodes except removed ones share. Unknown if they differ. A dead node

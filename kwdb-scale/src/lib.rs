@@ -329,7 +329,7 @@ pub use operation::{
 pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
-pub use safety::{Answer, StopRequest, Untested};
+pub use safety::{Answer, SharedMachine, StopRequest, Untested};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,

@@ -3,6 +3,7 @@
 //! Core answers from an observation. These modules add what only the members and the hosts themselves can show.
 
 mod caught_up;
+mod machine;
 mod stop;
 mod wipe;
 
@@ -18,6 +19,7 @@ use kwdb_scale_core::safety::{Answer as CoreAnswer, Question};
 use kwdb_scale_core::topology::NodeId;
 use serde::Serialize;
 
+pub use machine::SharedMachine;
 pub use stop::StopRequest;
 
 use crate::cluster::Cluster;
@@ -33,6 +35,8 @@ pub struct Answer {
     #[serde(flatten)]
     answer: CoreAnswer,
     untested: Vec<Untested>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shared_machine: Option<SharedMachine>,
     #[serde(skip)]
     observation: Observation,
 }
@@ -52,12 +56,19 @@ pub enum Untested {
 
 impl Answer {
     fn new(answer: CoreAnswer, untested: Vec<Untested>, observation: Observation) -> Self {
-        Self { yes: answer.is_yes(), answer, untested, observation }
+        Self { yes: answer.is_yes(), answer, untested, shared_machine: None, observation }
     }
 
     /// Returns the tests that were not possible. After an objection, further tests are neither tried nor listed.
     pub fn untested(&self) -> &[Untested] {
         &self.untested
+    }
+
+    /// Returns the other nodes on the machines of those that were asked to stop. `None` if there are none.
+    ///
+    /// The answer itself is about the named nodes, so check this before a reboot.
+    pub fn shared_machine(&self) -> Option<&SharedMachine> {
+        self.shared_machine.as_ref()
     }
 
     /// Returns the state of the cluster that the answer is about.

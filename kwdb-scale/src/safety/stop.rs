@@ -13,7 +13,7 @@ use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, ok_to_stop, ok_to_stop_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-use super::{Answer, Untested, objection};
+use super::{Answer, SharedMachine, Untested, objection};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::review::OnWait;
@@ -160,7 +160,10 @@ impl Cluster {
             if requires_proof && untested.contains(&Untested::CatchingUp) {
                 answer.objections.push(missing_proof());
             }
-            Ok(Answer::new(answer, untested, observation))
+
+            let shared_machine = SharedMachine::find(&observation, &nodes, answer.is_yes());
+            answer.evidence.splice(..0, shared_machine.as_ref().map(SharedMachine::to_string));
+            Ok(Answer { shared_machine, ..Answer::new(answer, untested, observation) })
         })
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use kwdb_scale::core::ports::{DecommissionControl, PortErrorKind, Ports};
 use kwdb_scale::core::rows::{RangeKind, Rows};
-use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Call, Config, Fault, Faulty, SimHost, Which, World};
 use kwdb_scale::{Answer, Cluster, ClusterBuilder, NodeId, StopRequest, Untested};
 use kwdb_scale_sim::model::ZoneTarget;
 
@@ -206,4 +207,21 @@ async fn answer_is_no_while_a_removal_needs_every_member() {
         let patiently = StopRequest::new(["n2"]).patience(3 * PATIENCE);
         assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
     }
+}
+
+#[tokio::test]
+async fn answer_names_the_other_nodes_of_the_machine() {
+    let mut hosts = Vec::from_iter((1..=3).map(SimHost::numbered));
+    hosts[2].address = format!("{}:26258", hosts[1].address.host()).into();
+    let world = World::new(Config::default());
+    world.start_all(&StartMode::MultiReplica, hosts);
+    world.advance(PATIENCE);
+    let cluster = Cluster::simulated(&world);
+
+    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+    let machine = answer.shared_machine().unwrap();
+    assert!(answer.is_yes() && answer.to_string().contains("do not reboot"), "{answer}");
+    assert_eq!((&machine.other_nodes[..], machine.may_all_stop), (&[NodeId(3)][..], false));
+
+    assert_eq!(cluster.ok_to_stop(["n1"]).await.unwrap().shared_machine(), None);
 }

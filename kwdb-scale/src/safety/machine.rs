@@ -1,0 +1,45 @@
+//! Finds the nodes that a reboot would stop as well.
+
+use std::fmt;
+
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::safety::ok_to_stop;
+use kwdb_scale_core::topology::NodeId;
+use serde::Serialize;
+
+/// The other nodes on the machines of those that [`Cluster::ok_to_stop`](crate::Cluster::ok_to_stop) was asked about.
+///
+/// Nodes share a machine if they advertise the same host, other than a loopback address.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SharedMachine {
+    /// The nodes that run there, and were not named.
+    pub other_nodes: Vec<NodeId>,
+    /// `true` if the answer is yes, and every range also keeps its quorum without the other nodes. Name all of them in one question
+    /// to test that the remaining replicas have caught up.
+    pub may_all_stop: bool,
+}
+
+impl SharedMachine {
+    pub(super) fn find(observation: &Observation, named: &[NodeId], is_yes: bool) -> Option<Self> {
+        let other_nodes = observation.others_on_machines_of(named);
+        if other_nodes.is_empty() {
+            return None;
+        }
+
+        let all = [named, &other_nodes].concat();
+        Some(Self { other_nodes, may_all_stop: is_yes && ok_to_stop(observation, &all).is_yes() })
+    }
+}
+
+impl fmt::Display for SharedMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let others = Vec::from_iter(self.other_nodes.iter().map(NodeId::to_string)).join(", ");
+        let verdict = if self.may_all_stop {
+            "every range keeps its quorum if all of them stop; name them all before a reboot"
+        } else {
+            "they may not all stop, so do not reboot it"
+        };
+        write!(f, "the same machine also runs {others}: {verdict}")
+    }
+}
