@@ -56,7 +56,7 @@ impl HostFacts {
 
         let cause = match &container.returns {
             Some(mechanism) => format!("something starts the container {name}: {mechanism}"),
-            None if container.state == "restarting" || self.setup.is_container_always_started => {
+            None if container.state == "restarting" || self.setup.has_restart_policy => {
                 format!("the container {name} has a restart policy")
             }
             None => return None,

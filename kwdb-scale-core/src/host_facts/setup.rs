@@ -35,8 +35,8 @@ pub(crate) struct Setup {
     pub(crate) started_by: Vec<String>,
     /// The units that systemd stops together with the unit.
     pub(crate) stopped_with: Vec<String>,
-    /// `true` if the engine starts the node's container at boot, even after a stop.
-    pub(crate) is_container_always_started: bool,
+    /// `true` if the node's container has a restart policy that can start it.
+    pub(crate) has_restart_policy: bool,
     /// The files of the unit that contain `--join`.
     pub(crate) join_files: Vec<String>,
     /// The mounts and ports of the node's container, if the unit runs the installer's compose file.

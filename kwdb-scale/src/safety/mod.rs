@@ -52,6 +52,8 @@ pub enum Untested {
     Streams,
     /// A process may still use the directories of a node, whose host is not configured.
     Directories,
+    /// `VACUUM TS DATABASES` may run, because the query for it has failed. [`StopRequest::require_proof`] makes that a no.
+    Vacuum,
 }
 
 impl Answer {

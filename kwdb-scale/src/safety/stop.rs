@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Retry};
 use kwdb_scale_core::observation::{Node, Observation};
-use kwdb_scale_core::ports::FactSource;
+use kwdb_scale_core::ports::{FactSource, PortErrorKind};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, ok_to_stop, ok_to_stop_with};
@@ -52,7 +52,8 @@ impl<'a> StopRequest<'a> {
         Self { on_wait: Box::new(on_wait), ..self }
     }
 
-    /// Answers no if it cannot be tested whether the other replicas have caught up. Use it to restart nodes in turn.
+    /// Answers no if it cannot be tested whether the other replicas have caught up, or whether a vacuum runs. Use it to
+    /// restart nodes in turn.
     pub fn require_proof(self) -> Self {
         Self { requires_proof: true, ..self }
     }
@@ -82,8 +83,8 @@ impl fmt::Debug for StopRequest<'_> {
 
 /// # Asking before a reboot or a wipe
 impl Cluster {
-    /// Answers yes if every range can still commit writes when the nodes stop now, no stream is enabled, and no
-    /// `VACUUM TS DATABASES` is known to run.
+    /// Answers yes if every range can still commit writes when the nodes stop now, no removal needs them, no stream is enabled, and no
+    /// `VACUUM TS DATABASES` is known to run. Before a reboot, also see [`Answer::shared_machine`].
     /// Changes nothing and takes no lock, so act on a yes at once, and from one place only.
     /// If idle ranges have lost their leader, this wakes them and waits 10 s for their elections.
     ///
@@ -152,7 +153,11 @@ impl Cluster {
                 answer.objections = self.object_to_silent_members(&observation, &nodes).await;
             }
             if answer.is_yes() {
-                self.object_to_vacuum(&mut answer, &observation).await;
+                untested.extend(self.object_to_vacuum(&mut answer, &observation).await);
+            }
+            if requires_proof && untested.contains(&Untested::Vacuum) {
+                let message = "a proof is required, but it is unknown whether a vacuum runs".to_owned();
+                answer.objections.push(objection(message).cure("try again when that can be read"));
             }
             if answer.is_yes() {
                 untested.extend(self.prove_caught_up(&mut answer, &observation).await);
@@ -178,22 +183,22 @@ impl Cluster {
 
     /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's descriptor,
     /// so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go, ts_vgroup.cpp).
-    async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) {
+    async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =
             observation.ranges.known().into_iter().flatten().any(|range| range.kind == RangeKind::TimeSeries);
         if !has_series || !answer.nodes.iter().any(may_run) {
-            return;
+            return None;
         }
 
         let rows = match self.ports().facts.fetch(&observation.gateway, &Query::Statements).await {
             Ok(statements) => statements.rows,
             Err(error) => {
                 answer.evidence.push(format!("whether a vacuum runs is unknown: {}", error.chain()));
-                return;
+                return (error.kind() != PortErrorKind::Unsupported).then_some(Untested::Vacuum);
             }
         };
-        let Rows::Statements(rows) = rows else { return };
+        let Rows::Statements(rows) = rows else { return Some(Untested::Vacuum) };
 
         if let Some(row) = rows.iter().find(|row| row.runs_vacuum == Some(true)) {
             let message = format!(
@@ -202,6 +207,7 @@ impl Cluster {
             );
             answer.objections.push(objection(message).cure("wait until that statement has returned"));
         }
+        None
     }
 }
 

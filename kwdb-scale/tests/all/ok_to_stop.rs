@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{DecommissionControl, PortErrorKind, Ports};
-use kwdb_scale::core::rows::{RangeKind, Rows};
+use kwdb_scale::core::ports::{DecommissionControl, FactSource, PortError, PortErrorKind, Ports};
+use kwdb_scale::core::rows::{self, Query, RangeKind, Rows};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Fault, Faulty, SimHost, Which, World};
-use kwdb_scale::{Answer, Cluster, ClusterBuilder, NodeId, StopRequest, Untested};
+use kwdb_scale::{Address, Answer, Cluster, ClusterBuilder, NodeId, StopRequest, Untested, async_trait};
 use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::{PATIENCE, world};
@@ -211,8 +211,9 @@ async fn answer_is_no_while_a_removal_needs_every_member() {
 
 #[tokio::test]
 async fn answer_names_the_other_nodes_of_the_machine() {
-    let mut hosts = Vec::from_iter((1..=3).map(SimHost::numbered));
-    hosts[2].address = format!("{}:26258", hosts[1].address.host()).into();
+    let host =
+        |(number, address): (u16, &str)| SimHost { address: address.into(), ..SimHost::numbered(number) };
+    let hosts = (1..).zip(["10.0.0.1:26257", "10.0.0.2:26257", "10.0.0.2:26258"]).map(host).collect();
     let world = World::new(Config::default());
     world.start_all(&StartMode::MultiReplica, hosts);
     world.advance(PATIENCE);
@@ -224,4 +225,41 @@ async fn answer_names_the_other_nodes_of_the_machine() {
     assert_eq!((&machine.other_nodes[..], machine.may_all_stop), (&[NodeId(3)][..], false));
 
     assert_eq!(cluster.ok_to_stop(["n1"]).await.unwrap().shared_machine(), None);
+}
+
+/// Fails the query for the running statements.
+#[derive(Debug)]
+struct HiddenStatements(Arc<dyn FactSource>, PortErrorKind);
+
+#[async_trait]
+impl FactSource for HiddenStatements {
+    fn seeds(&self) -> Vec<Address> {
+        self.0.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<rows::Answer, PortError> {
+        if *query == Query::Statements {
+            return Err(PortError::new(self.1, "no statements"));
+        }
+        self.0.fetch(gateway, query).await
+    }
+}
+
+#[tokio::test]
+async fn failed_query_for_a_vacuum_is_untested_unless_it_is_unsupported() {
+    let world = world(1, 3, RangeKind::TimeSeries, 5, 1);
+    for (kind, untested) in
+        [(PortErrorKind::Deadline, &[Untested::Vacuum][..]), (PortErrorKind::Unsupported, &[])]
+    {
+        let hide = move |ports: Ports| Ports {
+            facts: Arc::new(HiddenStatements(ports.facts.clone(), kind)),
+            ..ports
+        };
+        let cluster = ClusterBuilder::simulated(&world).ports(hide).build().await.unwrap();
+
+        let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+        assert_eq!((answer.is_yes(), answer.untested()), (true, untested));
+        let proven = cluster.ok_to_stop(StopRequest::new(["n2"]).require_proof()).await.unwrap();
+        assert_eq!(proven.is_yes(), untested.is_empty());
+    }
 }

@@ -216,7 +216,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
         started_by: units(&["WantedBy", "RequiredBy", "BoundBy", "TriggeredBy"]),
         stopped_with: units(&["RequiredBy", "BoundBy", "ConsistsOf"]),
-        is_container_always_started: facts.one("container-always").is_some(),
+        has_restart_policy: facts.one("container-restarts").is_some(),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
         mapping: file.as_ref().map(Compose::mapping),
         settings: setting_digests(facts, command, file.as_ref()),

@@ -82,7 +82,8 @@ for name in $engines; do
     emit "Kcontainer $name $(printf '%s\n' "$state" | tail -n 1)"
     again= policy=
     [ "$engines" != "$name" ] || returns "$container" bound $via "$name"
-    [ "$policy" != always ] || [ -n "$kept" ] || emit 'Kcontainer-always yes'
+    # With any policy, Docker starts a container that has failed when its daemon starts.
+    [ "${policy:-no}" = no ] || [ -n "$kept" ] || emit 'Kcontainer-restarts yes'
     [ -z "$again" ] || emit "Kcontainer-returns $again"
     break
   fi

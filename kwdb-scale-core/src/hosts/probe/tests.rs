@@ -431,6 +431,23 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     assert!(machine.container.why_unknown().unwrap().contains("there is no program no-such-engine"));
 }
 
+#[test]
+fn every_restart_policy_that_can_start_a_container_is_reported() {
+    let scratch = Scratch::new("policy");
+    let home = scratch.dir("home");
+    let mut question = scratch.question(&["store"]);
+    question.owner = Owner::Container { engine: "docker".to_owned(), name: "kw7".to_owned() };
+
+    for policy in ["no", "always", "on-failure", "unless-stopped"] {
+        let answers =
+            format!("*Status*) echo exited kwdb:1 ;; *Policy*) echo {policy} ;; update*) echo --restart ;;");
+        scratch.file("home/bin/docker", &format!("#!/bin/sh\ncase \"$*\" in {answers} esac\n"), 0o755);
+
+        let setup = look(&["sh"], &question, Path::new(&home)).setup;
+        assert_eq!(setup.has_restart_policy, policy != "no", "{policy}");
+    }
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_running_node_is_reported_with_its_flags_and_limits() {
