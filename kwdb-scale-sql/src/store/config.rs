@@ -1,6 +1,6 @@
 //! The settings of a [`PostgresStore`].
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
@@ -12,6 +12,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::PostgresStore;
 use super::database::Database;
+use super::login::Password;
 
 /// The files in which Linux distributions keep the trusted CAs.
 const SYSTEM_CAS: [&str; 3] =
@@ -26,6 +27,7 @@ pub struct PostgresStoreBuilder {
     user: String,
     database: Option<String>,
     password: Option<Secret>,
+    password_file: Option<PathBuf>,
     tls: Tls,
 }
 
@@ -44,6 +46,7 @@ impl PostgresStoreBuilder {
             user: "kwscale".to_owned(),
             database: None,
             password: None,
+            password_file: None,
             tls: Tls::SystemCas,
         }
     }
@@ -61,6 +64,12 @@ impl PostgresStoreBuilder {
     /// Sets the role's password.
     pub fn password(self, password: Secret) -> Self {
         Self { password: Some(password), ..self }
+    }
+
+    /// Takes the role's password from the first line of a file. Each new connection reads it, so it can be rotated at any time.
+    /// While the file cannot be read, the store uses the last password that it has read or was [given](Self::password).
+    pub fn password_file(self, file: impl Into<PathBuf>) -> Self {
+        Self { password_file: Some(file.into()), ..self }
     }
 
     /// Sets the CA, and optionally a client certificate and the server's name. By default the server is
@@ -97,9 +106,8 @@ impl PostgresStoreBuilder {
             .dbname(self.database.as_ref().unwrap_or(&self.user))
             .application_name("kwdb-scale")
             .ssl_mode(if secure.is_some() { SslMode::Require } else { SslMode::Disable });
-        if let Some(password) = self.password.as_ref().or(secure.as_ref().and_then(Secure::given_password)) {
-            config.password(password.expose());
-        }
+        let of_credentials = secure.as_ref().and_then(Secure::given_password).cloned();
+        let password = Password::new(self.password.or(of_credentials), self.password_file);
 
         let tls = match secure {
             Some(secure) => Some((
@@ -108,7 +116,7 @@ impl PostgresStoreBuilder {
             )),
             None => None,
         };
-        Ok(PostgresStore::new(self.name, Database::new(self.address, config, tls)))
+        Ok(PostgresStore::new(self.name, Database::new(self.address, config, password, tls)))
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::Address;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -18,6 +19,7 @@ use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Config, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use super::login::{LastRejection, Password};
 use crate::connection::Connection;
 use crate::error::{error_chain, find_cause};
 
@@ -45,6 +47,8 @@ pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 pub(super) struct Database {
     pub(super) address: Address,
     config: Config,
+    password: Password,
+    last_rejection: LastRejection,
     /// The connector, and the name that the server's certificate must have.
     tls: Option<(MakeRustlsConnect, String)>,
     idle: Mutex<Vec<Connection>>,
@@ -80,10 +84,17 @@ async fn open_socket(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 impl Database {
-    pub(super) fn new(address: Address, config: Config, tls: Option<(MakeRustlsConnect, String)>) -> Self {
+    pub(super) fn new(
+        address: Address,
+        config: Config,
+        password: Password,
+        tls: Option<(MakeRustlsConnect, String)>,
+    ) -> Self {
         Self {
             address,
             config,
+            password,
+            last_rejection: LastRejection::default(),
             tls,
             idle: Mutex::default(),
             silent_at: Mutex::default(),
@@ -172,7 +183,32 @@ impl Database {
     }
 
     async fn connect(&self) -> Result<Connection, PortError> {
-        let port = self.config.get_ports().first().copied().unwrap_or_default();
+        let password = self.password.read().await;
+        if let Some(error) = self.last_rejection.recent(password.as_ref()) {
+            return Err(error);
+        }
+
+        let mut connection = match self.log_in(password.as_ref()).await {
+            Err(error) if error.kind() == PortErrorKind::Authentication => {
+                self.last_rejection.note(password, error.clone());
+                return Err(error);
+            }
+            result => result?,
+        };
+
+        self.require_postgres_primary(&mut connection).await?;
+        self.query_value(&mut connection, CONFIGURE_SESSION).await?;
+        self.ensure_tables(&mut connection).await?;
+        Ok(connection)
+    }
+
+    async fn log_in(&self, password: Option<&Secret>) -> Result<Connection, PortError> {
+        let mut config = self.config.clone();
+        if let Some(password) = password {
+            config.password(password.expose());
+        }
+
+        let port = config.get_ports().first().copied().unwrap_or_default();
         let stream = open_socket(self.address.host(), port).await;
         let stream =
             stream.map_err(|e| self.error(PortErrorKind::Unreachable, format!("cannot connect: {e}")))?;
@@ -181,20 +217,15 @@ impl Database {
             Some((mut tls, name)) => {
                 let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, &name);
                 let tls = tls.map_err(|e| self.error(PortErrorKind::Tls, e.to_string()))?;
-                let connected = self.config.connect_raw(stream, tls).await;
+                let connected = config.connect_raw(stream, tls).await;
                 connected.map(|(client, io)| Connection::start(client, io, &self.address))
             }
             None => {
-                let connected = self.config.connect_raw(stream, NoTls).await;
+                let connected = config.connect_raw(stream, NoTls).await;
                 connected.map(|(client, io)| Connection::start(client, io, &self.address))
             }
         };
-        let mut connection = connection.map_err(|error| self.explain(&error))?;
-
-        self.require_postgres_primary(&mut connection).await?;
-        self.query_value(&mut connection, CONFIGURE_SESSION).await?;
-        self.ensure_tables(&mut connection).await?;
-        Ok(connection)
+        connection.map_err(|error| self.explain(&error))
     }
 
     async fn require_postgres_primary(&self, connection: &mut Connection) -> Result<(), PortError> {

@@ -62,6 +62,8 @@ struct State {
     /// The number of times that the lease expired before it was renewed.
     lapses: u32,
     is_lost: bool,
+    /// The error of the last renewal, if that has failed.
+    last_error: Option<PortError>,
 }
 
 #[derive(Debug)]
@@ -122,8 +124,14 @@ impl PostgresStore {
         locked(&self.0.claim).label = Some(label);
         self.db().set_holds_lock(true);
 
-        let state =
-            State { until: asked + LEASE, extended_until: asked, renewals: 0, lapses: 0, is_lost: false };
+        let state = State {
+            until: asked + LEASE,
+            extended_until: asked,
+            renewals: 0,
+            lapses: 0,
+            is_lost: false,
+            last_error: None,
+        };
         let lease =
             Arc::new(Lease { store: self.clone(), token, state: state.into(), renew_now: Notify::new() });
         Ok(Box::new(Guard { renewer: tokio::spawn(lease.clone().keep_renewing()), lease }))
@@ -236,10 +244,11 @@ impl Lease {
             (&extension, Type::FLOAT8),
             (&number, Type::INT8),
         ];
-        let is_lost = self.store.db().query(RENEW, &parameters).await?.is_empty();
+        let renewed = self.store.db().query(RENEW, &parameters).await;
 
         let mut state = locked(&self.state);
-        if is_lost {
+        state.last_error = renewed.as_ref().err().cloned();
+        if renewed?.is_empty() {
             state.is_lost = true;
             return Err(self.store.takeover_error());
         }
@@ -305,9 +314,11 @@ impl LockGuard for Guard {
             return Err(store.takeover_error());
         }
         if Instant::now() >= state.until {
-            return Err(store
-                .db()
-                .error(PortErrorKind::Unreachable, "the lease has expired, and cannot be renewed"));
+            let what = "the lease has expired, and cannot be renewed";
+            return Err(match &state.last_error {
+                Some(error) => PortError::new(PortErrorKind::Unreachable, format!("{what}: {error}")),
+                None => store.db().error(PortErrorKind::Unreachable, what),
+            });
         }
         Ok(state.lapses)
     }

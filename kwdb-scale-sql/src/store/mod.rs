@@ -5,6 +5,7 @@ mod database;
 mod encoding;
 mod journals;
 mod lease;
+mod login;
 mod progress;
 
 use std::fmt;

@@ -246,3 +246,26 @@ async fn database_in_another_encoding_holds_every_character() {
         assert_eq!(store.events(0).await.unwrap()[0].1, r#""\u00e9\u6570\ud83e\udd80""#);
     }
 }
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
+    let Some(server) = Postgres::start() else { return };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, PASSWORD).unwrap();
+    let builder = PostgresStore::builder("north", server.address()).password_file(file.path());
+    let store = builder.without_tls().build().unwrap();
+    store.list().await.unwrap();
+
+    server.sql("ALTER ROLE kwscale PASSWORD 'new'");
+    server.down();
+    server.up();
+    for _ in 0..10 {
+        assert_eq!(store.list().await.unwrap_err().kind(), PortErrorKind::Authentication);
+    }
+    let log = server.sql("SELECT pg_read_file(current_setting('unix_socket_directories') || '/log')");
+    assert!(log.matches("password authentication failed").count() < 5);
+
+    std::fs::write(&file, "new\n").unwrap();
+    store.list().await.unwrap();
+}

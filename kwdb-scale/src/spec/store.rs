@@ -27,7 +27,7 @@ pub struct StoreSpec {
     /// Database. Defaults to the name of the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
-    /// File whose first line is the role's password.
+    /// File whose first line is the role's password. Each new connection reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
     /// Environment variable that holds the role's password.
@@ -93,6 +93,9 @@ impl StoreSpec {
             password("[store]", "password", base, self.password_file.clone(), self.password_env.clone())?;
         if let Some(password) = password {
             builder = builder.password(password);
+        }
+        if let Some(file) = &self.password_file {
+            builder = builder.password_file(path_to_read(base, file));
         }
 
         builder = match (self.tls, self.tls_credentials(base)?) {
