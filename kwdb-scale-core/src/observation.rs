@@ -385,6 +385,12 @@ impl Observation {
             .collect()
     }
 
+    /// Returns `true` if a gateway was asked nothing more, because it belongs to another cluster than the configured one.
+    pub(crate) fn has_skipped(&self, view: &View) -> bool {
+        let ids = view.cluster_id.known().zip(self.cluster_id.known());
+        view.liveness.known().is_none() && ids.is_some_and(|(theirs, ours)| theirs != ours)
+    }
+
     /// Returns the other nodes that are up and advertise the host of one of `nodes`. A loopback address does not count, because such
     /// a cluster has only one machine anyway.
     #[doc(hidden)]

@@ -11,7 +11,8 @@ use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{
-    Awaited, ObserveError, ObserveOptions, Ports, observe, observe_details, observe_nodes,
+    Awaited, ObserveError, ObserveOptions, Ports, SeedRules, observe_details, observe_id, observe_nodes,
+    observe_through,
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
@@ -21,7 +22,6 @@ use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
-use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 
 use crate::access::{Access, no_journal};
@@ -156,22 +156,20 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Unreadable`] if no seed answers.
     pub async fn id(&self) -> Result<ClusterId, Error> {
-        let facts = self.ports().facts;
-        let mut tried = Vec::new();
-        let mut kind = PortErrorKind::Unreachable;
+        self.read_id().await
+    }
 
-        for seed in facts.seeds() {
-            match facts.fetch(&seed, &Query::Cluster).await.map(|answer| answer.rows) {
-                Ok(Rows::Cluster(row)) => return Ok(row.cluster_id),
-                Ok(_) => tried.push(format!("{seed} returned unexpected rows")),
-                Err(e) => {
-                    kind = e.kind();
-                    tried.push(e.chain());
-                }
-            }
-        }
+    fn read_id(&self) -> BoxFuture<'_, Result<ClusterId, Error>> {
+        Box::pin(async move {
+            let ports = self.ports();
+            let id = observe_id(&*ports.facts, &self.seed_rules(&ports)).await;
+            id.map_err(|error| self.0.access.unreadable(error.kind(), error.chain()))
+        })
+    }
 
-        Err(self.0.access.unreadable(kind, format!("the cluster cannot be read: {}", tried.join("; "))))
+    fn seed_rules(&self, ports: &Ports) -> SeedRules {
+        let cluster_id = self.0.access.real().and_then(|real| real.resolved.id.clone());
+        SeedRules { cluster_id, clock: Some(ports.clock.clone()) }
     }
 
     /// Reads every fact about the cluster, including each range. For a summary, use [`status`](Self::status).
@@ -206,7 +204,9 @@ impl Cluster {
 
     /// Reads only the nodes and their stores, which costs little even if the cluster has many ranges.
     pub(crate) async fn observe_nodes(&self) -> Result<Observation, Error> {
-        self.await_observation(observe_nodes(&*self.ports().facts), &Awaited::default()).await
+        let ports = self.ports();
+        self.await_observation(observe_nodes(&*ports.facts, &self.seed_rules(&ports)), &Awaited::default())
+            .await
     }
 
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
@@ -259,7 +259,9 @@ impl Cluster {
             awaited: awaited.clone(),
         };
 
-        self.await_observation(observe(&*ports.facts, Some(&*ports.lifecycle), &options), awaited).await
+        let rules = self.seed_rules(&ports);
+        let observing = observe_through(&*ports.facts, &rules, Some(&*ports.lifecycle), &options);
+        self.await_observation(observing, awaited).await
     }
 
     async fn await_observation(

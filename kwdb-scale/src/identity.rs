@@ -1,6 +1,6 @@
 //! Keeps a handle from acting on another cluster than the configured one.
 //!
-//! A configuration names no cluster id, and a store's rows are keyed by a name that can be copied with the file.
+//! A configuration need not name a cluster id, and a store's rows are keyed by a name that can be copied with the file.
 //! So a journal counts as this cluster's if it shares an address with the configuration, which holds while the
 //! cluster is down, or else if the cluster reports its id.
 

@@ -8,10 +8,13 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
+use kwdb_scale::{Cluster, ClusterSpec};
 use kwdb_scale_core::kwbase::StoreSpec;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_sim::lab::{INSTALL_DIR, Lab, LabError, LabHost, LabInfo, LabOptions, Login, NO_REPORTS};
 use toml::{Table, Value};
+
+use crate::failure::Failure;
 
 /// Name of the configuration file in a lab's directory.
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
@@ -32,6 +35,21 @@ pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabErro
         return Err(error);
     }
     Ok(lab)
+}
+
+/// Asks a new lab for the id of its cluster, and adds that to its [`CLUSTER_FILE`].
+pub(crate) async fn write_cluster_id(info: &LabInfo) -> Result<(), Failure> {
+    let mut spec = match &info.certs_dir {
+        Some(certs) => ClusterSpec::secure("lab", certs, []),
+        None => ClusterSpec::insecure("lab", []),
+    };
+    spec.cluster.seeds = Some(info.seeds());
+    let id = Cluster::builder(spec).directory(&info.dir).build().await?.id().await?;
+
+    let path = cluster_file(info);
+    let head = format!("[cluster]\nid = {}\n", toml_string(id.as_str()));
+    fs::write(&path, cluster_file_text(info).replacen("[cluster]\n", &head, 1))
+        .map_err(|error| Failure::other(format!("{} cannot be written: {error}", path.display())))
 }
 
 /// Prepares one more host and appends its table to the [`CLUSTER_FILE`]. Starts no node.

@@ -193,6 +193,7 @@ impl Draft {
         }
         // Without seeds, all configured hosts are used, so the list follows changes of the members.
         spec.cluster.seeds = None;
+        spec.cluster.id = observation.cluster_id.known().cloned();
 
         let shared = take_shared_notes(&mut drafts);
         let (hosts, notes) = drafts.into_iter().map(|draft| (draft.host, draft.notes)).unzip();

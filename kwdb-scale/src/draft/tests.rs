@@ -79,7 +79,7 @@ fn the_recorded_start_command_of_a_real_node_becomes_a_host() {
         draft(&[(1, "127.0.0.1:26257")], &commands, true).to_string(),
         "# Cluster 3f2c, as its nodes reported it on 2026-12-22 12:00 UTC.\n\
          # Review the lines that begin with #: those values could not be determined.\n\
-         \n[cluster]\nlabel = \"orders\"\nsecure = false\n\
+         \n[cluster]\nid = \"3f2c\"\nlabel = \"orders\"\nsecure = false\n\
          \n[[host]]\nname = \"n1\"\ntransport = \"local\"\nprogram = \"kwbase\"\nstores = [\"/data/n1\"]\n\
          listen_addr = \"127.0.0.1:26257\"\nhttp_addr = \"127.0.0.1:8080\"\nbrpc_addr = \"127.0.0.1:27257\"\n\
          cache = \"64MiB\"\nmax_sql_memory = \"64MiB\"\npid_file = \"/data/n1.pid\"\n"

@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_core::topology::{Address, ClusterId, HostName};
 use kwdb_scale_local::read_text_up_to;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -92,6 +92,10 @@ pub struct AccessSpec {
     /// Display name. Defaults to `cluster`. A configuration that is not read from a file needs either this or `journal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    /// Id of the cluster, as `kwscale status` shows it. A seed that belongs to another cluster is then skipped. By default, the first
+    /// seed that answers decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<ClusterId>,
     /// `true` to always use TLS, or `false` for a cluster started with `--insecure`.
     pub secure: bool,
     /// SQL addresses to connect to first. Defaults to those of all hosts.

@@ -8,7 +8,7 @@ use kwdb_scale_core::kwbase::{KwbaseHost, Security};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::secret::Secret;
-use kwdb_scale_core::topology::{Address, HostName, Locality};
+use kwdb_scale_core::topology::{Address, ClusterId, HostName, Locality};
 use kwdb_scale_sql::PostgresStore;
 
 use super::certificates::Certificates;
@@ -54,6 +54,7 @@ pub(crate) struct Resolved {
     /// The file that it was read from.
     pub(crate) file: Option<PathBuf>,
     pub(crate) label: String,
+    pub(crate) id: Option<ClusterId>,
     pub(crate) seeds: Vec<Address>,
     /// `true` if `seeds` is configured, and `false` if it defaults to the hosts' addresses.
     pub(crate) has_explicit_seeds: bool,
@@ -150,6 +151,7 @@ impl Resolved {
         Ok(Self {
             file: file.map(Path::to_owned),
             label: access.label.as_deref().unwrap_or("cluster").replace(char::is_control, " "),
+            id: resolve_id(access).map_err(ValidationError::at(Place::Cluster))?,
             seeds,
             has_explicit_seeds: access.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
             hosts_with_explicit_owner: hosts_with_explicit_owner(spec),
@@ -317,6 +319,18 @@ fn journal_directory(access: &AccessSpec, has_file: bool) -> Result<PathBuf, Str
                           under which the journals of its operations are kept"
             .to_owned()),
     }
+}
+
+/// Returns the cluster's id in lower case, as KWDB writes it.
+fn resolve_id(access: &AccessSpec) -> Result<Option<ClusterId>, String> {
+    let Some(id) = access.id.as_ref().map(ClusterId::as_str) else { return Ok(None) };
+    if id.is_empty() || !id.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
+        return Err(format!(
+            "[cluster]: id = '{}' is not the id of a cluster; leave it out, or copy it from kwscale status",
+            id.escape_debug()
+        ));
+    }
+    Ok(Some(ClusterId::new(id.to_ascii_lowercase())))
 }
 
 /// Validates and returns the SQL addresses to connect to first: `seeds`, or else those of all hosts.

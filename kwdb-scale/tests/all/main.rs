@@ -27,6 +27,7 @@ mod recommission;
 mod repair;
 mod replicas;
 mod review;
+mod seeds;
 mod series;
 mod series_bytes;
 mod service;

@@ -78,6 +78,11 @@ async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     ui.say(format_args!("starting {} nodes in {} …", args.nodes, args.dir.display()));
     let started = make(options, flags, &mut StopSignals::watch()?).await?;
 
+    if let Err(failure) = lab::write_cluster_id(started.info()).await {
+        blocking(move || lab::down(started)).await?;
+        return Err(failure);
+    }
+
     let info = started.info();
     let file = lab::cluster_file(info);
     // At a low speed, the first minute of the nodes is too long to wait for.

@@ -96,3 +96,19 @@ pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &
     assert_eq!(lab.status().node(4).unwrap()["draining"], true);
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["no process uses the directories of host n4"]);
 }
+
+/// Another cluster answers at the address of the first host.
+pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
+    let other = case.lab(3, 40, &[]);
+    let lab = case.lab(3, 40, &[]);
+    let foreign = other.listen_addr("n1");
+
+    let mixed = lab.edited("mixed.toml", |text| with_seeds(&text, &[&foreign]));
+    let via = format!("via {}", lab.listen_addr("n1"));
+    lab.with(&mixed, &["status"]).exit(0).says(&[&via, &format!("{foreign} is skipped")]);
+    lab.with(&mixed, &["check", "reach", "n1", "n2", "n3", "--wait-healthy", "90s"]).exit(0);
+
+    let only =
+        lab.edited("only.toml", |text| with_seeds(text.split("[[host]]").next().unwrap(), &[&foreign]));
+    lab.with(&only, &["status"]).exit(3).says(&["correct the address or the id"]);
+}

@@ -72,7 +72,7 @@ pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
     // Wait until the killed nodes' liveness expires.
     case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(3));
     let begun = Instant::now();
-    let said = lab.kwscale(&["status"]).exit(3).says(&["sent nothing", "more than half of its members"]);
+    let said = lab.kwscale(&["status"]).exit(3).says(&["sent nothing", "most of its members see each other"]);
     let took = begun.elapsed();
     assert!(gone.iter().all(|address| said.stderr.contains(address)), "{}", said.stderr);
     // 8.5 s on an idle machine.

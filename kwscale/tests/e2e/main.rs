@@ -432,6 +432,11 @@ const SLOW: &[Entry] = &[
         middle::scale_in_finishes_if_the_leaving_node_is_killed,
     ),
     both("refuses_too_few_members_and_unknown_names", refuse::refuses_too_few_members_and_unknown_names),
+    sim_only(
+        "seed_of_another_cluster_is_skipped",
+        addresses::seed_of_another_cluster_is_skipped,
+        "it needs two labs",
+    ),
     both("finds_a_member_although_the_seeds_are_gone", addresses::finds_a_member_although_the_seeds_are_gone),
     both(
         "addresses_match_in_any_letter_case_but_aliases_are_refused",

@@ -1773,6 +1773,17 @@ static CATALOGUE: &[Check] = &[
         run: addresses::check_seeds,
     },
     Check {
+        name: "other-cluster",
+        what: "no seed that was asked belongs to another cluster than the configured `id`",
+        source: "the caller's configuration",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: WARN },
+        repair: Same,
+        inputs: &[Cluster],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: cluster::report_skipped_seeds,
+    },
+    Check {
         name: "configuration",
         what: "no part of the configuration is unused, or likely to be misread",
         source: "the caller's configuration",

@@ -34,9 +34,21 @@ pub(super) fn check_admin_role(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.cure("run as root: GRANT admin TO <user>")]
 }
 
+pub(super) fn report_skipped_seeds(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for view in cx.obs.other_views.iter().filter(|view| cx.obs.has_skipped(view)) {
+        let message = format!(
+            "{} is skipped, because another cluster answers there: {}",
+            view.gateway, view.cluster_id
+        );
+        found.push(Problem::new(message).cure("find out whose node that is, and correct the configuration"));
+    }
+    found
+}
+
 pub(super) fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for view in &cx.obs.other_views {
+    for view in cx.obs.other_views.iter().filter(|view| !cx.obs.has_skipped(view)) {
         if let (Fact::Known(ours), Fact::Known(theirs)) = (&cx.obs.cluster_id, &view.cluster_id)
             && ours != theirs
         {

@@ -11,4 +11,5 @@ pub(super) mod operation;
 mod perform;
 mod reach;
 mod recorder;
+pub(super) mod seeds;
 mod watch;

@@ -8,17 +8,19 @@ use futures_util::future::{join, join_all};
 use super::awaited::Awaited;
 use super::perform::{fact_from, follow_up_query, inspect_authority, reply_if_supported};
 use super::reach::{resolve_names, test_connections};
+use super::seeds::{SeedRules, Turns};
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
 use crate::execute::members::roll_call::{self, RollCall};
 use crate::fact::Fact;
+use crate::observation::gone::is_down;
 use crate::observation::{HostMap, Observation, Reach, Reply, full_survey, view_survey};
 use crate::ports::{
     CertificateControl, Clock, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
 use crate::request::{Inventory, NodeRef, Request};
 use crate::rows::{Query, Rows};
-use crate::topology::{Address, HostName, NodeClass, NodeId};
+use crate::topology::{Address, ClusterId, HostName, NodeClass, NodeId};
 
 /// Number of additional gateways whose view of the membership is read.
 const OTHER_VIEWS: usize = 2;
@@ -91,12 +93,12 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
         .collect();
     let mut summary = format!(": {}", groups.join("; "));
 
-    // If some nodes time out and others are down, the cluster has probably lost its quorum.
+    // Without a quorum, the nodes that run accept connections, but no login.
     let has_error = |kind: PortErrorKind| tried.iter().any(|(_, other, _)| *other == kind);
-    if has_error(PortErrorKind::Deadline) && has_error(PortErrorKind::Unreachable) {
+    if has_error(PortErrorKind::Deadline) {
         summary.push_str(
-            "; a cluster answers only while more than half of its members run, and not for half a minute \
-             after one dies: retry, and start members that are down (never a removed node)",
+            "; a cluster answers only while most of its members see each other, and not for up to a minute after \
+             a death or a split: retry, then check the network between the members, their processes and their disks",
         );
     }
     if has_error(PortErrorKind::Unreachable) {
@@ -112,6 +114,19 @@ fn bare_message<'a>(text: &'a str, gateway: &Address) -> &'a str {
 }
 
 impl ObserveError {
+    fn new(mut failures: Vec<(Address, PortError)>, rules: &SeedRules) -> Self {
+        // The last error decides whether a caller waits. A member may return, whatever a seed of another cluster has said.
+        if rules.cluster_id.is_some() {
+            failures.sort_by_key(|(_, error)| error.kind().is_transient());
+        }
+
+        let tried =
+            failures.iter().map(|(seed, error)| (seed.clone(), error.kind(), error.chain())).collect();
+        let no_seed =
+            || PortError::new(PortErrorKind::Config, "no seed is configured; give at least one SQL address");
+        Self { tried, last: failures.pop().map_or_else(no_seed, |(_, error)| error) }
+    }
+
     /// Returns the category of the last error.
     pub fn kind(&self) -> PortErrorKind {
         self.last.kind()
@@ -142,11 +157,25 @@ pub async fn observe(
     lifecycle: Option<&dyn NodeLifecycle>,
     options: &ObserveOptions,
 ) -> Result<Observation, ObserveError> {
+    observe_through(facts, &SeedRules::default(), lifecycle, options).await
+}
+
+/// Like [`observe`], with rules for the seeds.
+///
+/// # Errors
+/// As [`observe`].
+#[doc(hidden)]
+pub async fn observe_through(
+    facts: &dyn FactSource,
+    rules: &SeedRules,
+    lifecycle: Option<&dyn NodeLifecycle>,
+    options: &ObserveOptions,
+) -> Result<Observation, ObserveError> {
     let facts = &options.awaited.noting_errors(facts);
     let request = options.request.as_ref();
     let avoided = request.map(AvoidedGateways::for_request).unwrap_or_default();
 
-    let (primary, mut replies) = choose_primary(facts, &avoided).await?;
+    let Primary { address: primary, mut replies, skipped } = choose_primary(facts, rules, &avoided).await?;
     for query in full_survey().into_iter().filter(|query| !view_survey().contains(query)) {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
@@ -155,14 +184,16 @@ pub async fn observe(
     }
 
     let first = Observation::build(&primary, &replies, BTreeMap::new());
-    let others = other_gateways(facts, &first, &primary, &avoided);
-    let views = read_views(facts, others, other_views_wanted(request)).await;
+    let mut others = other_gateways(facts, &first, &primary, &avoided);
+    others.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
+    let views = read_views(facts, rules, others, other_views_wanted(request)).await;
     if !views.is_empty() {
         replies.extend(views);
         // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
         // times before and after.
         replies.push(fetch_reply(facts, &primary, Query::Cluster).await);
     }
+    replies.extend(skipped);
 
     let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
     observe_hosts(&mut observation, lifecycle, options, None).await;
@@ -175,8 +206,9 @@ pub async fn observe(
 /// # Errors
 /// As [`observe`].
 #[doc(hidden)]
-pub async fn observe_nodes(facts: &dyn FactSource) -> Result<Observation, ObserveError> {
-    let (primary, mut replies) = choose_primary(facts, &AvoidedGateways::default()).await?;
+pub async fn observe_nodes(facts: &dyn FactSource, rules: &SeedRules) -> Result<Observation, ObserveError> {
+    let Primary { address: primary, mut replies, .. } =
+        choose_primary(facts, rules, &AvoidedGateways::default()).await?;
     for query in [Query::Nodes, Query::Stores] {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
@@ -197,65 +229,131 @@ pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation
     RollCall::new(&Vec::from_iter(&gateways), &replies).proves_sole_loss(lost, &observation.members())
 }
 
-/// Returns the first seed that answers, is not avoided and is not cut off, with its replies so far.
+/// Asks the seeds for the id of their cluster, and returns the first answer that the rules accept.
+///
+/// # Errors
+/// As [`observe`].
+#[doc(hidden)]
+pub async fn observe_id(facts: &dyn FactSource, rules: &SeedRules) -> Result<ClusterId, ObserveError> {
+    let ask = |seed: Address| async move { (facts.fetch(&seed, &Query::Cluster).await, seed) };
+    let mut turns = Turns::new(facts.seeds(), rules, ask);
+
+    let mut failures = Vec::new();
+    while let Some((result, seed)) = turns.next_answer().await {
+        let error = match result {
+            Ok(answer) => match (rules.reject_other_cluster(&answer), answer.rows) {
+                (Some(error), _) => error,
+                (None, Rows::Cluster(row)) => return Ok(row.cluster_id),
+                (None, _) => {
+                    PortError::new(PortErrorKind::Malformed, format!("{seed} returned unexpected rows"))
+                }
+            },
+            Err(error) => error,
+        };
+        failures.push((seed, error));
+    }
+    Err(ObserveError::new(failures, rules))
+}
+
+/// The gateway of an observation.
+struct Primary {
+    address: Address,
+    /// Its replies so far.
+    replies: Vec<Reply>,
+    /// The replies of the seeds that belong to another cluster.
+    skipped: Vec<Reply>,
+}
+
+/// The fitness of a seed as a gateway, best first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Fitness {
+    Fit,
+    OnLeavingHost,
+    LeavingOrCutOff,
+}
+
+/// The result of the first queries to a seed.
+enum Greeting {
+    Answered(Fitness, Vec<Reply>),
+    OtherCluster(Box<Reply>, PortError),
+    Failed(PortError),
+}
+
+/// Returns the first seed that answers, is not avoided and is not cut off.
 async fn choose_primary(
     facts: &dyn FactSource,
+    rules: &SeedRules,
     avoided: &AvoidedGateways,
-) -> Result<(Address, Vec<Reply>), ObserveError> {
+) -> Result<Primary, ObserveError> {
     // Try the leaving nodes last.
     let mut seeds = facts.seeds();
     seeds.sort_by_key(|seed| avoided.addresses.contains(seed));
+    let ask = |seed: Address| async move { (greet(facts, rules, avoided, &seed).await, seed) };
+    let mut turns = Turns::new(seeds, rules, ask);
 
-    let mut tried = Vec::new();
-    let mut last =
-        PortError::new(PortErrorKind::Config, "no seed is configured; give at least one SQL address");
-    let mut replies = Vec::new();
-    let mut primary = None;
-    let mut fallback = None;
-    for seed in seeds {
-        match facts.fetch(&seed, &Query::Cluster).await {
-            Ok(answer) => {
-                let node = if let Rows::Cluster(row) = &answer.rows { Some(row.gateway_node) } else { None };
-                let liveness = fetch_reply(facts, &seed, Query::Liveness).await;
-                let is_unfit =
-                    node.is_some_and(|node| avoided.ids.contains(&node) || shows_expired(&liveness, node));
-
-                replies.push(Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) });
-                replies.push(liveness);
-                if !is_unfit {
-                    primary = Some(seed);
+    let mut answered = Vec::new();
+    let mut skipped = Vec::new();
+    let mut failures = Vec::new();
+    while let Some((greeting, seed)) = turns.next_answer().await {
+        match greeting {
+            Greeting::Answered(fitness, replies) => {
+                answered.push((fitness, seed, replies));
+                if fitness == Fitness::Fit {
                     break;
                 }
-                fallback.get_or_insert(seed);
             }
-            Err(e) => {
-                tried.push((seed, e.kind(), e.chain()));
-                last = e;
-                if affects_every_seed(last.kind()) {
-                    break;
+            Greeting::OtherCluster(reply, error) => {
+                skipped.push(*reply);
+                failures.push((seed, error));
+            }
+            Greeting::Failed(error) => {
+                if rules.affects_every_seed(error.kind()) {
+                    turns.ask_no_more();
                 }
+                failures.push((seed, error));
             }
         }
     }
 
-    // Fall back to a node that leaves or is cut off. The checks then report that no remaining member answered.
-    let Some(primary) = primary.or(fallback) else {
-        return Err(ObserveError { tried, last });
+    // This falls back to a node that leaves or is cut off. The checks then report that no remaining member answered.
+    match answered.into_iter().min_by_key(|(fitness, ..)| *fitness) {
+        Some((_, address, replies)) => Ok(Primary { address, replies, skipped }),
+        None => Err(ObserveError::new(failures, rules)),
+    }
+}
+
+async fn greet(
+    facts: &dyn FactSource,
+    rules: &SeedRules,
+    avoided: &AvoidedGateways,
+    seed: &Address,
+) -> Greeting {
+    let answer = match facts.fetch(seed, &Query::Cluster).await {
+        Ok(answer) => answer,
+        Err(error) => return Greeting::Failed(error),
     };
-    replies.retain(|reply| reply.gateway == primary);
-    Ok((primary, replies))
+    let rejection = rules.reject_other_cluster(&answer);
+    let node = if let Rows::Cluster(row) = &answer.rows { Some(row.gateway_node) } else { None };
+    let cluster = Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) };
+    if let Some(error) = rejection {
+        return Greeting::OtherCluster(Box::new(cluster), error);
+    }
+
+    let liveness = fetch_reply(facts, seed, Query::Liveness).await;
+    let fitness = if node.is_some_and(|node| avoided.ids.contains(&node) || shows_expired(&liveness, node)) {
+        Fitness::LeavingOrCutOff
+    } else if avoided.addresses.contains(seed) {
+        Fitness::OnLeavingHost
+    } else {
+        Fitness::Fit
+    };
+    Greeting::Answered(fitness, vec![cluster, liveness])
 }
 
 fn shows_expired(liveness: &Reply, node: NodeId) -> bool {
     let Ok(answer) = &liveness.result else { return false };
     let Rows::Liveness(rows) = &answer.rows else { return false };
     rows.iter().any(|row| row.node_id == node && row.expiration.is_some_and(|end| end <= answer.server_time))
-}
-
-/// Returns `true` if other seeds would fail in the same way. A server certificate that has expired or lacks a
-/// name is not such an error, because it affects only one member.
-fn affects_every_seed(kind: PortErrorKind) -> bool {
-    matches!(kind, PortErrorKind::Authentication | PortErrorKind::Denied | PortErrorKind::Config)
 }
 
 fn other_views_wanted(request: Option<&Request>) -> usize {
@@ -269,14 +367,20 @@ fn other_views_wanted(request: Option<&Request>) -> usize {
 
 /// Reads the membership through one gateway after another, until `wanted` of them have answered. Tries at
 /// most two more than that.
-async fn read_views(facts: &dyn FactSource, gateways: Vec<Address>, wanted: usize) -> Vec<Reply> {
+async fn read_views(
+    facts: &dyn FactSource,
+    rules: &SeedRules,
+    gateways: Vec<Address>,
+    wanted: usize,
+) -> Vec<Reply> {
     let mut replies = Vec::new();
     for gateway in gateways.into_iter().take(wanted.saturating_add(2)) {
         for query in view_survey() {
             let reply = fetch_reply(facts, &gateway, query).await;
-            let failed = reply.result.is_err();
+            let is_usable =
+                reply.result.as_ref().is_ok_and(|answer| rules.reject_other_cluster(answer).is_none());
             replies.push(reply);
-            if failed {
+            if !is_usable {
                 break;
             }
         }
@@ -474,7 +578,10 @@ fn other_gateways(
         .of_class(NodeClass::Member)
         .filter(|n| !avoided.ids.contains(&n.id))
         .filter_map(|n| n.sql_address.known());
-    let known: BTreeSet<&Address> = first.nodes.values().filter_map(|n| n.sql_address.known()).collect();
+
+    // Gossip forgets the SQL address of a node that is down, and asking its machine may take seconds.
+    let silent = first.nodes.values().filter(|n| is_down(first, n)).filter_map(|n| n.address.known());
+    let known = BTreeSet::from_iter(first.nodes.values().filter_map(|n| n.sql_address.known()).chain(silent));
     let unknown_seeds = facts.seeds().into_iter().filter(|seed| !known.contains(seed));
 
     let mut list: Vec<Address> = Vec::new();
@@ -528,10 +635,10 @@ mod tests {
         assert_eq!(
             error(&all).chain(),
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
-             more than half of its members run, and not for half a minute after one dies: retry, and start members that \
-             are down (never a removed node); if the members run, this machine may be cut off from them"
+             most of its members see each other, and not for up to a minute after a death or a split: retry, then check \
+             the network between the members, their processes and their disks; if the members run, this machine may be cut off from them"
         );
-        assert!(!error(&all[1..]).chain().contains("half"), "none of them runs");
+        assert!(!error(&all[1..]).chain().contains("split"), "none of them runs");
         let alone = error(&all[..1]).chain();
         assert!(alone.contains("it hangs"), "{alone}");
     }

@@ -1,0 +1,91 @@
+//! Chooses the seed through which a cluster is read.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::StreamExt as _;
+use futures_util::future::{Either, pending, select};
+use futures_util::stream::FuturesUnordered;
+use jiff::SignedDuration;
+
+use crate::ports::{Clock, PortError, PortErrorKind};
+use crate::rows::{Answer, Rows};
+use crate::topology::{Address, ClusterId};
+use crate::util::time::later;
+
+/// Time without an answer after which the next seed is asked too.
+const SILENCE: SignedDuration = SignedDuration::from_millis(250);
+
+/// The rules by which seeds are asked and accepted.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct SeedRules {
+    /// The cluster to read. Seeds of any other are skipped.
+    pub cluster_id: Option<ClusterId>,
+    /// Without a clock, each seed is awaited before the next one is asked.
+    pub clock: Option<Arc<dyn Clock>>,
+}
+
+impl SeedRules {
+    /// Returns an error if the answer to [`Query::Cluster`](crate::rows::Query::Cluster) is that of another cluster.
+    pub(super) fn reject_other_cluster(&self, answer: &Answer) -> Option<PortError> {
+        let Rows::Cluster(row) = &answer.rows else { return None };
+        let wanted = self.cluster_id.as_ref().filter(|wanted| **wanted != row.cluster_id)?;
+
+        let message = format!(
+            "{}: it belongs to cluster {}, but the configuration has the id {wanted}; correct the address or the id",
+            answer.gateway, row.cluster_id
+        );
+        Some(PortError::new(PortErrorKind::Config, message))
+    }
+
+    /// Returns `true` if other seeds would fail in the same way. A server certificate that has expired or lacks a
+    /// name is not such an error, because it affects only one member.
+    pub(super) fn affects_every_seed(&self, kind: PortErrorKind) -> bool {
+        // A seed that rejects the login may be of another cluster.
+        self.cluster_id.is_none()
+            && matches!(kind, PortErrorKind::Authentication | PortErrorKind::Denied | PortErrorKind::Config)
+    }
+
+    async fn await_silence(&self) {
+        match &self.clock {
+            Some(clock) => clock.await_deadline(later(clock.now(), SILENCE)).await,
+            None => pending().await,
+        }
+    }
+}
+
+/// Asks seeds in their order, and does not wait long for one that is silent. Dropping it cancels the open questions.
+pub(super) struct Turns<'a, Ask, Question> {
+    rules: &'a SeedRules,
+    ask: Ask,
+    unasked: VecDeque<Address>,
+    open: FuturesUnordered<Question>,
+}
+
+impl<'a, Ask: Fn(Address) -> Question, Question: Future> Turns<'a, Ask, Question> {
+    pub(super) fn new(seeds: Vec<Address>, rules: &'a SeedRules, ask: Ask) -> Self {
+        Self { rules, ask, unasked: seeds.into(), open: FuturesUnordered::new() }
+    }
+
+    /// Asks one more seed, and another after each silence, until any has answered. Returns `None` when all have.
+    pub(super) async fn next_answer(&mut self) -> Option<Question::Output> {
+        loop {
+            self.open.extend(self.unasked.pop_front().map(&self.ask));
+            if self.unasked.is_empty() {
+                return self.open.next().await;
+            }
+
+            if let Either::Left((answer, _)) =
+                select(self.open.next(), pin!(self.rules.await_silence())).await
+            {
+                return answer;
+            }
+        }
+    }
+
+    pub(super) fn ask_no_more(&mut self) {
+        self.unasked.clear();
+    }
+}
