@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Either, join_all, select};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::execute::SavedSetting;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
@@ -110,6 +111,9 @@ pub struct NodeStatus {
     /// `true` if the node counts as dead, but its process runs. Set only by [`Cluster::find_cut_off_nodes`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_cut_off: Option<bool>,
+    /// What is wrong with it. [`Cluster::find_cut_off_nodes`] makes this more precise, by asking its host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diagnosis: Option<Diagnosis>,
     /// `is_live` of `kwbase node status`.
     pub live: Option<bool>,
     /// `is_available` of `kwbase node status`.
@@ -214,26 +218,39 @@ impl Cluster {
         })
     }
 
-    /// Asks the host of each dead node whether that node still runs, and sets [`NodeStatus::is_cut_off`].
+    /// Asks the host of each sick node whether that node still runs. Sets [`NodeStatus::is_cut_off`], and updates
+    /// [`NodeStatus::diagnosis`].
     ///
     /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
-        let probes = status.nodes.iter_mut().filter(|node| node.class == NodeClass::Dead).map(|node| async {
-            node.is_cut_off = self.is_running(observation, node.id).await;
+        let probes = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some()).map(|node| async {
+            let clue = self.ask_host(observation, node.id).await;
+            node.diagnosis = diagnose(observation, node.id, clue);
+            if node.class == NodeClass::Dead {
+                node.is_cut_off = shows_process(clue);
+            }
         });
         join_all(probes).await;
     }
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.
     pub(crate) async fn is_running(&self, observation: &Observation, node: NodeId) -> Option<bool> {
+        shows_process(self.ask_host(observation, node).await)
+    }
+
+    async fn ask_host(&self, observation: &Observation, node: NodeId) -> Option<Clue> {
         let node = &probe_target(observation, &HostMap::new(observation, &self.inventory()), node)?;
         let ports = self.ports();
         let limit = ports.clock.now().checked_add(node.deadline).ok()?;
-        match select(ports.lifecycle.process(node), ports.clock.await_deadline(limit)).await {
-            Either::Left((Ok(ProcessState::Running), _)) => Some(true),
-            Either::Left((Ok(ProcessState::Stopped), _)) => Some(false),
-            _ => None,
-        }
+
+        let is_silent = match select(ports.lifecycle.process(node), ports.clock.await_deadline(limit)).await {
+            Either::Left((Ok(ProcessState::Running), _)) => return Some(Clue::ProcessRuns),
+            Either::Left((Ok(ProcessState::Stopped), _)) => return Some(Clue::ProcessEnded),
+            Either::Left((Ok(ProcessState::Unknown), _)) => false,
+            Either::Left((Err(error), _)) => error.kind().is_transient(),
+            Either::Right(_) => true,
+        };
+        (is_silent && node.host.is_some()).then_some(Clue::HostSilent)
     }
 
     /// Adds the running and the last operation. Errors go to [`Status::unknown`].
@@ -296,8 +313,7 @@ impl Status {
         unknown.value_or_note("membership", obs.membership.clone());
 
         let hosts = HostMap::new(obs, inventory);
-        let now = obs.server_time.known().copied();
-        let nodes = obs.nodes.values().map(|n| node_status(n, now, &hosts, &mut unknown)).collect();
+        let nodes = obs.nodes.values().map(|n| node_status(n, obs, &hosts, &mut unknown)).collect();
         let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
 
         Self {
@@ -379,6 +395,14 @@ impl Unknowns {
     }
 }
 
+fn shows_process(clue: Option<Clue>) -> Option<bool> {
+    match clue? {
+        Clue::ProcessRuns => Some(true),
+        Clue::ProcessEnded => Some(false),
+        _ => None,
+    }
+}
+
 /// Describes a node for a question about its process. Returns `None` if another node may answer in its place.
 fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> Option<StopNode> {
     let node = observation.nodes.get(&id)?;
@@ -398,12 +422,7 @@ fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> O
     Some(StopNode { node: id, address: address.clone(), host, via, deadline: HOST_DEADLINE })
 }
 
-fn node_status(
-    node: &Node,
-    now: Option<Timestamp>,
-    hosts: &HostMap<'_>,
-    unknown: &mut Unknowns,
-) -> NodeStatus {
+fn node_status(node: &Node, obs: &Observation, hosts: &HostMap<'_>, unknown: &mut Unknowns) -> NodeStatus {
     // Facts about a removed node are expected to be unknown, so they are not reported.
     let removed = node.class == NodeClass::Removed;
     let mut silent = Unknowns(Vec::new());
@@ -417,8 +436,9 @@ fn node_status(
         host: hosts.host_of(node).cloned(),
         address: address.map(|a| a.to_string()),
         class: node.class,
-        down_since: expiration.filter(|end| now.is_some_and(|now| *end <= now)),
+        down_since: expiration.filter(|end| obs.server_time.known().is_some_and(|now| end <= now)),
         is_cut_off: None,
+        diagnosis: diagnose(obs, node.id, None),
         live: unknown.value_or_note(&name("live"), node.is_live.clone()),
         available: unknown.value_or_note(&name("available"), node.is_available.clone()),
         decommissioning: unknown.value_or_note(&name("decommissioning"), node.decommissioning.clone()),

@@ -71,7 +71,7 @@ impl Actions {
 fn advise_repair(dead: &[NodeRef]) -> String {
     let names = Vec::from_iter(dead.iter().map(|node| quote(&as_argument(node)).to_string())).join(" ");
     format!(
-        "repair the network of a node that is down but still runs; if its machine is lost for good, plan \
+        "if a machine that is down is lost for good, plan \
          `replace {names} --with HOST --gone`, or `scale-in {names} --gone` if you have no new host"
     )
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kwdb_scale::{NodeStatus, RangeStatus, Status};
+use kwdb_scale_core::diagnosis::group;
 use kwdb_scale_core::policy::{MIN_MEMBERS, is_default};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_core::version::Version;
@@ -86,51 +87,50 @@ impl Report<'_> {
         (text, below)
     }
 
-    /// Names the members that are down, and says what to do. Returns `None` if all are up.
-    fn down_members_advice(&self, global: &Global) -> Option<String> {
-        let mut names = Vec::new();
-        let mut ids = Vec::new();
+    /// Says what is wrong with each sick node, and what to do.
+    fn diagnoses(&self, global: &Global) -> String {
+        let mut sick = Vec::new();
+        let mut leaving = Vec::new();
         for node in &self.0.nodes {
-            let is_down =
-                node.class == NodeClass::Dead && node.live == Some(false) && node.is_cut_off != Some(true);
-            if is_down && !self.is_being_repaired(node.id) {
-                names.push(node_name(node));
-                ids.push(node.id.0.to_string());
-            }
+            let Some(diagnosis) = node.diagnosis else { continue };
+            // Starting such a node would disturb its removal.
+            let is_left_to_removal = node.decommissioning == Some(true) || self.is_being_repaired(node.id);
+            let list = if is_left_to_removal && diagnosis.may_be_gone() { &mut leaving } else { &mut sick };
+            list.push((diagnosis, node_name(node)));
         }
 
-        let (start, remove) = match names.len() {
-            0 => return None,
-            1 => (
-                "is down: restart it with its existing store",
-                "its machine is gone for good, see how to remove it",
-            ),
-            _ => (
-                "are down: restart each with its existing store",
-                "their machines are gone for good, see how to remove them",
-            ),
-        };
-        let names = names.join(", ");
+        let mut text = String::new();
+        for (diagnosis, names) in group(leaving) {
+            text.push_str(&format!("{}\n", diagnosis.describe(&names)));
+        }
+        for (diagnosis, names) in group(sick.clone()) {
+            text.push_str(&format!("{}\n", diagnosis.advise(&names)));
+        }
+        if !sick.is_empty() && sick.iter().all(|(diagnosis, _)| diagnosis.may_be_gone()) {
+            text.push_str(&format!("{}\n", self.advice_if_gone(global)));
+        }
+        text
+    }
 
-        // All dead nodes must be removed in one operation, and only while every range has a quorum.
-        let lacks_quorum = self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0);
-        let members = self.0.nodes.iter().filter(|node| node.class == NodeClass::Member).count();
-        Some(if lacks_quorum {
-            format!("{names} {start}; no node can be removed while ranges are unavailable\n")
-        } else if members < MIN_MEMBERS {
-            format!(
-                "{names} {start}; too few members are left to remove a machine that is gone: replace \
-                 it, with --gone\n"
-            )
+    /// Says how to remove the dead members. That takes one operation for all, and a quorum of every range.
+    fn advice_if_gone(&self, global: &Global) -> String {
+        let of_class = |class| self.0.nodes.iter().filter(move |node| node.class == class);
+        if self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
+            return "no node can be removed while ranges are unavailable".to_owned();
+        }
+
+        let dead = Vec::from_iter(of_class(NodeClass::Dead).map(|node| node.id.0.to_string())).join(" ");
+        let way = if of_class(NodeClass::Member).count() < MIN_MEMBERS {
+            "replace its node, with --gone: too few members are left to only remove it".to_owned()
         } else if self.is_removing() {
-            format!(
-                "{names} {start}; if a machine is gone for good, stop the operation that removes a \
-                 node, then plan with --gone\n"
-            )
+            "stop the operation that removes a node, then plan with --gone".to_owned()
         } else {
-            let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
-            format!("{names} {start}; if {remove} with {check}\n")
-        })
+            format!(
+                "see how to remove its node with {}",
+                command(global, format_args!("check scale-in {dead} --gone"))
+            )
+        };
+        format!("if a machine or its store is gone for good, {way}")
     }
 
     /// Returns `true` if a decommissioning node still holds replicas.
@@ -156,9 +156,9 @@ impl Report<'_> {
         is_unfinished && last.ledger().marked.contains(node) && !last.ledger().stopped.contains(node)
     }
 
-    /// Says what to do about nodes that are empty but still run, and about members that are down.
-    fn node_advice(&self, global: &Global) -> String {
-        let down = self.down_members_advice(global);
+    /// Says what to do about nodes that are empty but still run.
+    fn advice_for_empty_nodes(&self, global: &Global) -> String {
+        let is_member_down = self.0.nodes.iter().any(|node| node.class == NodeClass::Dead);
 
         let mut text = String::new();
         for node in self.0.removed_running.iter().filter(|node| !self.is_stopped_by_resume(node)) {
@@ -166,34 +166,29 @@ impl Report<'_> {
                 "{node} is decommissioned and empty, but still running: stop its process permanently"
             ));
             // `status` contacts no host, so it cannot check a plan. It suggests `check` instead.
-            if down.is_none() && !self.is_removing() {
+            if !is_member_down && !self.is_removing() {
                 let check = command(global, format_args!("check scale-in {}", node.0));
                 text.push_str(&format!(", or see how to stop it with {check}"));
             }
             text.push('\n');
         }
-
-        text.extend(down);
         text
     }
 
     /// Returns the text below the table: advice, idle hosts, ranges, settings, jobs and unknown facts.
     fn summary(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
-        let mut text = String::new();
-        for node in self.0.nodes.iter().filter(|node| node.is_cut_off == Some(true)) {
-            text.push_str(&format!(
-                "{} runs, but the members cannot reach it: check the network between them, and that it is not frozen\n",
-                node_name(node)
-            ));
-        }
+        let mut text = self.diagnoses(global);
 
-        // A running operation handles down and emptied nodes itself, so give no advice about them.
+        // A running operation handles emptied nodes itself.
         if !is_busy {
-            text.push_str(&self.node_advice(global));
+            text.push_str(&self.advice_for_empty_nodes(global));
         }
 
-        if !self.0.hosts_without_node.is_empty() {
-            let hosts: Vec<String> = self.0.hosts_without_node.iter().map(ToString::to_string).collect();
+        let hosts = Vec::from_iter(self.0.hosts_without_node.iter().map(ToString::to_string));
+        // A node that is stalled can count as removed, although it runs.
+        let runs_removed_node =
+            self.0.nodes.iter().any(|node| node.class == NodeClass::Removed && node.diagnosis.is_some());
+        if !hosts.is_empty() && !runs_removed_node {
             let (is, runs) = if hosts.len() == 1 { ("is", "runs") } else { ("are", "run") };
             text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }

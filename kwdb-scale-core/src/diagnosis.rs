@@ -1,0 +1,235 @@
+//! Says what is wrong with a node, and what cures it.
+//!
+//! The status, the checks, operations and a controller all take their advice on a sick node from here. A diagnosis only explains: no
+//! mark, stop or fence depends on it.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use serde::Serialize;
+
+use crate::fact::Fact;
+use crate::health::range_health;
+use crate::observation::gone::is_down;
+use crate::observation::{Node, Observation};
+use crate::topology::{NodeClass, NodeId};
+
+/// What is wrong with a node. Where the facts fit two causes, one variant stands for both.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case", tag = "cause")]
+#[non_exhaustive]
+pub enum Diagnosis {
+    /// The node is not live, but neither are most members. The observer may be on the smaller side of a split.
+    NoMajority,
+    /// Gossip misses the node, and its liveness has not expired yet.
+    Missed,
+    /// The node is down, and nothing shows why.
+    Unknown,
+    /// The node is down, and its host does not answer.
+    HostSilent,
+    /// The node's process has ended.
+    Ended,
+    /// The node's process runs, but the members do not hear from it. It is cut off or frozen, which a stalled disk can also cause.
+    CutOff,
+    /// The node gossips, but cannot renew its liveness. Its disk has stalled, or it is overloaded.
+    Stalled,
+    /// The node keeps restarting.
+    Restarting,
+    /// The node is down, and a newer one has taken its address.
+    #[non_exhaustive]
+    Replaced {
+        /// The newer node.
+        by: NodeId,
+    },
+    /// The node is down, and a node of another cluster answers at its address.
+    OtherCluster,
+}
+
+/// What a caller knows about a node, beyond what the members see.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Clue {
+    /// Its host does not answer.
+    HostSilent,
+    /// Its host shows its process.
+    ProcessRuns,
+    /// Its host shows that it has no process.
+    ProcessEnded,
+    /// The caller has seen it restart lately.
+    Restarts,
+}
+
+/// Returns what is wrong with a node. Returns `None` if it is healthy, removed as usual, or unknown.
+///
+/// ```
+/// use kwdb_scale_core::{diagnosis::diagnose, observation::Observation};
+///
+/// fn print_sick_nodes(observation: &Observation) {
+///     for node in observation.nodes.keys() {
+///         if let Some(diagnosis) = diagnose(observation, *node, None) {
+///             println!("{}", diagnosis.advise(&[node]));
+///         }
+///     }
+/// }
+/// ```
+pub fn diagnose(obs: &Observation, node: NodeId, clue: Option<Clue>) -> Option<Diagnosis> {
+    let node = obs.nodes.get(&node)?;
+    if !is_missing(obs, node) {
+        return (clue == Some(Clue::Restarts)).then_some(Diagnosis::Restarting);
+    }
+
+    let successor = find_successor(obs, node);
+    let gossips = node.is_live == Fact::Known(true);
+    let runs = successor.is_none() && (gossips || clue == Some(Clue::ProcessRuns));
+    if node.class == NodeClass::Removed && !runs {
+        return None;
+    }
+
+    Some(match (clue, successor) {
+        (_, Some(by)) if has_expired(obs, node) => Diagnosis::Replaced { by },
+        // Unlike all that follows, this holds on either side of a split.
+        (Some(Clue::ProcessEnded), _) => Diagnosis::Ended,
+        _ if !sees_majority(obs) => Diagnosis::NoMajority,
+        (Some(Clue::Restarts), _) => Diagnosis::Restarting,
+        _ if !has_expired(obs, node) => Diagnosis::Missed,
+        _ if answers_for_other_cluster(obs, node) => Diagnosis::OtherCluster,
+        _ if gossips => Diagnosis::Stalled,
+        (Some(Clue::ProcessRuns), _) => Diagnosis::CutOff,
+        (Some(Clue::HostSilent), _) => Diagnosis::HostSilent,
+        (None, _) => Diagnosis::Unknown,
+    })
+}
+
+/// Returns `true` if the gateway hears from most nodes, or from a quorum of every range.
+fn sees_majority(obs: &Observation) -> bool {
+    // A stalled disk can keep every node from renewing its liveness, and that is no split.
+    let is_heard = |node: &&Node| node.is_live == Fact::Known(true) || !is_missing(obs, node);
+    let (heard, unheard): (Vec<&Node>, Vec<&Node>) = obs.nodes.values().partition(is_heard);
+
+    // Removed nodes stay marked for ever.
+    if heard.len() > unheard.iter().filter(|node| node.decommissioning != Fact::Known(true)).count() {
+        return true;
+    }
+
+    // KWDB may long since have replaced the replicas of dead members. The health of ranges lags behind gossip.
+    let is_only_missed = |node: &Node| is_missing(obs, node) && !has_expired(obs, node);
+    let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
+    !obs.nodes.values().any(is_only_missed)
+        && health.known().is_some_and(|health| health.unavailable.is_empty())
+}
+
+fn has_expired(obs: &Observation, node: &Node) -> bool {
+    node.class == NodeClass::Dead || is_down(obs, node)
+}
+
+fn is_missing(obs: &Observation, node: &Node) -> bool {
+    has_expired(obs, node) || node.is_live == Fact::Known(false)
+}
+
+fn find_successor(obs: &Observation, node: &Node) -> Option<NodeId> {
+    let at_address = obs.at_address(node.address.known()?);
+    at_address.into_iter().map(|other| other.id).filter(|other| *other > node.id).max()
+}
+
+fn answers_for_other_cluster(obs: &Observation, node: &Node) -> bool {
+    let address = node.sql_address.known().or(node.address.known());
+    obs.other_views.iter().any(|view| obs.has_skipped(view) && Some(&view.gateway) == address)
+}
+
+impl Diagnosis {
+    /// Returns one sentence about the nodes with these names, which all have this diagnosis. Its wording may change.
+    pub fn describe(self, names: &[impl Display]) -> String {
+        let list = Vec::from_iter(names.iter().map(ToString::to_string)).join(", ");
+        let (one, several) = match self {
+            Self::NoMajority => {
+                return format!(
+                    "the members that answer see no majority live, and miss {list}: the cluster may be split, and this \
+                     may be its smaller side"
+                );
+            }
+            Self::Replaced { by } => return format!("{list} is down, and {by} has taken its address"),
+            Self::Missed => (
+                "is missing from gossip, and may be down",
+                "are missing from gossip: they may be down, or the cluster split",
+            ),
+            Self::Unknown => ("is down", "are down, or split from the others"),
+            Self::HostSilent => (
+                "is down, and its host does not answer: the machine is off or cut off",
+                "are down, and their hosts do not answer: the machines are off, or split from the others",
+            ),
+            Self::Ended => ("is down: its process has ended", "are down: their processes have ended"),
+            Self::CutOff => (
+                "runs, but the members cannot reach it: it is cut off or frozen, or its disk has stalled",
+                "run, but the other members cannot reach them: the cluster is split, or they are frozen",
+            ),
+            Self::Stalled => (
+                "gossips, but cannot renew its liveness: its disk has stalled, or it is overloaded",
+                "gossip, but cannot renew their liveness: a disk has stalled, or they are overloaded",
+            ),
+            Self::Restarting => ("keeps restarting", "keep restarting"),
+            Self::OtherCluster => (
+                "is down, and a node of another cluster answers at its address",
+                "are down, and nodes of another cluster answer at their addresses",
+            ),
+        };
+        format!("{list} {}", if names.len() == 1 { one } else { several })
+    }
+
+    /// Returns what a person should do about a node with this diagnosis. Its wording may change.
+    pub fn cure(self) -> &'static str {
+        match self {
+            Self::NoMajority => {
+                "check the network between all members, their machines and their disks; do nothing else until most \
+                 members see each other"
+            }
+            Self::Missed => "wait 15 s, after which the cluster knows whether it is down",
+            Self::Unknown => {
+                "repair its network if it still runs, or else restart it with its existing store"
+            }
+            Self::HostSilent => "switch its machine on, or repair its network",
+            Self::Ended => "restart it with its existing store, and read its log if it exits again",
+            Self::CutOff => {
+                "repair its network; if that is sound, check its disk, then end its process with kill -9, never gracefully, \
+                 and start it again"
+            }
+            Self::Stalled => {
+                "if that lasts, check its disk and its load; before you remove it, end its process with kill -9, or \
+                 switch its machine off"
+            }
+            Self::Restarting => "read its log, and fix the cause",
+            Self::Replaced { .. } => {
+                "its store is no longer there, so remove it by its id, with scale-in --gone"
+            }
+            Self::OtherCluster => {
+                "find out whose node that is; if it was started by mistake, stop it, and start ours with its existing store"
+            }
+        }
+    }
+
+    /// Returns the [sentence](Self::describe) and the [cure](Self::cure) in one line.
+    pub fn advise(self, names: &[impl Display]) -> String {
+        let for_each = if names.len() > 1 && self != Self::NoMajority { "for each, " } else { "" };
+        format!("{}; {for_each}{}", self.describe(names), self.cure())
+    }
+
+    /// Returns `true` if the node's machine or store may be lost, so that a removal with `--gone` is worth offering.
+    pub fn may_be_gone(self) -> bool {
+        matches!(
+            self,
+            Self::Unknown | Self::HostSilent | Self::Ended | Self::Replaced { .. } | Self::OtherCluster
+        )
+    }
+}
+
+/// Groups nodes by their diagnosis, so that one sentence names all that share a cause.
+#[doc(hidden)]
+pub fn group<T>(diagnosed: impl IntoIterator<Item = (Diagnosis, T)>) -> Vec<(Diagnosis, Vec<T>)> {
+    let mut groups: Vec<(Diagnosis, Vec<T>)> = Vec::new();
+    for (diagnosis, node) in diagnosed {
+        match groups.iter_mut().find(|(other, _)| *other == diagnosis) {
+            Some((_, nodes)) => nodes.push(node),
+            None => groups.push((diagnosis, vec![node])),
+        }
+    }
+    groups
+}
