@@ -245,7 +245,7 @@ fn run_check(check: &Check, cx: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
     if !found.is_empty() && passes_once_dead_members_return(check, cx) {
         for (finding, remedies) in &mut found {
             remedies.clear();
-            finding.cure = Some("start the members that are down".to_owned());
+            finding.cure = Some("bring back the members that are down".to_owned());
             finding.retry = Some(Retry::WhenFactChanges(finding::MEMBERS_DOWN.to_owned()));
         }
     }

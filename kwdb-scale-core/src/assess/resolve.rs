@@ -238,10 +238,9 @@ impl<'a> Resolver<'a> {
         let (what, cure) = match first.class {
             NodeClass::Member => return Occupant::Member(first),
             NodeClass::Dead if dead_too => return Occupant::Member(first),
-            NodeClass::Dead => (
-                "a member that is down",
-                format!("restart {id} with its existing store, or give the host another address"),
-            ),
+            NodeClass::Dead => {
+                ("a member that is down", format!("bring {id} back, or give the host another address"))
+            }
             // It was left running, or restarted on its old store after removal. Waiting does not help,
             // because it never stops by itself.
             NodeClass::Leaving if first.is_drained() => (

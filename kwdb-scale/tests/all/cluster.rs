@@ -464,7 +464,7 @@ async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_cha
             panic!("not refused")
         };
         let remain = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
-        assert_eq!(remain.cure.as_deref() == Some("start the members that are down"), waits, "{remain}");
+        assert_eq!(remain.cure.as_deref() == Some("bring back the members that are down"), waits, "{remain}");
 
         let back = world.now() + SignedDuration::from_mins(5);
         world.at(back, move |cluster| assert!(cluster.freeze_node(&n2, false)));

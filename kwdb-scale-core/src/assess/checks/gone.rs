@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::authority::creates_certificates;
+use super::sickness::{diagnosis_of, running_process_evidence};
 use super::subjects::{marks_on_hosts, name};
 use super::{Problem, truncated_list};
 use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
@@ -82,16 +83,17 @@ pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
         let sightings = alive.iter().filter(|(id, _)| *id == node.id);
         let mut signs_of_life: Vec<String> =
             sightings.map(|(_, gateway)| format!("alive according to {gateway}")).collect();
-        let is_cut_off = signs_of_life.is_empty() && is_down(cx.obs, node);
+        let is_expired = signs_of_life.is_empty() && is_down(cx.obs, node);
         signs_of_life.extend(running_process_evidence(cx, node));
 
         if !signs_of_life.is_empty() {
             let message =
                 format!("{} is still running, although its machine is stated to be gone", name(node));
-            let cure = if is_cut_off {
-                "it runs, but the members cannot reach it: repair the network between them, or stop it for good"
+            let cure = if is_expired {
+                diagnosis_of(cx, node).advise(&[node.id])
             } else {
                 "if it has just died, try again in 15 s; if it is running, do not state that it is gone"
+                    .to_owned()
             };
             let retry = Retry::WhenFactChanges(format!("liveness of {}", node.id));
             found.push(Problem::new(message).evidence(signs_of_life).cure(cure).retry(retry));
@@ -101,26 +103,6 @@ pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
-}
-
-/// Returns evidence from the node's host that its process still runs. Empty if the host could not be
-/// inspected, in which case the caller's statement is trusted.
-fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
-    let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
-    // The host is a new machine that takes over the dead node's address.
-    if cx.change.add.contains(host) {
-        return Vec::new();
-    }
-    let Some(facts) = cx.host_facts(host) else { return Vec::new() };
-
-    let listening = facts.listening.known().into_iter().flatten();
-    let mut lines: Vec<String> =
-        listening.map(|address| format!("host {host}: something listens at {address}")).collect();
-
-    let processes = facts.machine.as_deref().and_then(|m| m.processes.known());
-    let own = processes.into_iter().flatten().filter(|p| p.stores.iter().any(|s| facts.has_store(s)));
-    lines.extend(own.map(|p| format!("host {host}: process {} has its store", p.pid)));
-    lines
 }
 
 /// Finds machines that are stated to be gone, although a step of the repair runs on them.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::sickness::{describe, diagnosis_of};
 use super::subjects::{comma_separated, name};
 use super::{Problem, gone, take_over};
 use crate::assess::remedy::AWAIT_REPAIR;
@@ -12,9 +13,6 @@ use crate::observation::gone::is_down;
 use crate::policy::MIN_MEMBERS;
 use crate::topology::{NodeClass, NodeId, StartMode};
 use crate::version::Version;
-
-/// The cure for a member that is down. The cluster cannot tell whether it has died or is cut off.
-const BRING_BACK: &str = "repair its network if it still runs, or else restart it with its existing store";
 
 pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -59,18 +57,18 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
             // The checks `target-alive` and `gone-down` examine a dead node that leaves.
             NodeClass::Dead if cx.change.remove.contains(&node.id) => {}
             NodeClass::Dead => found.push(
-                Problem::new(format!("{} is down", name(node)))
+                Problem::new(describe(cx, node))
                     .evidence(liveness_evidence(node))
-                    .cure(format!("{BRING_BACK}{}", cure_if_gone(cx)))
+                    .cure(cure_for_dead(cx, node))
                     .remedies(gone::remedies(cx))
                     .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             ),
             NodeClass::Member if node.upgrading != Fact::Known(true) => match node.is_healthy() {
                 Fact::Known(true) => {}
                 Fact::Known(false) => found.push(
-                    Problem::new(format!("{} is not alive", name(node)))
+                    Problem::new(describe(cx, node))
                         .evidence(liveness_evidence(node))
-                        .cure("check its process and its network; a brief outage clears within seconds")
+                        .cure(diagnosis_of(cx, node).cure())
                         .after_secs(10),
                 ),
                 Fact::Unknown(why) => found
@@ -90,12 +88,18 @@ fn liveness_evidence(node: &Node) -> Vec<String> {
     vec![format!("is_available {}, is_live {}", node.is_available, node.is_live)]
 }
 
-/// Returns the part of a cure that says what to do if the machine does not come back.
-fn cure_if_gone(cx: &Context<'_>) -> String {
-    if cx.single_replica() {
-        return "; if its machine will not come back, its data must be restored from a backup".to_owned();
+/// Returns the cure of its diagnosis, and what to do if the node does not come back.
+fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
+    let diagnosis = diagnosis_of(cx, node);
+    let cure = diagnosis.cure();
+    if !diagnosis.may_be_gone() {
+        return cure.to_owned();
     }
-    format!("; if its machine will not come back: {}", gone::replace_or_remove_cure(cx))
+
+    if cx.single_replica() {
+        return format!("{cure}; if it will not come back, its data must be restored from a backup");
+    }
+    format!("{cure}; if it will not come back: {}", gone::replace_or_remove_cure(cx))
 }
 
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
@@ -104,11 +108,11 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| n.class == NodeClass::Dead)
         .map(|n| {
             Problem::new(format!(
-                "{} is down, and a dead node is removed only if you state that its machine is gone",
-                name(n)
+                "{}; a dead node is removed only if you state that its machine is gone",
+                describe(cx, n)
             ))
             .evidence(liveness_evidence(n))
-            .cure(format!("{BRING_BACK}, then scale in{}", cure_if_gone(cx)))
+            .cure(cure_for_dead(cx, n))
             .remedies(gone::remedies(cx))
             .retry(Retry::WhenFactChanges(format!("liveness of {}", n.id)))
         })

@@ -32,6 +32,7 @@ mod series;
 mod series_disks;
 mod service;
 mod settings;
+mod sickness;
 mod stores;
 mod streams;
 mod subjects;

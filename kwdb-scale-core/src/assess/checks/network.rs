@@ -4,6 +4,7 @@
 //! connection also proves that it is reachable, and only a lack of response is a problem.
 
 use super::Problem;
+use super::sickness::diagnosis_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::PortState;
@@ -39,7 +40,7 @@ fn connection_problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec
         .filter(|node| node.is_live == Fact::Known(false))
         .find(|node| failed.iter().any(|connection| goes_to_machine_of(connection, node)));
     let cure = match stopped_target {
-        Some(node) => format!("{} is not alive: restart it, or try again in 15 s", node.id),
+        Some(node) => diagnosis_of(cx, node).advise(&[node.id]),
         None => {
             "if a node has just stopped, try again in 15 s; otherwise open the ports in both directions, \
              and check that each node advertises a reachable address"

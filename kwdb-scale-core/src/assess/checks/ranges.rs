@@ -58,7 +58,7 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
         .collect();
     let cure = if cx.is_repair() {
         format!(
-            "restart enough of {} with their existing stores; a range that does not regain its quorum \
+            "bring back enough of {} with their existing stores; a range that does not regain its quorum \
              must be restored from a backup",
             comma_separated(down)
         )
@@ -91,7 +91,7 @@ pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     let stores = health.under_replicated.iter().flat_map(|short| names.stores(short.range));
     let lost = lost_stores(cx.obs, stores.copied().collect());
     let cure = if lost.is_empty() {
-        "wait until the cluster has replicated them; restart nodes that are down".to_owned()
+        "wait until the cluster has replicated them; bring back or remove nodes that are down".to_owned()
     } else {
         format!(
             "restart the node with its missing store, or wait: KWDB replaces a lost store's replicas \

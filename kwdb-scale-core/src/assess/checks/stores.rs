@@ -96,10 +96,20 @@ pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-fn other_nodes_store_problem(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
+/// The cure for the store of a node that is replaced on its own host.
+const MOVE_CORRUPT_STORE: &str =
+    "if that store is corrupt, move it aside, keep it until the repair has ended, and plan again";
+
+fn other_nodes_store_problem(cx: &Context<'_>, host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
     let class = if node.class == NodeClass::Member { "a live member" } else { "which is not removed" };
+    let cure = if cx.states_gone(node) {
+        MOVE_CORRUPT_STORE.to_owned()
+    } else {
+        format!("leave it alone, and give host {host} a directory of its own")
+    };
+
     Problem::new(format!("store {} of host {host} is that of {}, {class}", store.path, node.id))
-        .cure(format!("leave it alone, and give host {host} a directory of its own"))
+        .cure(cure)
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
@@ -120,7 +130,7 @@ fn nonempty_store_problem(
     names: &[String],
 ) -> Problem {
     if let Some(node) = node_of(cx.obs, store) {
-        return other_nodes_store_problem(host, store, node);
+        return other_nodes_store_problem(cx, host, store, node);
     }
     if let Some(problem) = running_node_problem(cx, host, &store.path) {
         return problem;
@@ -141,6 +151,9 @@ fn nonempty_store_problem(
     let choice = allowed_clearing_choice(cx, host);
     let how = match choice {
         Some(choice) => format!("if its data is no longer needed, {choice}"),
+        None if cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host)) => {
+            MOVE_CORRUPT_STORE.to_owned()
+        }
         None => "find out whose data it is; clear the directory yourself if it is no longer needed, or name \
                  an empty one"
             .to_owned(),
@@ -305,7 +318,7 @@ fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
     let mut ownerless = Vec::new();
     for store in &old.in_use {
         if let Some(node) = node_of(cx.obs, store) {
-            found.push(other_nodes_store_problem(host, store, node));
+            found.push(other_nodes_store_problem(cx, host, store, node));
         } else if let Some(problem) = running_node_problem(cx, host, &store.path) {
             found.push(problem);
         } else if let Fact::Known(StoreContent::InUse(names)) = &store.content

@@ -1,5 +1,6 @@
 //! Checks for a scale-in that takes over nodes that are already marked as decommissioning (`--take-over`).
 
+use super::sickness::diagnosis_of;
 use super::subjects::name;
 use super::{Problem, gone};
 use crate::assess::{Context, Remedy, Retry};
@@ -26,10 +27,10 @@ pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
                     "{} is marked and down, and only a live node can be taken over",
                     name(node)
                 ))
-                .cure(
-                    "restart it with its existing store; if its machine will not come back, remove it \
-                     with --gone",
-                )
+                .cure(format!(
+                    "{}; if it will not come back, remove it with --gone",
+                    diagnosis_of(cx, node).cure()
+                ))
                 .remedies(gone::remedies(cx))
                 .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             );

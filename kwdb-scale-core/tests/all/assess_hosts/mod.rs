@@ -533,7 +533,7 @@ fn reports_blocked_connections_between_new_hosts_and_members() {
     let mut died = shut(NEW, Service::Rpc, closed.clone());
     died.cluster.node_row(1).is_live = Some(false);
     let found = died.assess(scale_out(&[NEW])).findings.into_iter().find(|f| f.check == "host-reach");
-    assert_eq!(found.unwrap().cure.unwrap(), "node 1 is not alive: restart it, or try again in 15 s");
+    assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
     shut(2, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h2 to", "(RPC): no answer"]);
     shut(NEW, Service::Brpc, closed).warns("host-reach-brpc", &["(brpc): refused"]);
     shut(2, Service::Brpc, silent).refuses("host-reach-brpc", &["from host h2"]);

@@ -1,0 +1,46 @@
+//! Diagnoses a node from the cluster and the inspection of its host.
+
+use super::subjects::name;
+use crate::assess::Context;
+use crate::diagnosis::{Clue, Diagnosis, diagnose};
+use crate::fact::Fact;
+use crate::observation::Node;
+
+/// Returns the diagnosis of a node that a check has found not to be alive.
+pub(super) fn diagnosis_of(cx: &Context<'_>, node: &Node) -> Diagnosis {
+    diagnose(cx.obs, node.id, clue_from_host(cx, node)).unwrap_or(Diagnosis::Unknown)
+}
+
+pub(super) fn describe(cx: &Context<'_>, node: &Node) -> String {
+    diagnosis_of(cx, node).describe(&[name(node)])
+}
+
+fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
+    match cx.obs.hosts.get(cx.hosts.host_of(node)?)? {
+        Fact::Unknown(why) => cx.details?.is_transient(why).then_some(Clue::HostSilent),
+        Fact::Known(_) if !running_process_evidence(cx, node).is_empty() => Some(Clue::ProcessRuns),
+        Fact::Known(facts) => {
+            facts.listening.known().is_some_and(Vec::is_empty).then_some(Clue::ProcessEnded)
+        }
+    }
+}
+
+/// Returns evidence from the node's host that its process still runs. Empty if the host could not be
+/// inspected, in which case the caller's statement is trusted.
+pub(super) fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
+    let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
+    // The host is a new machine that takes over the dead node's address.
+    if cx.change.add.contains(host) {
+        return Vec::new();
+    }
+    let Some(facts) = cx.host_facts(host) else { return Vec::new() };
+
+    let listening = facts.listening.known().into_iter().flatten();
+    let mut lines: Vec<String> =
+        listening.map(|address| format!("host {host}: something listens at {address}")).collect();
+
+    let processes = facts.machine.as_deref().and_then(|m| m.processes.known());
+    let own = processes.into_iter().flatten().filter(|p| p.stores.iter().any(|s| facts.has_store(s)));
+    lines.extend(own.map(|p| format!("host {host}: process {} has its store", p.pid)));
+    lines
+}
