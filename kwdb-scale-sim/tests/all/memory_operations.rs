@@ -98,7 +98,7 @@ async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     let began = world.now();
     let proof = applied(&world, scale_out(&["n5"])).await.join("\n");
     assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{proof}");
-    assert!(proof.contains("node 4") && proof.contains("is down: restart it"), "{proof}");
+    assert!(proof.contains("node 4") && proof.contains("is down; repair its network"), "{proof}");
     assert!(world.cluster().under_replicated() > 0, "repaired already: this shows nothing");
     // Once the ranges are repaired, the report no longer mentions the dead node.
     world.add_host(SimHost::numbered(6));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kwdb_scale_core::diagnosis::{diagnose, group};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
@@ -150,7 +151,7 @@ fn list_cures(
         && cures.is_empty()
         && let Why::Stopped(reason) = why
     {
-        cures.extend(default_manual_cure(ledger, reason, &other_dead));
+        cures.extend(default_manual_cure(ledger, reason, &other_dead, observation));
     }
 
     if can_resume {
@@ -198,11 +199,19 @@ fn has_looked_for_machines(ledger: &Ledger, why: Why) -> bool {
 }
 
 /// Returns what a person must do before resuming, for a stop that recommends nothing itself.
-fn default_manual_cure(ledger: &Ledger, reason: StopReason, dead: &BTreeSet<NodeId>) -> Option<Cure> {
-    if !dead.is_empty() {
-        let names: Vec<String> = dead.iter().map(|node| ledger.plan.name_of(*node)).collect();
-        return Some(Cure::Person(format!("restart {}, then resume", names.join(", "))));
+fn default_manual_cure(
+    ledger: &Ledger,
+    reason: StopReason,
+    dead: &BTreeSet<NodeId>,
+    observation: Option<&Observation>,
+) -> Option<Cure> {
+    let diagnosed = |node: &NodeId| Some((diagnose(observation?, *node, None)?, ledger.plan.name_of(*node)));
+    let groups = group(dead.iter().filter_map(diagnosed));
+    if !groups.is_empty() {
+        let advice = Vec::from_iter(groups.iter().map(|(diagnosis, names)| diagnosis.advise(names)));
+        return Some(Cure::Person(format!("{}; then resume", advice.join("; "))));
     }
+
     if reason.is_resumable() {
         return None;
     }

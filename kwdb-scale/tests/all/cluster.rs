@@ -316,7 +316,7 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     world.cluster().kill_node(&"127.0.0.1:26258".into());
     let stopped = operation.wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
-    assert!(stopped.to_string().contains("restart the members that are down"), "{stopped}");
+    assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     paused.undo().await.unwrap().wait().await.unwrap();
     for change in [Change::replace(["n2"], ["n6"]).gone(), Change::remove(["n5"])] {

@@ -130,7 +130,7 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
         for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
             assert!(line.contains(&format!("({victim}) is down")), "{victim}: {line}");
         }
-        assert!(first_time(&lines, &format!("({victim}) was down, and is live again")).is_some());
+        assert!(first_time(&lines, &format!("({victim}) was missing, and is live again")).is_some());
     }
 }
 

@@ -256,7 +256,7 @@ impl Transition<'_> {
         for member in sight::take_roll_call(self.state, self.at, looked) {
             // Another outage deserves another warning.
             self.state.notes.allow_repeats();
-            self.note(format!("{} was down, and is live again", name(&self.state.ledger, member)));
+            self.note(format!("{} was missing, and is live again", name(&self.state.ledger, member)));
         }
     }
 

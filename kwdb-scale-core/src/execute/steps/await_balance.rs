@@ -11,6 +11,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::support::names::name;
+use super::support::sickness;
 use super::support::spread;
 use super::support::stall;
 use super::support::targets::{
@@ -119,7 +120,7 @@ fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdi
     work.stalled = None;
     work.samples.reset();
 
-    let causes = fallen.iter().map(|id| format!("{} is down", name(&ctx.state.ledger, *id))).collect();
+    let causes = vec![sickness::describe(ctx, &fallen)];
     Some(verdict::await_preconditions(ctx, causes))
 }
 

@@ -6,6 +6,7 @@ use super::support::emptiness::{self, Count, Counts, planned_stores};
 use super::support::guarding;
 use super::support::names::{name, names, verb};
 use super::support::rivals;
+use super::support::sickness;
 use super::support::stall;
 use super::support::verdict::{Ctx, Verdict};
 use super::support::view::{gateway_views, health_queries, poll_gateways, remaining_members};
@@ -150,7 +151,10 @@ fn note_outages_and_restarts(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
         let name = name(&ctx.state.ledger, node.id);
         if nodes.contains(&node.id) {
             if node.is_available == Fact::Known(false) {
-                let text = format!("{name}, which is leaving, is down; KWDB still moves its replicas");
+                let text = format!(
+                    "the leaving {}; KWDB still moves its replicas",
+                    sickness::describe(ctx, &[node.id])
+                );
                 ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node.id));
             }
             if let Some(now) = node.started_at.known()
@@ -160,7 +164,7 @@ fn note_outages_and_restarts(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
                 ctx.note(format!("{name}, which is leaving, was restarted at {now}"));
             }
         } else if node.class == NodeClass::Dead && plan.fingerprint.nodes.contains_key(&node.id) {
-            ctx.warn(Warning::new(WarningKind::NodeDown, format!("{name} is down")).with_node(node.id));
+            sickness::warn(ctx, node.id);
         }
     }
 }

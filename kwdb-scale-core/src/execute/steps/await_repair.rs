@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::support::emptiness::{self, Count, Counts, planned_stores};
 use super::support::names::{name, names, verb};
+use super::support::sickness;
 use super::support::stall;
 use super::support::verdict::{Ctx, Verdict};
 use super::support::view::{describe_missing_nodes, health_queries, remaining_members};
@@ -318,7 +319,7 @@ fn problems_of_other_members(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
 fn describe_if_unhealthy(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
     let name = name(&ctx.state.ledger, node.id);
     match (node.class, node.is_healthy(), &node.draining) {
-        (NodeClass::Dead, ..) => Some(format!("{name} is down")),
+        (NodeClass::Dead, ..) => Some(sickness::describe(ctx, &[node.id])),
         (_, _, Fact::Known(true)) => Some(format!("{name} is draining")),
         (_, Fact::Known(true), _) => None,
         (_, Fact::Known(false), _) => Some(format!("{name} is not live")),

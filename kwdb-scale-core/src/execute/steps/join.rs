@@ -11,7 +11,8 @@ use jiff::Timestamp;
 
 use super::install;
 use super::support::inbound;
-use super::support::names::{names, verb};
+use super::support::restarts;
+use super::support::sickness;
 use super::support::stall;
 use super::support::started::{self, find_new_node};
 use super::support::verdict::{self, Ctx, Verdict};
@@ -432,9 +433,10 @@ fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdic
     }
     let fallen = verdict::fallen_members(ctx);
     if !fallen.is_empty() {
-        let list = names(&ctx.state.ledger, &fallen);
-        let them = verb(&fallen, "it", "them");
-        waiting.push_str(&format!("; {list} went down meanwhile: restart {them}"));
+        waiting.push_str(&format!("; {}", sickness::advise(ctx, &fallen)));
+    }
+    if let Some(problem) = restarts::problem(ctx) {
+        waiting.push_str(&format!("; {problem}"));
     }
     Err(Verdict::Wait(waiting))
 }

@@ -10,6 +10,7 @@ use super::support::boot;
 use super::support::down::{self, count_expired_views};
 use super::support::emptiness::{planned_stores, stop_for_recommission};
 use super::support::names::name;
+use super::support::sickness;
 use super::support::verdict::{self, Ctx, Verdict};
 use super::support::view::{
     MarkState, address_problem, gateway_views, health_problems, health_queries, mark_state, marked_so_far,
@@ -144,6 +145,13 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         // The node is frozen or cut off, or the process is not ours. A stop command could fail or hit the
         // wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
+        let diagnosis = sickness::diagnosis_of(ctx, node).describe(&[&name]);
+        let text = format!(
+            "{diagnosis}; it is empty, so end the process at {address} with kill -9, or switch its machine off and \
+             resume this operation with --gone"
+        );
+        ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node));
+
         let waiting = format!(
             "{name} to stop or to recover: its liveness has expired, but its process is running or \
              {address} is in use"

@@ -16,6 +16,7 @@ use crate::execute::steps::stop;
 use crate::execute::steps::support::arrivals;
 use crate::execute::steps::support::emptiness::planned_stores;
 use crate::execute::steps::support::names::{name, names, verb};
+use crate::execute::steps::support::sickness;
 use crate::execute::steps::support::started::find_new_node;
 use crate::execute::steps::support::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
 use crate::execute::steps::support::view::{
@@ -297,7 +298,7 @@ fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
     ctx.records.push(Record::Joined { host: host.clone(), node });
     if row.is_live == Some(false) {
-        let text = format!("{host} ({node}) has joined and is down: restart it with its existing store");
+        let text = format!("{host} has joined, but {}", sickness::diagnosis_of(ctx, node).advise(&[node]));
         ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node));
     }
     Some(Verdict::Again)

@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::arrivals;
 use super::names::{name, names, verb};
 use super::rivals;
+use super::sickness;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{MarkState, health_problems, mark_state, remaining_members};
 use crate::execute::event::Look;
@@ -72,7 +73,7 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
     else {
         return None;
     };
-    let why = describe_trouble(ctx, trouble);
+    let why = describe_troubles(ctx);
     let list = names(&ctx.state.ledger, &nodes);
 
     // The next step recommissions, so it must not wait until the members confirm the mark.
@@ -82,7 +83,7 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
 
     for node in &nodes {
         let text = format!(
-            "{why} while ranges drop replicas, and KWDB would drop live ones: {} is recommissioned until \
+            "{why}; ranges are dropping replicas, and KWDB would drop live ones, so {} is recommissioned until \
              all members are up",
             name(&ctx.state.ledger, *node)
         );
@@ -116,9 +117,9 @@ pub(in crate::execute) fn decide(
     match response {
         Response::Recovery(recovery) => return Some(follow_recovery(ctx, work, nodes, recovery)),
         Response::Hurry => request_replica_drops(ctx, work, nodes),
-        Response::Helpless(trouble) => {
+        Response::Helpless(_) => {
             work.errands.urgent.pause();
-            warn_that_nodes_stay_marked(ctx, nodes, trouble);
+            warn_that_nodes_stay_marked(ctx, nodes);
         }
         Response::Nothing | Response::Recommission { .. } => work.errands.urgent.pause(),
     }
@@ -336,10 +337,10 @@ fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
 }
 
 fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems: Vec<String>) -> Verdict {
-    let mut next = vec!["restart the members that are down, then resume".to_owned()];
+    let mut next = Vec::from_iter(sickness::advice_before_resume(ctx, &down_members(ctx)));
     next.extend(warn_of_dead_returnees(ctx));
 
-    let first = problems.first().cloned().unwrap_or_default();
+    let first = describe_first_problem(ctx, &problems);
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_closed_for() >= limit {
         let list = names(&ctx.state.ledger, &recommissioned_nodes(ctx));
@@ -363,9 +364,8 @@ fn warn_of_dead_returnees(ctx: &mut Ctx<'_>) -> Vec<String> {
     let mut texts = Vec::new();
     for node in dead {
         let text = format!(
-            "{} was recommissioned, and is down: start it again, or, if its machine is lost, stop this operation and \
-             plan a scale-in of it with --gone",
-            name(&ctx.state.ledger, node)
+            "the recommissioned {}; if its machine is lost, stop this operation and plan a scale-in of it with --gone",
+            sickness::advise(ctx, &[node])
         );
         ctx.warn(Warning::new(WarningKind::NodeDown, &text).with_node(node));
         texts.push(text);
@@ -373,12 +373,34 @@ fn warn_of_dead_returnees(ctx: &mut Ctx<'_>) -> Vec<String> {
     texts
 }
 
-fn describe_trouble(ctx: &Ctx<'_>, trouble: Trouble) -> String {
-    format!(
-        "{} is {}",
-        name(&ctx.state.ledger, trouble.member),
-        if trouble.is_down { "down" } else { "draining" }
-    )
+/// Adds the ranges without a quorum, because those halt clients.
+fn describe_first_problem(ctx: &Ctx<'_>, problems: &[String]) -> String {
+    let first = problems.first().cloned().unwrap_or_default();
+    let health = range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new());
+    match health.known().map_or(0, |health| health.unavailable.len()) {
+        0 => first,
+        count => format!("{first}; ranges without a quorum: {count}"),
+    }
+}
+
+fn down_members(ctx: &Ctx<'_>) -> Vec<NodeId> {
+    troubled_members(ctx, true)
+}
+
+fn troubled_members(ctx: &Ctx<'_>, is_down: bool) -> Vec<NodeId> {
+    let troubles = find_troubles(&ctx.state.ledger, ctx.state.witnesses.roll_call());
+    let members = troubles.iter().filter(|trouble| trouble.is_down == is_down).map(|trouble| trouble.member);
+    Vec::from_iter(BTreeSet::from_iter(members))
+}
+
+fn describe_troubles(ctx: &Ctx<'_>) -> String {
+    let down = down_members(ctx);
+    if !down.is_empty() {
+        return sickness::describe(ctx, &down);
+    }
+
+    let draining = troubled_members(ctx, false);
+    format!("{} {} draining", names(&ctx.state.ledger, &draining), verb(&draining, "is", "are"))
 }
 
 fn explain_delayed_stop(ctx: &mut Ctx<'_>, errands: &mut Errands) {
@@ -395,14 +417,12 @@ fn explain_delayed_stop(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     ));
 }
 
-fn warn_that_nodes_stay_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId], trouble: Trouble) {
+fn warn_that_nodes_stay_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
+    let down = down_members(ctx);
+    let trouble = if down.is_empty() { describe_troubles(ctx) } else { sickness::advise(ctx, &down) };
     let text = format!(
-        "{} while ranges drop replicas. {}, which {}, {} down too and {} marked: start the member again, or add \
-         a host if it does not come back",
-        describe_trouble(ctx, trouble),
+        "ranges are dropping replicas, but {} cannot be recommissioned without being live, and {} marked: {trouble}",
         names(&ctx.state.ledger, nodes),
-        verb(nodes, "leaves", "leave"),
-        verb(nodes, "is", "are"),
         verb(nodes, "stays", "stay"),
     );
     ctx.warn(Warning::new(WarningKind::NodeDown, text));

@@ -13,6 +13,7 @@ pub(in crate::execute) mod names;
 pub(in crate::execute) mod rivals;
 pub(in crate::execute) mod setting;
 pub(in crate::execute) mod shares;
+pub(in crate::execute) mod sickness;
 pub(in crate::execute) mod spread;
 pub(in crate::execute) mod stall;
 pub(in crate::execute) mod started;

@@ -2,7 +2,8 @@
 
 use jiff::SignedDuration;
 
-use super::names::{names, verb};
+use super::names::names;
+use super::sickness;
 use super::verdict::{Ctx, Verdict};
 use crate::execute::event::WaitReason;
 use crate::execute::moves::copies::Copies;
@@ -78,9 +79,7 @@ pub(in crate::execute) fn stop_with_diagnosis(
         ));
     }
     next.extend(where_to_look);
-    if !down.is_empty() {
-        next.push(format!("restart {} with its existing store, then resume", names(ledger, &down)));
-    }
+    next.extend(sickness::advice_before_resume(ctx, &down));
     if only_series && !ledger.plan.has_reliable_series_moves() {
         let hint = "if these ranges are of a dropped time-series database, this release never moves them: \
                     undo the operation, and upgrade to V3.2.0 or newer";
@@ -111,12 +110,7 @@ fn likely_cause(
     }
 
     if !down.is_empty() {
-        let cause = format!(
-            "no other store takes them, and {} {} down",
-            names(&ctx.state.ledger, down),
-            verb(down, "is", "are")
-        );
-        return (cause, None);
+        return (format!("no other store takes them, and {}", sickness::describe(ctx, down)), None);
     }
 
     // A copy that starts and fails between two polls is never seen.

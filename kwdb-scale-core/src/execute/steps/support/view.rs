@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::names::{name, names, verb};
+use super::names::name;
+use super::sickness;
 use super::verdict::Ctx;
 use crate::execute::event::{Look, Looked};
 use crate::execute::members::roll_call::Role;
@@ -182,13 +183,14 @@ pub(in crate::execute) fn member_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<Node
         return vec![format!("membership is unknown: {reason}")];
     }
 
+    let mut sick = Vec::new();
     for node in obs.nodes.values().filter(|n| !leaving.contains(&n.id)) {
         let name = name(&ctx.state.ledger, node.id);
         match node.class {
             NodeClass::Removed => {}
             // It was already dead when the plan was made. The checks accept that only for a scale-out.
             NodeClass::Dead if had_class_in_plan(ctx.state, node.id, NodeClass::Dead) => {}
-            NodeClass::Dead => why.push(format!("{name} is down")),
+            NodeClass::Dead => sick.push(node.id),
             // It was emptied earlier and left running, so no data is moving off it.
             NodeClass::Leaving if node.is_drained() => {}
             NodeClass::Leaving => why.push(format!("{name} is being decommissioned by someone else")),
@@ -201,10 +203,18 @@ pub(in crate::execute) fn member_problems(ctx: &Ctx<'_>, leaving: &BTreeSet<Node
                     why.push(format!("{name} is draining"));
                 }
                 Fact::Known(true) => {}
-                Fact::Known(false) => why.push(format!("{name} is not live")),
+                Fact::Known(false) if node.upgrading == Fact::Known(true) => {
+                    why.push(format!("{name} is being upgraded"))
+                }
+                Fact::Known(false) => sick.push(node.id),
                 Fact::Unknown(reason) => why.push(format!("{name}: {reason}")),
             },
         }
+    }
+
+    // A wait shows only the first problem, so that one names all sick nodes.
+    if !sick.is_empty() {
+        why.insert(0, sickness::describe(ctx, &sick));
     }
     why
 }
@@ -310,12 +320,10 @@ pub(in crate::execute) fn describe_replication(ctx: &Ctx<'_>) -> String {
     }
 
     format!(
-        "{short} of {} {} a replica because {} {} down: restart it, or KWDB replaces its replicas once it \
-         counts as dead ({TIME_UNTIL_DEAD})",
+        "{short} of {} {} a replica until KWDB replaces it ({TIME_UNTIL_DEAD}), because {}",
         format_range_count(all),
         if short == 1 { "lacks" } else { "lack" },
-        names(&ctx.state.ledger, &down),
-        verb(&down, "is", "are"),
+        sickness::advise(ctx, &down),
     )
 }
 
