@@ -79,6 +79,8 @@ pub enum WarningKind {
     KeysLeft,
     /// The admin RPC does not answer, so the run uses `kwbase` on hosts, and cannot hurry ranges.
     NoAdminRpc = 23,
+    /// A node that the operation has added has restarted. No live node is marked until it stays up.
+    NodeRestarted = 24,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

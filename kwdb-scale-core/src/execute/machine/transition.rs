@@ -275,6 +275,7 @@ impl Transition<'_> {
             notify: &mut events,
             records: &mut records,
         };
+        steps::support::restarts::watch(&mut ctx);
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
             .or_else(|| steps::support::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));

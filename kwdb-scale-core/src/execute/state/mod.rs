@@ -7,6 +7,7 @@ mod interrupted;
 mod lost;
 mod notes;
 mod others;
+mod restarts;
 mod schedule;
 mod stops;
 mod timers;
@@ -23,6 +24,7 @@ use self::interrupted::Interrupted;
 use self::lost::GoneMachines;
 use self::notes::Notes;
 use self::others::OtherOperations;
+use self::restarts::Restarts;
 pub(super) use self::schedule::Rest;
 use self::schedule::Schedule;
 pub(super) use self::stops::Down;
@@ -61,6 +63,7 @@ pub struct State {
     pub(super) witnesses: Witnesses,
     pub(super) clearance: Clearance,
     pub(super) stops: Stops,
+    pub(super) restarts: Restarts,
     pub(super) gone: GoneMachines,
 
     // The work that goes on beside the polls.
@@ -144,6 +147,7 @@ impl State {
             witnesses: Witnesses::default(),
             clearance,
             stops: Stops::default(),
+            restarts: Restarts::default(),
             gone: GoneMachines::default(),
             hooks: if continues_repair { HookQueue::of_repair(&ledger) } else { HookQueue::default() },
             requests: Requests::default(),

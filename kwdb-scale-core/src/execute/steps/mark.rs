@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::support::arrivals;
 use super::support::emptiness::{self, stop_for_recommission};
 use super::support::names::{name, names, verb};
+use super::support::restarts;
 use super::support::verdict::{self, Ctx, Verdict};
 use super::support::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways};
 use crate::execute::event::Look;
@@ -72,7 +73,8 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
     // health check.
     let leaving: BTreeSet<NodeId> = if ours { nodes.iter().copied().collect() } else { BTreeSet::new() };
     let counted = ctx.obs.counted_members();
-    let why = health_problems(ctx, &leaving, counted);
+    let mut why = Vec::from_iter(restarts::problem(ctx));
+    why.extend(health_problems(ctx, &leaving, counted));
     if !why.is_empty() {
         return verdict::await_preconditions(ctx, why);
     }

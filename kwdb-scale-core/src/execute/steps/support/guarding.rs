@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::arrivals;
 use super::names::{name, names, verb};
+use super::restarts;
 use super::rivals;
 use super::sickness;
 use super::verdict::{self, Ctx, Verdict};
@@ -208,6 +209,9 @@ fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health 
     // This includes nodes that stayed marked because they are down.
     let marked =
         BTreeSet::from_iter(nodes.iter().copied().filter(|node| mark_of(ctx, *node) == MarkState::Set));
+    let mut problems = health_problems(ctx, &marked, ctx.obs.counted_members());
+    problems.extend(restarts::problem(ctx));
+
     Health {
         at: ctx.at,
         probation: ctx.state.policy().act_deadline,
@@ -215,7 +219,7 @@ fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health 
         marks,
         are_all_marked: marked.len() == nodes.len(),
         has_trouble: !troubles.is_empty(),
-        problems: health_problems(ctx, &marked, ctx.obs.counted_members()),
+        problems,
     }
 }
 

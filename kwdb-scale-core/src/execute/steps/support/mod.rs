@@ -10,6 +10,7 @@ pub(in crate::execute) mod interrupted;
 pub(in crate::execute) mod jobs;
 pub(in crate::execute) mod limits;
 pub(in crate::execute) mod names;
+pub(in crate::execute) mod restarts;
 pub(in crate::execute) mod rivals;
 pub(in crate::execute) mod setting;
 pub(in crate::execute) mod shares;

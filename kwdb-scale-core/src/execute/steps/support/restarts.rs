@@ -1,0 +1,53 @@
+//! Watches new nodes for restarts. A node that crashes and is restarted before its liveness expires looks healthy in every poll.
+
+use super::names::name;
+use super::verdict::Ctx;
+use super::view::gateway_views;
+use crate::diagnosis::Diagnosis;
+use crate::fact::Fact;
+use crate::topology::NodeId;
+use crate::warning::{Warning, WarningKind};
+
+/// The number of the policy's action deadlines for which a node must stay up after a restart.
+const PROBATION: i32 = 4;
+
+/// Warns of each new node that has restarted since the last poll.
+pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
+    for node in ctx.obs.nodes.values().filter(|node| node.decommissioning == Fact::Known(false)) {
+        let Fact::Known(started_at) = node.started_at else { continue };
+        let ledger = &ctx.state.ledger;
+        let has_joined = ledger.joined.values().any(|joined| *joined == node.id);
+        let mut hosts =
+            ledger.started.iter().filter_map(|host| ledger.plan.request.inventory.hosts.get(host));
+        let is_started = hosts.any(|host| node.address.known() == Some(&host.address));
+        if !(has_joined || is_started && !ledger.plan.known_ids.contains(&node.id)) {
+            continue;
+        }
+
+        // A resumed run has not seen the first start. Each restart raises the epoch.
+        let has_run_before = has_joined && epoch_of(ctx, node.id) > Some(1);
+        if ctx.state.restarts.note_start(node.id, started_at, has_run_before) {
+            let text = format!(
+                "the new {} has restarted; {}",
+                name(&ctx.state.ledger, node.id),
+                Diagnosis::Restarting.cure()
+            );
+            ctx.warn(Warning::new(WarningKind::NodeRestarted, text).with_node(node.id));
+        }
+    }
+}
+
+/// Returns the reason to mark no live node, if a new one has not stayed up since its restart.
+pub(in crate::execute) fn problem(ctx: &Ctx<'_>) -> Option<String> {
+    let probation = ctx.state.policy().act_deadline.saturating_mul(PROBATION);
+    let nodes = ctx.state.restarts.within(probation, *ctx.obs.server_time.known()?);
+    let names = Vec::from_iter(nodes.iter().map(|node| name(&ctx.state.ledger, *node)));
+
+    let advice = Diagnosis::Restarting.advise(&names);
+    (!nodes.is_empty())
+        .then(|| format!("{advice}; a new node must stay up for {probation:#} after a restart"))
+}
+
+fn epoch_of(ctx: &Ctx<'_>, node: NodeId) -> Option<i64> {
+    gateway_views(ctx.looked).iter().find_map(|view| view.liveness_of(node)?.0.epoch)
+}
