@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::fmt;
 
+use kwdb_scale_core::diagnosis::Diagnosis;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
@@ -90,6 +91,8 @@ pub enum Alert {
         node: NodeId,
         /// Its host, if that is configured.
         host: Option<HostName>,
+        /// What is wrong with it. Its host is not asked.
+        diagnosis: Diagnosis,
     },
     /// A node is lost, but switching its machine off could do harm. The controller keeps checking.
     #[non_exhaustive]
@@ -98,6 +101,8 @@ pub enum Alert {
         host: HostName,
         /// The condition that is not met.
         objection: Objection,
+        /// What is wrong with the node.
+        diagnosis: Diagnosis,
     },
     /// The fence of this host has reported success, but its node still runs. Nothing was marked.
     FenceFailed(HostName),
@@ -174,6 +179,7 @@ impl Alert {
             }
             (Self::Failing { action: one, .. }, Self::Failing { action: other, .. }) => one == other,
             (Self::NotFenced { host: one, .. }, Self::NotFenced { host: other, .. }) => one == other,
+            (Self::Down { node: one, .. }, Self::Down { node: other, .. }) => one == other,
             _ => self == other,
         }
     }
@@ -181,25 +187,23 @@ impl Alert {
 
 impl fmt::Display for Alert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const BY_HAND: &str =
-            "start it again, or switch it off and replace it with kwscale plan replace --gone";
+        let by_hand = format!(
+            "{}; or switch it off and replace it with kwscale plan replace --gone",
+            Diagnosis::Unknown.cure()
+        );
 
         match self {
             Self::SeveralDown(nodes) => {
-                write!(
-                    f,
-                    "{} are down; start them again, or decide which are lost and replace those",
-                    list(nodes)
-                )
+                write!(f, "{}; kwscale status asks their hosts", Diagnosis::Unknown.advise(nodes))
             }
             Self::LostInUpgrade(node) => {
-                write!(f, "{node} is lost while an upgrade is unfinished or releases differ; {BY_HAND}")
+                write!(f, "{node} is lost while an upgrade is unfinished or releases differ; {by_hand}")
             }
-            Self::NoFence(host) => write!(f, "{host} is lost, and the controller has no fence; {BY_HAND}"),
+            Self::NoFence(host) => write!(f, "{host} is lost, and the controller has no fence; {by_hand}"),
             Self::NoSpare(host) => write!(f, "{host} is lost, and no spare is free; list a spare"),
             Self::TooManyRepairs(host) => write!(
                 f,
-                "{host} is lost, and the daily budget of repairs is used up; find out why machines die, then {BY_HAND}"
+                "{host} is lost, and the daily budget of repairs is used up; find out why machines die, then {by_hand}"
             ),
             Self::Fenced(host) => write!(
                 f,
@@ -257,19 +261,19 @@ impl fmt::Display for Alert {
                 "the fence of {host} did not work, because its node still runs; find out what the fence has switched \
                  off, and cut the power of {host} by hand"
             ),
-            Self::NotFenced { host, objection } => {
-                write!(f, "{host} is lost, and is not fenced: {objection}")
+            Self::NotFenced { host, objection, diagnosis } => {
+                write!(f, "{}. It is not fenced, because {objection}", diagnosis.advise(&[host]))
             }
             Self::LongMaintenance(host) => write!(
                 f,
                 "{host} has been down for maintenance for a day; start it again, or end the maintenance to have it replaced"
             ),
-            Self::Down { node, host } => {
+            Self::Down { node, host, diagnosis } => {
                 let name = host.as_ref().map_or_else(|| node.to_string(), |host| format!("{host} ({node})"));
                 write!(
                     f,
-                    "{name} stays down or keeps crashing; read its log, and put it into maintenance while you work on it, \
-                     because it may be fenced once it counts as lost"
+                    "{}. Put it into maintenance while you work on it, because it may be fenced once it counts as lost",
+                    diagnosis.advise(&[name])
                 )
             }
             Self::UnknownMaintenance(host) => write!(

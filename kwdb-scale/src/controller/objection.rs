@@ -5,7 +5,7 @@ use std::fmt;
 use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::topology::NodeId;
 
-/// The reason for an [`Alert::NotFenced`](super::Alert::NotFenced). `Display` also says what to do.
+/// The reason for an [`Alert::NotFenced`](super::Alert::NotFenced). `Display` also says how to have the node replaced.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Objection {
@@ -23,8 +23,8 @@ pub enum Objection {
 
 impl fmt::Display for Objection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const BY_HAND: &str = "start the lost node again, or keep it from starting and replace it with kwscale plan replace --gone";
-        const IF_RUNNING: &str = "check its network, its disk and its load; to have it replaced, cut its power or kill its process";
+        const BY_HAND: &str = "to replace it, keep it from starting, and run kwscale plan replace --gone";
+        const IF_RUNNING: &str = "to have it replaced, cut its power or kill its process";
 
         match self {
             Self::LiveNode(node) => write!(f, "the live {node} runs on the same machine; {BY_HAND}"),

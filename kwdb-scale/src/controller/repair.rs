@@ -1,5 +1,6 @@
 //! Plans the repair of a lost node, and fences its machine.
 
+use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::execute::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
@@ -56,6 +57,7 @@ impl Loss<'_> {
         let still_runs = review.assessment.refused()
             && review.assessment.refusals().all(|finding| finding.check == "gone-down");
         let findings = review.assessment.findings.clone();
+        let diagnosis = diagnose(&review.observation, self.node, still_runs.then_some(Clue::ProcessRuns));
         let plan = if still_runs {
             review.observation.hosts.insert(self.host.clone(), Fact::unknown("its machine is switched off"));
             let assessment = cluster.assess(&review.observation, &request, Awaited::default()).await;
@@ -68,7 +70,7 @@ impl Loss<'_> {
             return Err(ineffective_fence_error(self.host));
         }
         match self.fences.objection(&findings, still_runs) {
-            Some(objection) => Err(objection_error(self.host, objection)),
+            Some(objection) => Err(objection_error(self.host, objection, diagnosis)),
             None => Ok(Repair { plan, still_runs }),
         }
     }
@@ -101,8 +103,9 @@ pub(super) fn ineffective_fence_error(host: &HostName) -> Error {
     Alert::FenceFailed(host.clone()).into_error(ErrorReason::FenceFailed)
 }
 
-fn objection_error(host: &HostName, objection: Objection) -> Error {
-    Alert::NotFenced { host: host.clone(), objection }.into_error(ErrorReason::FenceRefused)
+fn objection_error(host: &HostName, objection: Objection, diagnosis: Option<Diagnosis>) -> Error {
+    let diagnosis = diagnosis.unwrap_or(Diagnosis::Unknown);
+    Alert::NotFenced { host: host.clone(), objection, diagnosis }.into_error(ErrorReason::FenceRefused)
 }
 
 /// Reads the cluster again, and switches the machine off. The caller holds `lock`.
@@ -129,7 +132,7 @@ pub(super) async fn fence(
         return Err(Error::port(what, error));
     }
     if let Some(objection) = machine::find_other_user(cluster, &observation, node).await {
-        return Err(objection_error(host, objection));
+        return Err(objection_error(host, objection, diagnose(&observation, node, None)));
     }
 
     let facts = cluster.ports().facts;

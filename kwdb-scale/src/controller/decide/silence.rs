@@ -1,5 +1,6 @@
 //! Raises an alert for a member that stays down, if nothing else deals with it.
 
+use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::observation::Node;
 
 use super::Situation;
@@ -37,9 +38,13 @@ impl Situation<'_> {
             return None;
         }
 
-        let alert = Alert::Down { node: node.id, host };
+        let clue = downtime.has_several_spells().then_some(Clue::Restarts);
+        let diagnosis = diagnose(self.observation, node.id, clue).unwrap_or(Diagnosis::Unknown);
+        let alert = Alert::Down { node: node.id, host, diagnosis };
+
         let is_due = death.is_some_and(|death| self.has_been_down_too_long(death, downtime));
-        let still_stands = self.memory.raised.contains(&alert) && self.may_crash_again(downtime);
+        let was_raised = self.memory.raised.iter().any(|raised| raised.has_same_cause(&alert));
+        let still_stands = was_raised && self.may_crash_again(downtime);
         (is_due || still_stands).then_some(alert)
     }
 
