@@ -217,7 +217,7 @@ impl Cluster {
     /// The process of a node, if the other nodes can reach it.
     pub(crate) fn process_of(&self, node: NodeId) -> Option<&Process> {
         let process = self.processes.get(self.member(node)?.process as usize)?;
-        (process.is_node() && !process.frozen && process.stale_gossip.is_none()).then_some(process)
+        (process.is_node() && !process.hangs() && process.stale_gossip.is_none()).then_some(process)
     }
 
     /// Returns `true` if the store's process is running, and neither frozen nor cut off. Raft depends on this, not on
@@ -278,13 +278,13 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if `process` has joined as a node and is not frozen.
+    /// Returns `true` if `process` has joined as a node and does not hang.
     pub(crate) fn works(&self, process: usize) -> bool {
-        self.processes.get(process).is_some_and(|p| p.is_node() && !p.frozen)
+        self.processes.get(process).is_some_and(|p| p.is_node() && !p.hangs())
     }
 
     fn heartbeat(&mut self, process: usize) {
-        let Some(p) = self.processes.get(process).filter(|p| p.is_node() && !p.frozen) else { return };
+        let Some(p) = self.processes.get(process).filter(|p| p.is_node() && !p.hangs()) else { return };
         let Some(node) = p.node else { return };
         let first = !p.has_beaten;
         let expiry = nanos(self.config.timings.liveness_expiry);

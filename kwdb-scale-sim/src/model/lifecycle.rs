@@ -71,6 +71,7 @@ impl Cluster {
             silent_since: None,
             status: "",
             frozen: false,
+            stalled: false,
             stale_gossip: None,
             foreign: false,
             transaction_until: 0,
@@ -207,6 +208,22 @@ impl Cluster {
         true
     }
 
+    /// Makes the writes of a process hang until it ends. Returns `false` if none runs at this address.
+    ///
+    /// The node keeps gossiping, but renews no liveness, counts for no quorum and takes no client (`tests/data/stalled-disk-gossips.csv`).
+    /// A real one can also stop gossiping, as after [`freeze_node`](Self::freeze_node). It can even keep all nodes from renewing their
+    /// liveness, which is not modelled.
+    pub fn stall_disk(&mut self, address: &Address) -> bool {
+        let Some(process) = self.running(address) else { return false };
+        if let Some(process) = self.processes.get_mut(process) {
+            process.stalled = true;
+        }
+
+        let stores = self.stores_of(process);
+        self.abandon_queues(&stores);
+        true
+    }
+
     /// Deletes a store directory. Returns `false` and deletes nothing if a running process uses it.
     pub fn wipe_store(&mut self, store: &str) -> bool {
         let used = self.store_user(store).is_some();
@@ -255,7 +272,7 @@ impl Cluster {
     pub(crate) fn answering(&self, address: &Address) -> Result<usize, RpcError> {
         let process = self.running(address).ok_or(RpcError::Unreachable)?;
         match self.processes.get(process) {
-            Some(p) if p.frozen => Err(RpcError::Hang),
+            Some(p) if p.hangs() => Err(RpcError::Hang),
             Some(_) => Ok(process),
             None => Err(RpcError::Unreachable),
         }

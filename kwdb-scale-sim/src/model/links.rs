@@ -1,6 +1,6 @@
 //! Links that drop packets.
 //!
-//! This models what a client can observe of a real node (`tests/data/cut-off.csv`), not Raft. A node that is cut off
+//! This models what a client can observe of a real node (`cut-off.csv` and `split.csv` in `tests/data`), not Raft. A node that is cut off
 //! sends no heartbeats, and its replicas count for no quorum. It answers from the gossip that it had, and hangs on
 //! whatever needs a range.
 
@@ -12,6 +12,7 @@ use kwdb_scale_core::topology::{Address, NodeId};
 
 use super::cluster::{Cluster, Event};
 use super::network::{HeldCall, Link, StaleGossip};
+use super::state::Process;
 use super::time::nanos;
 use super::types::{Phase, QueryError};
 
@@ -32,22 +33,25 @@ impl Cluster {
             return;
         }
 
-        let victim = self.node_cut_off_by(&link);
-        if let Some(process) = victim.as_ref().and_then(|address| self.running(address)) {
-            self.cut_off(process);
+        let victims = self.nodes_cut_off_by(&link);
+        for address in &victims {
+            if let Some(process) = self.running(address) {
+                self.cut_off(process);
+            }
         }
-        self.network.cut.insert(link, victim);
+        self.network.cut.insert(link, victims);
     }
 
     /// Lets a link carry packets again.
     pub fn heal(&mut self, link: &Link) {
-        let Some(victim) = self.network.cut.remove(link) else { return };
+        let Some(victims) = self.network.cut.remove(link) else { return };
 
-        if let Some(address) = victim
-            && !self.is_isolated(&address)
-            && let Some(process) = self.running(&address)
-        {
-            self.reconnect(process);
+        for address in victims {
+            if !self.is_isolated(&address)
+                && let Some(process) = self.running(&address)
+            {
+                self.reconnect(process);
+            }
         }
         if !self.network.held_calls.is_empty() {
             self.after(RETRANSMISSION, Event::Retransmit);
@@ -74,7 +78,7 @@ impl Cluster {
 
     /// Returns `true` if a node at this RPC address cannot reach the cluster.
     pub(crate) fn is_isolated(&self, address: &Address) -> bool {
-        self.network.cut.values().any(|victim| victim.as_ref() == Some(address))
+        self.network.cut.values().any(|victims| victims.contains(address))
     }
 
     /// Returns `true` if the operator's packets to this RPC or SQL address are dropped.
@@ -83,7 +87,7 @@ impl Cluster {
             Link::Node(node) | Link::Host(node) => {
                 node == address || self.process(node).is_some_and(|process| process.sql_address == *address)
             }
-            Link::Peers(_) | Link::OneWay { .. } => false,
+            Link::Peers(_) | Link::OneWay { .. } | Link::Split(_) => false,
         })
     }
 
@@ -95,7 +99,8 @@ impl Cluster {
     /// Returns what the host with the RPC address `from` finds when it connects to `to`.
     pub(crate) fn port_state(&self, from: &Address, to: &Address) -> PortState {
         let is_cut = |address: &Address| self.network.cut.contains_key(&Link::Peers(address.clone()));
-        if from != to && (is_cut(from) || is_cut(to)) {
+        let is_split = self.splits().any(|side| side.contains(from) != side.contains(to));
+        if is_split || from != to && (is_cut(from) || is_cut(to)) {
             PortState::NoAnswer
         } else if self.listening(to) {
             PortState::Open
@@ -151,7 +156,7 @@ impl Cluster {
                 let mut nodes = gossip.nodes.clone();
                 if self.now >= gossip.since + nanos(self.config.timings.client_gossip_ttl) {
                     for node in &mut nodes {
-                        node.is_live = Some(node.node_id == own);
+                        node.is_live = Some(node.node_id == own || self.is_on_side_of(process, node.node_id));
                     }
                 }
                 Ok(Rows::Nodes(nodes))
@@ -165,17 +170,36 @@ impl Cluster {
         self.is_node_hidden(via) || process.is_some_and(|process| process.stale_gossip.is_some())
     }
 
-    fn node_cut_off_by(&self, link: &Link) -> Option<Address> {
+    fn splits(&self) -> impl Iterator<Item = &Vec<Address>> {
+        self.network
+            .cut
+            .keys()
+            .filter_map(|link| if let Link::Split(side) = link { Some(side) } else { None })
+    }
+
+    /// Returns `true` if `node` runs, and a split has cut it off together with `process`.
+    fn is_on_side_of(&self, process: &Process, node: NodeId) -> bool {
+        let Some(member) = self.member(node).filter(|_| self.is_cut_off(node)) else { return false };
+        self.splits().any(|side| side.contains(&process.start.address) && side.contains(&member.address))
+    }
+
+    fn nodes_cut_off_by(&self, link: &Link) -> Vec<Address> {
         match link {
-            Link::Peers(address) => Some(address.clone()),
-            Link::Node(_) | Link::Host(_) => None,
+            Link::Peers(address) => vec![address.clone()],
+            Link::Split(side) => side.clone(),
+            Link::Node(_) | Link::Host(_) => Vec::new(),
             // A heartbeat needs both directions, because its answer has to return.
-            Link::OneWay { from, to } => {
-                let store = self.ranges.get(LIVENESS_RANGE)?.leaseholder?;
-                let holder = &self.member(self.node_of(store)?)?.address;
-                if holder == from { Some(to.clone()) } else { (holder == to).then(|| from.clone()) }
-            }
+            Link::OneWay { from, to } => match self.holder_of_liveness_range() {
+                Some(holder) if holder == from => vec![to.clone()],
+                Some(holder) if holder == to => vec![from.clone()],
+                _ => Vec::new(),
+            },
         }
+    }
+
+    fn holder_of_liveness_range(&self) -> Option<&Address> {
+        let store = self.ranges.get(LIVENESS_RANGE)?.leaseholder?;
+        Some(&self.member(self.node_of(store)?)?.address)
     }
 
     fn cut_off(&mut self, process: usize) {

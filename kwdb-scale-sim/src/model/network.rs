@@ -25,13 +25,16 @@ pub enum Link {
     Node(Address),
     /// Between the operator and a whole host, including the ports of its node.
     Host(Address),
+    /// Between these nodes and all others, in both directions. They are cut off, but still gossip with each other. They must be the
+    /// smaller side.
+    Split(Vec<Address>),
 }
 
 /// The links that are cut, and the calls that they hold up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
-    /// Each link has the address of the node that it cuts off, if there is one.
-    pub(super) cut: BTreeMap<Link, Option<Address>>,
+    /// Each link has the addresses of the nodes that it cuts off.
+    pub(super) cut: BTreeMap<Link, Vec<Address>>,
     pub(super) held_calls: Vec<HeldCall>,
     /// The time until which the other nodes miss each of these in their gossip.
     pub(super) missed_until: BTreeMap<NodeId, Nanos>,

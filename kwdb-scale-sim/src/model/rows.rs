@@ -133,7 +133,7 @@ impl Cluster {
         let listens = |p: &&Process| p.is_running() && p.sql_address == *address;
         let p = self.processes.iter().rev().find(listens).ok_or(QueryError::Unreachable)?;
         match (&p.phase, p.node) {
-            _ if p.frozen => Err(QueryError::Hang),
+            _ if p.hangs() => Err(QueryError::Hang),
             (Phase::Draining, _) => Err(QueryError::NotAccepting),
             (Phase::Serving, Some(node)) if self.system_available() && p.stale_gossip.is_none() => Ok(node),
             _ => Err(QueryError::Hang),

@@ -39,6 +39,8 @@ pub(crate) struct Process {
     pub(crate) silent_since: Option<Nanos>,
     pub(crate) status: &'static str,
     pub(crate) frozen: bool,
+    /// True while its writes to disk hang.
+    pub(crate) stalled: bool,
     /// Set while it is cut off from the other nodes.
     pub(crate) stale_gossip: Option<StaleGossip>,
     /// True if `init` was run on it instead of joining, which made it a separate cluster.
@@ -51,6 +53,11 @@ impl Process {
     /// Returns `true` if the process has joined and is still running, even if it is draining.
     pub(crate) fn is_node(&self) -> bool {
         matches!(self.phase, Phase::Serving | Phase::Draining)
+    }
+
+    /// Returns `true` if the process is frozen, or waits for its disk.
+    pub(crate) fn hangs(&self) -> bool {
+        self.frozen || self.stalled
     }
 
     pub(crate) fn is_running(&self) -> bool {

@@ -120,7 +120,7 @@ async fn answers_simple_statements_and_rejects_unsupported_ones() {
     let error = client.simple_query("SELECT * FROM nosuch").await.unwrap_err();
     assert_eq!(
         db_error(&error),
-        ("42601".into(), "the twin does not know this statement: SELECT * FROM nosuch".into())
+        ("42601".into(), "the simulator does not know this statement: SELECT * FROM nosuch".into())
     );
     let error = client.query("SELECT 1", &[]).await.unwrap_err();
     assert_eq!(db_error(&error).0, "0A000");

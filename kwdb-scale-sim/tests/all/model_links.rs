@@ -1,11 +1,9 @@
-//! Compares the replies of a node that is cut off with those of a real one.
+//! Compares the replies of nodes that are cut off, split or stalled with those of real ones.
 
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_sim::model::{Cluster, Link, QueryError};
 
 use crate::model_support::{address, cluster, seconds};
-
-const RECORDING: &str = include_str!("../data/cut-off.csv");
 
 /// Returns the reply of the model in the words of the recording.
 fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
@@ -23,15 +21,21 @@ fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
     Vec::from_iter(live.iter().map(u32::to_string)).join(" ")
 }
 
-#[test]
-fn node_that_is_cut_off_answers_like_a_real_one() {
+/// Causes a failure, and compares the replies with a recording. Returns the number of replies that were compared.
+///
+/// `is_modelled` takes the seconds since the failure, the gateway and the query.
+fn compare(
+    recording: &str,
+    fail: impl FnOnce(&mut Cluster),
+    is_modelled: fn(u64, u32, &Query) -> bool,
+) -> usize {
     let mut cluster = cluster(5);
     cluster.advance(seconds(600));
-    let cut_at = cluster.now();
-    cluster.cut(Link::Peers(address(1)));
+    let failed_at = cluster.now();
+    fail(&mut cluster);
 
     let mut compared = 0;
-    for line in RECORDING.lines().filter(|line| !line.starts_with('#')) {
+    for line in recording.lines().filter(|line| !line.starts_with('#')) {
         let [after, gateway, query, recorded] = Vec::from_iter(line.split(','))[..] else { panic!("{line}") };
         let (after, gateway) = (after.parse().unwrap(), gateway.parse().unwrap());
         let query = match query {
@@ -44,15 +48,40 @@ fn node_that_is_cut_off_answers_like_a_real_one() {
             // The model has no connections.
             _ => continue,
         };
-        // Until the cluster has noticed the cut, replies depend on which leases the node held.
-        let is_unsettled = after == 6 || after == 1 && gateway == 2 && query == Query::Ranges;
-        if is_unsettled {
+        if !is_modelled(after, gateway, &query) {
             continue;
         }
 
-        cluster.advance((cut_at + seconds(after)).duration_since(cluster.now()).unsigned_abs());
+        cluster.advance((failed_at + seconds(after)).duration_since(cluster.now()).unsigned_abs());
         assert_eq!(reply(&cluster, gateway, &query), recorded, "{line}");
         compared += 1;
     }
-    assert_eq!(compared, 35);
+    compared
+}
+
+#[test]
+fn node_that_is_cut_off_answers_like_a_real_one() {
+    // Until the cluster has noticed the cut, replies depend on which leases the node held.
+    let is_settled =
+        |after, gateway, query: &Query| after != 6 && (after, gateway, query) != (1, 2, &Query::Ranges);
+    let cut = |cluster: &mut Cluster| cluster.cut(Link::Peers(address(1)));
+    assert_eq!(compare(include_str!("../data/cut-off.csv"), cut, is_settled), 35);
+}
+
+#[test]
+fn both_sides_of_a_split_answer_like_real_ones() {
+    // The larger side needs half a minute to find other gossip peers, and to take the leases over.
+    let is_settled = |after, gateway, _: &Query| after >= 30 || (after, gateway) == (20, 1);
+    let split = |cluster: &mut Cluster| cluster.cut(Link::Split(vec![address(1), address(2)]));
+    assert_eq!(compare(include_str!("../data/split.csv"), split, is_settled), 25);
+}
+
+#[test]
+fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
+    let is_gossip_of_n2 = |_, gateway, query: &Query| (gateway, query) == (2, &Query::Nodes);
+    let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
+    assert_eq!(compare(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2), 3);
+
+    let freeze = |cluster: &mut Cluster| assert!(cluster.freeze_node(&address(3), true));
+    assert_eq!(compare(include_str!("../data/stalled-disk-silent.csv"), freeze, |_, _, _| true), 20);
 }
