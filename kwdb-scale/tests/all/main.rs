@@ -7,6 +7,7 @@ mod cluster;
 mod controller;
 mod controller_journals;
 mod deprecated;
+mod diagnosis;
 mod flags;
 mod forecast;
 mod free_space;

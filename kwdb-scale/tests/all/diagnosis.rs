@@ -1,0 +1,296 @@
+//! Puts a cluster into each condition, compares what its callers are told, and follows the cure.
+
+use std::error::Error as StdError;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::controller::{Alert, Controller, Desired, Limits, Overview, Platform, Report};
+use kwdb_scale::core::diagnosis::diagnose;
+use kwdb_scale::core::observation::{Observation, Reply, full_survey};
+use kwdb_scale::core::ports::{FactSource, Ports};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Link, SimHost, TableSpec, World};
+use kwdb_scale::{
+    Address, Change, Cluster, ClusterBuilder, Diagnosis, Event, NodeId, Progress, WarningKind, async_trait,
+};
+use kwdb_scale_sim::model::Cluster as Model;
+
+use crate::large::PATIENCE;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn address(host: u16) -> Address {
+    SimHost::numbered(host).address
+}
+
+fn settled(members: u16) -> World {
+    let world = World::started(members);
+    world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
+    world.advance(15 * MINUTE);
+    world
+}
+
+fn restart(model: &mut Model, host: u16) {
+    model.kill_node(&address(host));
+    let start = SimHost::numbered(host).node_start(StartMode::MultiReplica, vec![address(1), address(3)]);
+    model.start_node(start).unwrap();
+}
+
+/// A failure of n2, with the words of its diagnosis.
+struct Condition {
+    cause: fn(&World),
+    /// The words for a caller that asks the host: the status and a plan.
+    with_host: &'static str,
+    /// The words for a caller that does not: an operation and a controller.
+    without_host: &'static str,
+    /// `None` if the cure is a removal.
+    cure: Option<fn(&World)>,
+}
+
+const CONDITIONS: [Condition; 6] = [
+    Condition {
+        cause: |world| assert!(world.kill("n2")),
+        with_host: "is down: its process has ended",
+        without_host: "is down",
+        cure: Some(|world| assert!(world.restart("n2"))),
+    },
+    Condition {
+        cause: |world| assert!(world.cut_off("n2")),
+        with_host: "it is cut off or frozen",
+        without_host: "is down",
+        cure: Some(World::heal),
+    },
+    Condition {
+        cause: |world| assert!(world.cluster().freeze_node(&address(2), true)),
+        with_host: "it is cut off or frozen",
+        without_host: "is down",
+        cure: Some(|world| restart(&mut world.cluster(), 2)),
+    },
+    Condition {
+        cause: |world| {
+            world.cut_off("n2");
+            world.cluster().cut(Link::Host(address(2)));
+        },
+        with_host: "its host does not answer",
+        without_host: "is down",
+        cure: Some(World::heal),
+    },
+    Condition {
+        cause: |world| assert!(world.cluster().stall_disk(&address(2))),
+        with_host: "its disk has stalled",
+        without_host: "its disk has stalled",
+        cure: Some(|world| restart(&mut world.cluster(), 2)),
+    },
+    Condition {
+        cause: |world| {
+            let host = SimHost::numbered(2);
+            world.kill("n2");
+            assert!(world.cluster().wipe_store(&host.store_key(&host.stores[0])));
+            restart(&mut world.cluster(), 2);
+        },
+        with_host: "node 5 has taken its address",
+        without_host: "node 5 has taken its address",
+        cure: None,
+    },
+];
+
+async fn diagnoses(cluster: &Cluster) -> Vec<(u32, Diagnosis)> {
+    let observation = cluster.observe().await.unwrap();
+    let mut status = cluster.status_of(&observation).await;
+    cluster.find_cut_off_nodes(&mut status, &observation).await;
+    status.nodes.iter().filter_map(|node| Some((node.id.0, node.diagnosis?))).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_and_plan_name_the_cause_and_its_cure_works() {
+    for Condition { cause, with_host, cure, .. } in CONDITIONS {
+        let world = settled(4);
+        let cluster = Cluster::simulated(&world);
+        cause(&world);
+        world.advance(MINUTE);
+
+        let [(2, diagnosis)] = diagnoses(&cluster).await[..] else { panic!("{with_host}") };
+        assert!(diagnosis.describe(&["n2"]).contains(with_host), "{with_host}: {diagnosis:?}");
+        let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err().to_string();
+        assert!(refusal.contains(with_host) && refusal.contains(diagnosis.cure()), "{with_host}: {refusal}");
+
+        if let Some(cure) = cure {
+            cure(&world);
+        } else {
+            let plan = cluster.plan_within(Change::remove([NodeId(2)]).gone(), PATIENCE).await.unwrap();
+            cluster.start(plan).await.unwrap().wait().await.unwrap();
+        }
+        world.advance(15 * MINUTE);
+        assert_eq!(diagnoses(&cluster).await, [], "{with_host}");
+        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{with_host}");
+    }
+}
+
+/// Causes a failure just after the last node is marked. Returns the notes, waits and end of that scale-in.
+async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
+    let world = settled(members);
+    let builder = ClusterBuilder::simulated(&world).ports(|ports| Ports { queue: None, ..ports });
+    let cluster = builder.build().await.unwrap();
+    let plan = cluster.plan(Change::remove([NodeId(members.into())])).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+
+    let mut cause = Some(cause);
+    let mut lines = Vec::new();
+    let mut events = operation.events();
+    while let Some(event) = events.next().await {
+        match event {
+            Event::Progress { progress: Progress::StepDone { step: 1, .. }, .. } => {
+                cause.take().unwrap()(&world)
+            }
+            Event::Progress {
+                progress: Progress::Note { text } | Progress::Waiting { waiting_for: text, .. },
+                ..
+            } => {
+                lines.push(text);
+            }
+            _ => {}
+        }
+    }
+
+    lines.push(operation.wait().await.unwrap_err().to_string());
+    lines
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn operation_names_the_same_cause() {
+    for Condition { cause, without_host, .. } in CONDITIONS {
+        let lines = lines_of_scale_in(4, cause).await;
+        let sentence = |line: &&String| line.contains("n2 (node 2)") && line.contains(without_host);
+        assert!(lines.iter().filter(sentence).count() >= 2, "{without_host}: {:?}", lines.last());
+    }
+}
+
+struct NoList;
+
+#[async_trait]
+impl Platform for NoList {
+    async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn StdError + Send + Sync>> {
+        Err("without a list, the controller only reports".into())
+    }
+
+    fn report(&self, _: &Report) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn controller_names_the_same_cause() {
+    for Condition { cause, without_host, .. } in CONDITIONS {
+        let world = settled(4);
+        let mut limits = Limits::default();
+        limits.lost_after = 15 * MINUTE;
+        let mut controller = Controller::new(Cluster::simulated(&world), Arc::new(NoList)).limits(limits);
+
+        cause(&world);
+        for _ in 0..20 {
+            world.advance(2 * MINUTE);
+            let _ = controller.round().await;
+        }
+
+        let alert = controller.alerts().iter().find(|alert| matches!(alert, Alert::Down { .. }));
+        assert!(
+            alert.is_some_and(|alert| alert.to_string().contains(without_host)),
+            "{without_host}: {alert:?}"
+        );
+    }
+}
+
+fn split(world: &World) {
+    world.cluster().cut(Link::Split(vec![address(1), address(2)]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn split_is_named_from_either_side() {
+    let world = settled(5);
+    let cluster = Cluster::simulated(&world);
+    split(&world);
+    world.advance(Duration::from_secs(6));
+
+    // A login hangs on the smaller side, so only a connection that is open shows this.
+    let gateway = address(1);
+    for _ in 0..2 {
+        let mut replies = Vec::new();
+        for query in full_survey().into_iter().take(3) {
+            let result = world.facts().fetch(&gateway, &query).await.map_err(|error| error.to_string());
+            replies.push(Reply { gateway: gateway.clone(), query, result });
+        }
+
+        let observation = Observation::build(&gateway, &replies, Default::default());
+        assert_eq!(diagnose(&observation, NodeId(3), None), Some(Diagnosis::NoMajority));
+        world.advance(MINUTE);
+    }
+    assert_eq!(diagnoses(&cluster).await, [(1, Diagnosis::CutOff), (2, Diagnosis::CutOff)]);
+
+    world.heal();
+    world.advance(MINUTE);
+    assert_eq!(diagnoses(&cluster).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn operation_blames_no_healthy_member_for_a_split() {
+    // Only the first has a guard.
+    for members in [5, 6] {
+        let lines = lines_of_scale_in(members, split).await;
+        for line in &lines {
+            assert!((3..=6).all(|node| !line.contains(&format!("(node {node}) is down"))), "{line}");
+            assert!(!line.contains("add a host"), "{line}");
+        }
+
+        let names_both = |line: &String| line.contains("n1 (node 1), n2 (node 2)") && line.contains("split");
+        assert!(lines.iter().any(names_both), "{members}: {:?}", lines.last());
+    }
+}
+
+/// Restarts n5 every 20 s for 80 minutes, once it has joined.
+fn keep_restarting(world: &World) {
+    let begin = world.now() + Duration::from_secs(5);
+    for time in 0..240 {
+        world.at(begin + time * Duration::from_secs(20), |model| {
+            if model.process(&address(5)).is_some_and(|process| process.node.is_some()) {
+                restart(model, 5);
+            }
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
+    let world = settled(4);
+    world.add_host(SimHost::numbered(5));
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(Change::replace(["n4"], ["n5"])).await.unwrap();
+    keep_restarting(&world);
+
+    let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+    assert!(stopped.to_string().contains("n5 (node 5) keeps restarting"), "{stopped}");
+    assert!(stopped.warnings().iter().any(|warning| warning.kind == WarningKind::NodeRestarted));
+
+    // A resume has not seen those restarts.
+    let stopped =
+        cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap_err();
+    assert!(stopped.to_string().contains("keeps restarting"), "{stopped}");
+    assert!(cluster.unfinished().await.unwrap()[0].past().ledger().marked.is_empty());
+
+    world.advance(60 * MINUTE);
+    cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrupt_store_is_cured_by_moving_it_aside() {
+    let world = settled(3);
+    let cluster = Cluster::simulated(&world);
+    world.kill("n3");
+    world.advance(MINUTE);
+
+    let change = || Change::replace([NodeId(3)], ["n3"]).gone();
+    let refusal = cluster.plan(change()).await.unwrap_err().to_string();
+    assert!(refusal.contains("move it aside"), "{refusal}");
+
+    let host = SimHost::numbered(3);
+    world.cluster().wipe_store(&host.store_key(&host.stores[0]));
+    cluster.start(cluster.plan(change()).await.unwrap()).await.unwrap().wait().await.unwrap();
+}
