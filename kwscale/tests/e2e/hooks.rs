@@ -1,4 +1,4 @@
-//! `[hooks]` in `cluster.toml`, and the HAProxy section of `docs/operations.md`.
+//! `[hooks]` in `cluster.toml`, and the recipe in `docs/haproxy.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::support::{Case, KWSCALE, run};
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
+const PAGE: &str = include_str!("../../../docs/haproxy.md");
 
 /// Returns the indented block of the page that starts with this line.
 pub(crate) fn block(first: &str) -> String {
