@@ -76,7 +76,7 @@ impl Lab {
         })?;
         let ports = if matches!(options.hosts, Hosts::Processes) { options.nodes } else { 0 };
         let executable = own_executable(&dir, options.executable.as_deref());
-        let executable = executable.map_err(io_error("the executable of the twin"))?;
+        let executable = executable.map_err(io_error("the executable of the simulator"))?;
         let kwbase = match &options.kwbase {
             Some(path) => path.canonicalize().map_err(io_error(path.display().to_string()))?,
             None => write_wrapper(&dir, &executable).map_err(io_error("bin/kwbase"))?,

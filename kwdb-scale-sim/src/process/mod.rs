@@ -73,7 +73,7 @@ pub fn hook() {
             kwbase(&dir, &args.iter().map(|a| a.to_string_lossy().into_owned()).collect::<Vec<_>>())
         }
         _ => {
-            eprintln!("{ROLE} is not a part of the twin: {role}");
+            eprintln!("{ROLE} is not a part of the simulator: {role}");
             2
         }
     })

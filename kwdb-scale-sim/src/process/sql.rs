@@ -85,7 +85,7 @@ impl Front {
             };
         }
         let Some(statement) = Statement::parse(sql) else {
-            let message = format!("the twin does not know this statement: {sql}");
+            let message = format!("the simulator does not know this statement: {sql}");
             return Answered::Now(Err(SqlError::new("42601", message)));
         };
         // Every statement needs a quorum. Test for that with the cheapest query.

@@ -50,7 +50,7 @@ impl Store {
         }
         let manifest = match fs::read(path.join(IDENTITY)) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| {
-                format!("failed to create engines: {}: not a store of the twin: {error}", path.display())
+                format!("failed to create engines: {}: not a store of the simulator: {error}", path.display())
             })?,
             Err(_) => Manifest { store: fresh_name(), cluster: None },
         };
