@@ -63,7 +63,7 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
     assert_eq!(Vec::from_iter(results), ["done"; 3]);
 
     if let Some(clients) = clients {
-        println!("{} rows of each kind are on every replica", clients.stop_and_prove(&lab));
+        println!("{} rows of each kind can be read", clients.stop_and_prove(&lab));
     }
 }
 

@@ -206,7 +206,9 @@ impl<'a> Rig<'a> {
             tokio::try_join!(working, load::client(&session, self.sensors, &is_over))?;
         if let Some(sensors) = self.sensors {
             let rows = sensors.prove(&session, &self.cluster, written).await?;
-            self.ui.say(format_args!("… every replica has its part of all {rows} rows"));
+            self.ui.say(format_args!(
+                "… the lease holders return all {rows} rows, and the counters of the other replicas agree"
+            ));
         }
         Ok((done, latencies))
     }

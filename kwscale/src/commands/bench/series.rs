@@ -107,8 +107,9 @@ impl Sensors {
         )
     }
 
-    /// Proves that all replicas of each range have the same number of rows, that those add up to the rows that
-    /// were loaded and the `written` ones of the client, and that all of them can be read. Returns their total.
+    /// Proves that the lease holders return the rows that were loaded and the `written` ones of the client. Returns their total.
+    ///
+    /// The other replicas are not read. Their counters must agree, but a counter can miss a loss.
     ///
     /// Retries, because a follower may lag, and a replica may move while it is counted.
     pub(super) async fn prove(
@@ -217,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proof_fails_if_any_replica_has_lost_or_doubled_a_row() {
+    fn proof_fails_if_the_counter_of_any_replica_is_wrong() {
         let passes = |rows: [u64; 3]| check_counts(&[(1, vec![5, 5, 5]), (2, rows.into())], 12).is_ok();
 
         assert!(passes([7, 7, 7]));

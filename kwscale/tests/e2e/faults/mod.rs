@@ -107,7 +107,7 @@ fn run_seed(case: &Case, seed: u64, failing: Failing) {
     }
 
     if let Some(clients) = clients {
-        println!("seed {seed}: {} rows of each kind are on every replica", clients.stop_and_prove(&lab));
+        println!("seed {seed}: {} rows of each kind can be read", clients.stop_and_prove(&lab));
     }
 }
 
