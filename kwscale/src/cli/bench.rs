@@ -37,8 +37,8 @@ pub(crate) struct BenchArgs {
     /// Create a table with this many idle ranges [default: 600, or none with --ts-tables].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     ranges: Option<u32>,
-    /// Create this many time-series tables of sensor rows, with five ranges each, and count the rows of every
-    /// replica after each run. Needs V3.2.0 or newer.
+    /// Create this many time-series tables of sensor rows, with five ranges each, and count their rows
+    /// after each run. Needs V3.2.0 or newer.
     #[arg(long, value_name = "N", conflicts_with = "secure", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) ts_tables: Option<u32>,
     /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of all but one in twelve, or of three
