@@ -4,24 +4,29 @@
 //! or draining while a range shrinks, the range keeps that member's replica, and drops live ones. Ranges that keep their
 //! number of replicas need no protection, because KWDB swaps those one for one.
 //!
-//! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving node that is
-//! marked and may be live is recommissioned. That needs only a roll call, from as few as one member. Only the
+//! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving node of the step that
+//! is marked and may be live is recommissioned. That needs only a roll call, from as few as one member. Only the
 //! first count of the ranges may come before it, for at most 2 s, because it often shows that no range shrinks.
 //!
 //! ```text
-//!  Marking
-//!     │ the members see the mark, or one is in trouble
-//!     ▼
-//!  Counting ──► Dropping ◄──► Proving ──► Over       A count leads to Dropping if ranges have surplus replicas,
-//!   ▲  │           │             │                   and otherwise to Proving. That ends with a heartbeat of
-//!   │  └───────────┼─────────────┘                   each member.
-//!   │              ▼ a member is in trouble: recommission
-//!   └───────── Withdrawn ──► after the third recommission, the operation stops
-//!    the cluster has recovered: mark again
+//!  Marking ──► Counting ──► Dropping ◄──► Proving ──► Over
+//!               ▲    │         │             │
+//!               │    ▼         ▼             ▼
+//!               │    a member is in trouble: recommission
+//!               │    │
+//!    mark again │    ▼
+//!               Withdrawn ──► after the third recommission, the operation stops
 //! ```
 //!
-//! `Marking` ends with its step. `Proving` also ends if the marks lower no zone's replicas, or if a member is lost and no
-//! leaving node can return. A recommission resets the phase to `Counting`, and its record then leads to `Withdrawn`.
+//! | phase | ends when |
+//! |---|---|
+//! | `Marking` | its step does: the members see the mark, or a recommission is due |
+//! | `Counting` | the ranges are counted. `Dropping` follows if some have surplus replicas, and otherwise `Proving` |
+//! | `Dropping` | no range has surplus replicas |
+//! | `Proving` | each member has renewed its liveness, the marks lower no zone's replicas, or a member is lost and no leaving node can return. No range drops replicas now, so the only trouble is a member that is down and has not renewed |
+//! | `Withdrawn` | the nodes are marked again. After a recommission of the guard, the members must first stay healthy for `act_deadline` |
+//!
+//! The guard enters `Withdrawn` when the journal shows the recommission, and is `Counting` until then. A pause also leads there.
 //!
 //! | file | decides |
 //! |---|---|
@@ -29,7 +34,7 @@
 //! | `sighting.rs` | which members are in trouble, and which leaving nodes can return |
 //! | `recovery.rs` | when a recommissioned node is marked again |
 //!
-//! This folder has the rules, and knows nothing of steps or ports. `steps/support/guarding.rs` passes it the facts of each
+//! This folder has the rules, and neither polls nor acts. `steps/support/guarding.rs` passes it the facts of each
 //! poll, and turns its responses into requests, actions and messages. `io/watch.rs` takes roll calls beside a slow call.
 
 mod phase;
