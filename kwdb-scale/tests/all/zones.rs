@@ -141,16 +141,21 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
 
 #[tokio::test]
 async fn repair_warns_of_a_spare_in_another_zone_even_after_gossip_has_forgotten_the_node() {
-    let world = world("abcabc", "ac");
-    let cluster = Cluster::simulated(&world);
-    world.kill("n3");
+    // The dead node is the last of its zone in the second cluster, and in the third.
+    for (members, elsewhere, same_zone) in
+        [("abcabc", "n7", "n8"), ("abcd", "n5", "n6"), ("abcab", "n6", "n7")]
+    {
+        let world = world(members, "ac");
+        let cluster = Cluster::simulated(&world);
+        world.kill("n3");
 
-    for hours in [1, 2] {
-        world.advance(Duration::from_secs(hours * 3600));
-        for (spare, is_elsewhere) in [("n7", true), ("n8", false)] {
-            let plan = cluster.plan(Change::replace(["n3"], [spare]).gone()).await.unwrap();
-            let warns = plan.findings.iter().any(|finding| finding.check == "locality-kept");
-            assert_eq!(warns, is_elsewhere, "{spare}");
+        for hours in [1, 2] {
+            world.advance(Duration::from_secs(hours * 3600));
+            for spare in [elsewhere, same_zone] {
+                let plan = cluster.plan(Change::replace(["n3"], [spare]).gone()).await.unwrap();
+                let warns = plan.findings.iter().any(|finding| finding.check == "locality-kept");
+                assert_eq!(warns, spare == elsewhere, "{spare} for {members}, after {hours} more hours");
+            }
         }
     }
 }

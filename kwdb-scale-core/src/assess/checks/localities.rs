@@ -43,19 +43,32 @@ pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let Some(mut zones) = zone_sizes(cx) else { return Vec::new() };
-    zones.remove(&zone_name(None, 0));
-
-    // Gossip forgets the locality of a dead node after two hours. It was then most likely in the smallest zone.
+    // Gossip forgets the locality of a dead node after two hours.
+    let is_forgotten = zones.remove(&zone_name(None, 0)).is_some_and(|(before, after)| after < before);
     let shrinks = zones.values().any(|(before, after)| after < before);
-    let smallest = zones.values().map(|(_, after)| *after).min().unwrap_or(0);
-    zones.retain(|_, (before, after)| after > before && (shrinks || *before > smallest));
 
     let mut problems = Vec::new();
-    for (zone, (before, after)) in zones {
-        let message = format!("{zone} grows from {before} to {after} members, while another zone loses one");
+    for (zone, (before, after)) in zones.iter().filter(|(_, (before, after))| after > before) {
+        let others = zones.iter().filter(|(other, _)| *other != zone).map(|(_, (_, after))| *after);
+        let loss = if shrinks {
+            "another zone loses one"
+        } else if is_forgotten && !fills_gap(*before, *after, &Vec::from_iter(others)) {
+            "the cluster has forgotten the zone that loses one"
+        } else {
+            continue;
+        };
+
+        let message = format!("{zone} grows from {before} to {after} members, while {loss}");
         problems.push(Problem::new(message).cure("replace each dead node with a host of its own zone"));
     }
     problems
+}
+
+/// Returns `true` if a zone was the smallest, and does not outgrow all others. A dead node was then most likely in it.
+///
+/// Among equal zones there is no gap to fill, because the dead node may have been the last of its own.
+fn fills_gap(before: usize, after: usize, others: &[usize]) -> bool {
+    others.iter().all(|other| before <= *other) && others.iter().any(|other| after <= *other)
 }
 
 pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
