@@ -120,10 +120,14 @@ impl fmt::Display for Decision {
             Self::Wait(wait) => write!(f, "wait: {wait}"),
             Self::Resume(id) => write!(f, "resume the operation {id}"),
             Self::Repair { node, host, spares } if spares.is_empty() => {
-                write!(f, "fence {host}, and remove its {node}")
+                write!(f, "if the checks allow it, fence {host} and remove its {node}")
             }
             Self::Repair { node, host, spares } => {
-                write!(f, "fence {host}, and replace its {node} with {}", alternatives(spares))
+                write!(
+                    f,
+                    "if the checks allow it, fence {host} and replace its {node} with {}",
+                    alternatives(spares)
+                )
             }
             Self::Add(host) => write!(f, "add {host}"),
             Self::Remove { node, host } => write!(f, "remove {host} ({node})"),
