@@ -1,9 +1,17 @@
-//! Seeds that are silent, or cut off.
+//! Seeds that are silent, slow or cut off.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kwdb_scale::Cluster;
+use kwdb_scale::core::execute::{ObserveOptions, SeedRules, observe_through};
+use kwdb_scale::core::ports::{FactSource, PortError};
+use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Link, SimHost, World};
+use kwdb_scale::{Address, Cluster, async_trait};
+use kwdb_scale_local::SystemClock;
+use tokio::sync::OnceCell;
 
 #[tokio::test(start_paused = true)]
 async fn silent_seeds_are_not_awaited() {
@@ -27,4 +35,40 @@ async fn seed_that_is_cut_off_is_not_preferred_to_a_slow_one() {
 
     let observation = Cluster::simulated(&world).observe().await.unwrap();
     assert_eq!(observation.gateway, SimHost::numbered(3).address);
+}
+
+/// Members whose login takes a second, and is lost if its query is cancelled.
+#[derive(Debug)]
+struct SlowLogins {
+    world: World,
+    connections: BTreeMap<Address, OnceCell<()>>,
+    logins: AtomicUsize,
+}
+
+#[async_trait]
+impl FactSource for SlowLogins {
+    fn seeds(&self) -> Vec<Address> {
+        self.world.facts().seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        let log_in = async || {
+            self.logins.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        self.connections[gateway].get_or_init(log_in).await;
+        self.world.facts().fetch(gateway, query).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
+    let world = World::started(3);
+    let connections = world.facts().seeds().into_iter().map(|seed| (seed, OnceCell::new())).collect();
+    let facts = SlowLogins { world, connections, logins: 0.into() };
+    let rules = SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())) };
+
+    let observation = observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap();
+    assert_eq!(observation.other_views.len(), 2);
+    assert_eq!(facts.logins.into_inner(), 3);
 }

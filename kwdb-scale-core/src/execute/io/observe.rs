@@ -175,7 +175,24 @@ pub async fn observe_through(
     let request = options.request.as_ref();
     let avoided = request.map(AvoidedGateways::for_request).unwrap_or_default();
 
-    let Primary { address: primary, mut replies, skipped } = choose_primary(facts, rules, &avoided).await?;
+    let mut greetings = greet_seeds(facts, rules, &avoided);
+    let primary = choose_primary(&mut greetings, rules).await?;
+    let survey = survey(facts, rules, &avoided, primary, other_views_wanted(request));
+    let mut observation = greetings.keep_open_during(survey).await;
+
+    observe_hosts(&mut observation, lifecycle, options, None).await;
+    Ok(observation)
+}
+
+/// Reads everything that SQL shows through the primary gateway, and the membership through others.
+async fn survey(
+    facts: &dyn FactSource,
+    rules: &SeedRules,
+    avoided: &AvoidedGateways,
+    primary: Primary,
+    views_wanted: usize,
+) -> Observation {
+    let Primary { address: primary, mut replies, skipped } = primary;
     for query in full_survey().into_iter().filter(|query| !view_survey().contains(query)) {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
@@ -184,9 +201,9 @@ pub async fn observe_through(
     }
 
     let first = Observation::build(&primary, &replies, BTreeMap::new());
-    let mut others = other_gateways(facts, &first, &primary, &avoided);
+    let mut others = other_gateways(facts, &first, &primary, avoided);
     others.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
-    let views = read_views(facts, rules, others, other_views_wanted(request)).await;
+    let views = read_views(facts, rules, others, views_wanted).await;
     if !views.is_empty() {
         replies.extend(views);
         // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
@@ -195,9 +212,7 @@ pub async fn observe_through(
     }
     replies.extend(skipped);
 
-    let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
-    observe_hosts(&mut observation, lifecycle, options, None).await;
-    Ok(observation)
+    Observation::build(&primary, &replies, BTreeMap::new())
 }
 
 /// Observes only the nodes and their stores, through one gateway. It scans no range, so it cannot tell whether a marked node
@@ -207,8 +222,9 @@ pub async fn observe_through(
 /// As [`observe`].
 #[doc(hidden)]
 pub async fn observe_nodes(facts: &dyn FactSource, rules: &SeedRules) -> Result<Observation, ObserveError> {
+    let avoided = AvoidedGateways::default();
     let Primary { address: primary, mut replies, .. } =
-        choose_primary(facts, rules, &AvoidedGateways::default()).await?;
+        choose_primary(&mut greet_seeds(facts, rules, &avoided), rules).await?;
     for query in [Query::Nodes, Query::Stores] {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
@@ -235,7 +251,7 @@ pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation
 /// As [`observe`].
 #[doc(hidden)]
 pub async fn observe_id(facts: &dyn FactSource, rules: &SeedRules) -> Result<ClusterId, ObserveError> {
-    let ask = |seed: Address| async move { (facts.fetch(&seed, &Query::Cluster).await, seed) };
+    let ask = |seed: Address| async move { facts.fetch(&seed, &Query::Cluster).await };
     let mut turns = Turns::new(facts.seeds(), rules, ask);
 
     let mut failures = Vec::new();
@@ -279,18 +295,19 @@ enum Greeting {
     Failed(PortError),
 }
 
-/// Returns the first seed that answers, is not avoided and is not cut off.
-async fn choose_primary(
-    facts: &dyn FactSource,
-    rules: &SeedRules,
-    avoided: &AvoidedGateways,
-) -> Result<Primary, ObserveError> {
+fn greet_seeds<'a>(
+    facts: &'a dyn FactSource,
+    rules: &'a SeedRules,
+    avoided: &'a AvoidedGateways,
+) -> Turns<'a, Greeting> {
     // Try the leaving nodes last.
     let mut seeds = facts.seeds();
     seeds.sort_by_key(|seed| avoided.addresses.contains(seed));
-    let ask = |seed: Address| async move { (greet(facts, rules, avoided, &seed).await, seed) };
-    let mut turns = Turns::new(seeds, rules, ask);
+    Turns::new(seeds, rules, move |seed| async move { greet(facts, rules, avoided, &seed).await })
+}
 
+/// Returns the first seed that answers, is not avoided and is not cut off.
+async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> Result<Primary, ObserveError> {
     let mut answered = Vec::new();
     let mut skipped = Vec::new();
     let mut failures = Vec::new();

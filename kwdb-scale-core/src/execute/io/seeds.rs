@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
-use futures_util::future::{Either, pending, select};
+use futures_util::future::{BoxFuture, Either, pending, select};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::SignedDuration;
 
 use crate::ports::{Clock, PortError, PortErrorKind};
@@ -57,22 +57,30 @@ impl SeedRules {
 }
 
 /// Asks seeds in their order, and does not wait long for one that is silent. Dropping it cancels the open questions.
-pub(super) struct Turns<'a, Ask, Question> {
+pub(super) struct Turns<'a, T> {
     rules: &'a SeedRules,
-    ask: Ask,
-    unasked: VecDeque<Address>,
-    open: FuturesUnordered<Question>,
+    unasked: VecDeque<BoxFuture<'a, (T, Address)>>,
+    open: FuturesUnordered<BoxFuture<'a, (T, Address)>>,
 }
 
-impl<'a, Ask: Fn(Address) -> Question, Question: Future> Turns<'a, Ask, Question> {
-    pub(super) fn new(seeds: Vec<Address>, rules: &'a SeedRules, ask: Ask) -> Self {
-        Self { rules, ask, unasked: seeds.into(), open: FuturesUnordered::new() }
+impl<'a, T> Turns<'a, T> {
+    /// The future that `ask` returns must do nothing until it is polled.
+    pub(super) fn new<Question>(
+        seeds: Vec<Address>,
+        rules: &'a SeedRules,
+        ask: impl Fn(Address) -> Question,
+    ) -> Self
+    where
+        Question: Future<Output = T> + Send + 'a,
+    {
+        let questions = seeds.into_iter().map(|seed| ask(seed.clone()).map(|answer| (answer, seed)).boxed());
+        Self { rules, unasked: questions.collect(), open: FuturesUnordered::new() }
     }
 
     /// Asks one more seed, and another after each silence, until any has answered. Returns `None` when all have.
-    pub(super) async fn next_answer(&mut self) -> Option<Question::Output> {
+    pub(super) async fn next_answer(&mut self) -> Option<(T, Address)> {
         loop {
-            self.open.extend(self.unasked.pop_front().map(&self.ask));
+            self.open.extend(self.unasked.pop_front());
             if self.unasked.is_empty() {
                 return self.open.next().await;
             }
@@ -87,5 +95,15 @@ impl<'a, Ask: Fn(Address) -> Question, Question: Future> Turns<'a, Ask, Question
 
     pub(super) fn ask_no_more(&mut self) {
         self.unasked.clear();
+    }
+
+    /// Runs `work` before it cancels the open questions.
+    ///
+    /// A cancelled query loses its connection. After a death, a new login can take so long that a healthy member seems silent.
+    pub(super) async fn keep_open_during<R>(self, work: impl Future<Output = R>) -> R {
+        match select(pin!(work), self.open.count()).await {
+            Either::Left((result, _)) => result,
+            Either::Right((_, work)) => work.await,
+        }
     }
 }
