@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
-use kwdb_scale::{Change, Cluster, Forecast};
+use kwdb_scale::{Change, Cluster, Forecast, ReviewRequest};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
 use kwdb_scale_core::observation::Observation;
@@ -24,6 +24,9 @@ use crate::commands::lab::blocking;
 use crate::failure::Failure;
 use crate::lab;
 use crate::ui::Ui;
+
+/// A passing refusal must not end a benchmark that has run for minutes.
+const REVIEW_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The cluster counts as settled once its replica counts have not changed for this long.
 const SETTLED: Duration = Duration::from_secs(30);
@@ -150,7 +153,7 @@ impl<'a> Rig<'a> {
         // Delete the journals, so that the forecast does not use the timings of an earlier run.
         let _ = self.cluster.journal_directory().map(std::fs::remove_dir_all);
         let change = self.args.rate.into_iter().fold(change.pace(self.args.pace.into()), Change::rate);
-        let review = self.cluster.review(change).await?;
+        let review = self.cluster.review(ReviewRequest::new(change).patience(REVIEW_PATIENCE)).await?;
         let line = change_line(&review.request.operation, review.request.options);
         let forecast = review.forecast.clone();
         drop(review.into_plan()?);
