@@ -43,6 +43,7 @@ outcomes![
     PlanRefused,
     MoveRequested,
     RestartedInTurn,
+    NewNodeRestarted,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

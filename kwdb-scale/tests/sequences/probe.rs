@@ -444,6 +444,7 @@ impl Probe {
             WarningKind::SettingKept => self.record().settings.excuse(warning.setting.as_ref().unwrap()),
             // A resume repeats the hook, so only the journal of an ended operation can excuse it.
             WarningKind::HookFailed => {}
+            WarningKind::NodeRestarted => self.record().outcomes.push(Outcome::NewNodeRestarted),
             _ => self.record().excuses.note_warning(warning),
         }
     }

@@ -3,7 +3,7 @@
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action::*, Command::*, Course::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
+    Action::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
     Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
@@ -22,6 +22,7 @@ pub(crate) fn all() -> Vec<Case> {
         leaving_machine_is_lost_with_a_raised_rate,
         new_machine_is_lost_before_its_start,
         someone_else_marks_a_node_before_our_mark,
+        new_nodes_crash_during_replacements,
     ]
 }
 
@@ -168,4 +169,19 @@ fn someone_else_marks_a_node_before_our_mark() -> Sequence {
             Start(Interrupted(AfterSteps(1), By(DecommissionByHand(NodeId(3))))),
         ],
     }
+}
+
+fn new_nodes_crash_during_replacements() -> Sequence {
+    let mut actions = Vec::new();
+    for (old, new, seconds) in [(1, 4, 2), (2, 5, 5), (3, 6, 20)] {
+        actions.extend([
+            Turn(Alice),
+            Plan(Replace(vec![NodeId(old)], vec![Host(new)]), vec![]),
+            CutAt(AtOnce, CrashAtMarks(NodeId(new.into())), seconds),
+            Start(Undisturbed),
+            Wait(900),
+        ]);
+    }
+
+    Sequence { setup: Setup { seed: 0, members: 3, features: vec![] }, actions }
 }
