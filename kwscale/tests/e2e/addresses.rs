@@ -110,5 +110,5 @@ pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
 
     let only =
         lab.edited("only.toml", |text| with_seeds(text.split("[[host]]").next().unwrap(), &[&foreign]));
-    lab.with(&only, &["status"]).exit(3).says(&["correct the address or the id"]);
+    lab.with(&only, &["status"]).exit(2).says(&["correct the address or the id"]);
 }
