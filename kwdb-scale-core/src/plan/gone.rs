@@ -45,7 +45,7 @@ impl Plan {
     pub fn never_again(&self) -> Vec<String> {
         let gone = self.gone();
         let leaving: Vec<&Leaving> = gone.iter().filter_map(|id| self.leaving(*id)).collect();
-        let mut lines: Vec<String> = leaving.iter().map(|node| Self::warning_against_restart(node)).collect();
+        let mut lines: Vec<String> = leaving.iter().map(|node| self.warning_against_restart(node)).collect();
 
         let unused =
             leaving.iter().map(|node| &node.address).filter(|address| !self.keeps_address_in_use(address));
@@ -64,17 +64,28 @@ impl Plan {
         self.member_at(address).is_some() || self.steps.iter().any(joins_there)
     }
 
-    pub(crate) fn warning_against_restart(leaving: &Leaving) -> String {
+    pub(crate) fn warning_against_restart(&self, leaving: &Leaving) -> String {
         let stores: Vec<String> = leaving.stores.iter().map(ToString::to_string).collect();
+        let never = format!(
+            "never start {} again on its old store ({})",
+            format_node_ids(&[leaving.node]),
+            stores.join(", ")
+        );
+
+        // The new node may run on the same machine, and under the same unit.
+        if self.keeps_address_in_use(&leaving.address) {
+            return format!(
+                "{never}: another node has the address {} now; if that is on another machine, keep the old one off the network",
+                leaving.address
+            );
+        }
+
         let place = match &leaving.host {
             Some(host) => format!("host {host}"),
             None => format!("the machine that had {}", leaving.address),
         };
         format!(
-            "never start {} again on its old store ({}): if {place} ever boots again, disable the unit \
-             or container of its node before connecting it to the network",
-            format_node_ids(&[leaving.node]),
-            stores.join(", ")
+            "{never}: if {place} ever boots again, disable the unit or container of its node before connecting it to the network"
         )
     }
 }

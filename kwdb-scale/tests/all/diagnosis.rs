@@ -292,5 +292,8 @@ async fn corrupt_store_is_cured_by_moving_it_aside() {
 
     let host = SimHost::numbered(3);
     world.cluster().wipe_store(&host.store_key(&host.stores[0]));
-    cluster.start(cluster.plan(change()).await.unwrap()).await.unwrap().wait().await.unwrap();
+    let plan = cluster.plan(change()).await.unwrap();
+    let advice = plan.never_again().join("\n");
+    assert!(advice.contains("another node has the address") && !advice.contains("disable"), "{advice}");
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
 }

@@ -28,7 +28,6 @@ use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
-use crate::plan::Plan;
 use crate::ports::PortErrorKind;
 use crate::rows::Query;
 use crate::topology::NodeId;
@@ -561,7 +560,7 @@ impl Transition<'_> {
         notes.extend(ledger.failed_hooks());
         notes.extend(ledger.plan.never_again());
         let lost = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));
-        notes.extend(lost.map(Plan::warning_against_restart));
+        notes.extend(lost.map(|node| ledger.plan.warning_against_restart(node)));
         notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));
         self.end(End::Done(notes));
     }
