@@ -247,8 +247,8 @@ pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
 
     let mut stores = cx.leaving.iter().flat_map(|node| node.stores.values());
     let cure = if stores.any(|store| is_never_measured(&store.status)) {
-        "KWDB does not measure a store that is a symbolic link: check with du that the other members have \
-         room for it"
+        "KWDB has not measured the store, and never does if it is a symbolic link: check with du that the other \
+         members have room for it"
     } else {
         "try again a minute after the node's start, when it has measured its disk"
     };
