@@ -189,8 +189,8 @@ impl Diagnosis {
             Self::HostSilent => "switch its machine on, or repair its network",
             Self::Ended => "restart it with its existing store, and read its log if it exits again",
             Self::CutOff => {
-                "repair its network; if that is sound, check its disk, then end its process with kill -9, never gracefully, \
-                 and start it again"
+                "unless it has only just started, repair its network; if that is sound, check its disk, then end its process \
+                 with kill -9, never gracefully, and start it again"
             }
             Self::Stalled => {
                 "if that lasts, check its disk and its load; before you remove it, end its process with kill -9, or \
