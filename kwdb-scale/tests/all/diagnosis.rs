@@ -85,7 +85,7 @@ const CONDITIONS: [Condition; 6] = [
         cause: |world| {
             let host = SimHost::numbered(2);
             world.kill("n2");
-            assert!(world.cluster().wipe_store(&host.store_key(&host.stores[0])));
+            assert!(world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap())));
             restart(&mut world.cluster(), 2);
         },
         with_host: "node 5 has taken its address",
@@ -291,7 +291,7 @@ async fn corrupt_store_is_cured_by_moving_it_aside() {
     assert!(refusal.contains("move it aside"), "{refusal}");
 
     let host = SimHost::numbered(3);
-    world.cluster().wipe_store(&host.store_key(&host.stores[0]));
+    world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap()));
     let plan = cluster.plan(change()).await.unwrap();
     let advice = plan.never_again().join("\n");
     assert!(advice.contains("another node has the address") && !advice.contains("disable"), "{advice}");
