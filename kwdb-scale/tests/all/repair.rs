@@ -233,6 +233,33 @@ async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
 }
 
 #[tokio::test]
+async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
+    let mut ends = Vec::new();
+    for growth in [0, 100] {
+        let world = lose_n3(settled(3));
+        let readings = AtomicUsize::new(0);
+        let grow_queues = Fault::Falsify(Arc::new(move |_, answer| {
+            if let Rows::Stores(stores) = &mut answer.rows {
+                let pending = growth * readings.fetch_add(1, Ordering::Relaxed) as u64;
+                for store in stores {
+                    store.replicate_pending = Some(pending);
+                }
+            }
+        }));
+        let facts =
+            Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, grow_queues));
+        let builder =
+            ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+
+        start(&builder.build().await.unwrap(), replace_n3()).await.wait().await.unwrap();
+        ends.push(world.now());
+    }
+
+    // This is virtual time.
+    assert_eq!(ends.first(), ends.last());
+}
+
+#[tokio::test]
 async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     let world = with_sleeping_ranges(4);
     world.restart("n3");

@@ -219,7 +219,10 @@ impl Nudges {
         let Sender { at, obs, .. } = *sender;
 
         self.back_off_if_slow(at, sender.looked.quickest);
-        self.back_off_if_queues_grow(at, obs, leaving);
+        // In a repair, each lease that leaves a dead node queues its range, so the queues grow although the servers are idle.
+        if sender.gone.is_empty() {
+            self.back_off_if_queues_grow(at, obs, leaving);
+        }
         if let Some(short) = short_of_replicas(obs, leaving)
             && short > *self.short.get_or_insert(short)
         {
