@@ -29,8 +29,8 @@
 //! A seed repeats its run, because each run has one thread and paused time. To choose the seeds:
 //!
 //! ```sh
-//! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored random_sequences
-//! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored controllers
+//! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored random_sequences
+//! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored controllers
 //! ```
 //!
 //! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too. With `KWDB_SCALE_LOGS=DIR`, each
