@@ -13,9 +13,9 @@ use crate::support::{Case, KWSCALE, run};
 
 const PAGE: &str = include_str!("../../../docs/haproxy.md");
 
-/// Returns the indented block of the page that starts with this line.
-pub(crate) fn block(first: &str) -> String {
-    let lines = PAGE.lines().skip_while(|line| line.strip_prefix("    ") != Some(first));
+/// Returns the indented block of `page` that starts with the line `first`.
+pub(crate) fn block(page: &str, first: &str) -> String {
+    let lines = page.lines().skip_while(|line| line.strip_prefix("    ") != Some(first));
     let block: String = lines
         .map_while(|line| line.strip_prefix("    ").or(line.is_empty().then_some("")))
         .flat_map(|line| [line, "\n"])
@@ -111,7 +111,7 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     let port = lab.unused_port();
     let (socket, hook, config) = (lab.path("admin.sock"), lab.path("kwdb-haproxy"), lab.path("haproxy.cfg"));
     let here = |first| {
-        block(first).replace("/run/haproxy.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
+        block(PAGE, first).replace("/run/haproxy.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
     };
     let server = |text: String, n| {
         let (sql, http) = (lab.listen_addr(&format!("n{n}")), lab.host_key(&format!("n{n}"), "http_addr"));

@@ -6,7 +6,11 @@ use super::{Fleet, Layout, MEMBERS};
 use crate::hooks::block;
 use crate::support::Case;
 
+const PAGE: &str = include_str!("../../../../docs/operations.md");
+
 pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
+    let recipe = block(PAGE, "# Restarts the nodes in turn, and ends at the first no.");
+
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.has_members(&[1, 2, 3]);
     let processes = || MEMBERS.map(|host| fleet.root(host, "systemctl show --value -p MainPID kaiwudb"));
@@ -16,8 +20,7 @@ pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
     fs::write(fleet.shared("late.sh"), "sleep 10; exec \"$@\"").unwrap();
     fleet.root("db2", "sed -i 's|^ExecStart=|&/bin/sh /run/kwdb-lab/late.sh |' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload");
 
-    fs::write(fleet.shared("restart.sh"), block("# Restarts the nodes in turn, and ends at the first no."))
-        .unwrap();
+    fs::write(fleet.shared("restart.sh"), recipe).unwrap();
     let out = fleet.ops("sh /run/kwdb-lab/restart.sh").exit(0).says(&["waiting:"]);
 
     assert_eq!(out.stdout.matches("leaders confirm").count(), 4);
