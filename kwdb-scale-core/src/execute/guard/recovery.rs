@@ -25,9 +25,9 @@ pub(in crate::execute) struct Health {
     pub marks: Marks,
     /// Every leaving node is marked, by a call that had no answer or by a repair.
     pub are_all_marked: bool,
-    /// A remaining member is down or draining.
+    /// Some witness sees a remaining member down or draining.
     pub has_trouble: bool,
-    /// The problems of members and ranges that forbid any mark. They include a member that is down or draining.
+    /// The problems of members and ranges that forbid any mark, as the first gateway sees them.
     pub problems: Vec<String>,
 }
 
@@ -69,11 +69,15 @@ impl Withdrawal {
             return Recovery::RecordMark;
         }
 
+        // A stop would leave a node that is still marked without its guard.
         if self.is_confirmed && health.retreats.are_too_many() {
             return Recovery::GiveUp;
         }
         if !health.problems.is_empty() {
             return Recovery::AwaitHealth(health.problems.clone());
+        }
+        if health.has_trouble {
+            return Recovery::AwaitHealth(vec!["one member sees another down or draining".to_owned()]);
         }
 
         // A pause also recommissions nodes, but says nothing about the members.

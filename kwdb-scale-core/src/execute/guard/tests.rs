@@ -2,6 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::recovery::Withdrawal;
 use super::sighting::LeavingNode;
 use super::{Health, Input, Marks, Phase, Recovery, Response, Sighting, Trouble};
 use crate::journal::Retreats;
@@ -90,19 +91,21 @@ fn all_sightings() -> Vec<Sighting> {
 fn all_healths() -> Vec<Health> {
     let mut all = Vec::new();
     let mut retreats = Retreats::default();
-    for _ in 0..3 {
-        retreats.add();
-        for marks in [Marks::Cleared, Marks::Disputed, Marks::Set] {
+    for _ in 0..=3 {
+        for (marks, are_all_marked) in
+            [(Marks::Cleared, false), (Marks::Disputed, false), (Marks::Set, false), (Marks::Set, true)]
+        {
             all.extend((0..8).map(|bits| Health {
                 at: time(30 * (bits & 1)),
                 probation: SignedDuration::from_secs(30),
                 retreats,
                 marks,
-                are_all_marked: marks == Marks::Set,
+                are_all_marked,
                 has_trouble: bits & 2 != 0,
                 problems: Vec::from_iter((bits & 4 != 0).then(|| "a range lacks a replica".to_owned())),
             }));
         }
+        retreats.add();
     }
     all
 }
@@ -139,6 +142,8 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
         for input in all_inputs(&sightings, &healths) {
             let is_due = matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
             let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
+            let must_stop =
+                before.is_withdrawn() && matches!(input, Input::Health(health) if ends_attempts(health));
             let mut after = (before.clone(), danger.after(&input));
 
             let response = after.0.advance(input);
@@ -146,6 +151,7 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
                 matches!(&response, Response::Recommission { nodes, .. } if *nodes == [LEAVING]);
             assert_eq!(recommissions, is_due, "{before:?} in {danger:?}");
             assert_eq!(after.0 == Phase::Over, after.1 == Danger::Past, "{before:?} became {after:?}");
+            assert_eq!(response == Response::Recovery(Recovery::GiveUp), must_stop, "{before:?}");
             if response == Response::Recovery(Recovery::MarkAgain) {
                 assert!(may_mark, "{before:?}");
                 marks += 1;
@@ -161,5 +167,48 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
 }
 
 fn allows_mark(health: &Health) -> bool {
-    !health.has_trouble && health.problems.is_empty() && health.retreats.count() < 3 && health.at == time(30)
+    let follows_a_pause = health.retreats.count() == 0;
+    let is_healthy = !health.has_trouble && health.problems.is_empty();
+    is_healthy && !ends_attempts(health) && (follows_a_pause || health.at == time(30))
+}
+
+fn ends_attempts(health: &Health) -> bool {
+    health.retreats.count() == 3 && health.marks == Marks::Cleared
+}
+
+#[test]
+fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
+    let troubled = Health { has_trouble: true, ..healthy_at(20) };
+    let disputed = Health { marks: Marks::Disputed, ..healthy_at(20) };
+    let emergency = Sighting {
+        troubles: vec![Trouble { member: MEMBER, is_down: true }],
+        leaving: vec![LeavingNode { id: LEAVING, may_be_marked: true, may_be_live: true }],
+        is_count_overdue: true,
+    };
+
+    for interruption in [Input::Health(&troubled), Input::Health(&disputed), Input::RollCall(&emergency)] {
+        let mut phase = Phase::Withdrawn(Withdrawal::default());
+        phase.advance(Input::Health(&healthy_at(0)));
+        phase.advance(interruption);
+
+        let responses = [30, 59, 60].map(|second| phase.advance(Input::Health(&healthy_at(second))));
+        let marks = responses.map(|response| response == Response::Recovery(Recovery::MarkAgain));
+        assert_eq!(marks, [false, false, true]);
+    }
+}
+
+/// Returns a poll after the guard's first recommission.
+fn healthy_at(second: i64) -> Health {
+    let mut retreats = Retreats::default();
+    retreats.add();
+
+    Health {
+        at: time(second),
+        probation: SignedDuration::from_secs(30),
+        retreats,
+        marks: Marks::Cleared,
+        are_all_marked: false,
+        has_trouble: false,
+        problems: Vec::new(),
+    }
 }
