@@ -6,7 +6,8 @@
 //!
 //! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving node of the step that
 //! is marked and may be live is recommissioned. That needs only a roll call, from as few as one member. Only the
-//! first count of the ranges may come before it, for at most 2 s, because it often shows that no range shrinks.
+//! first count of the ranges may come before it, for at most 2 s, because it often shows that no range shrinks. A member
+//! that was already dead in the plan is not in trouble, and only the nodes of `Ledger::withdrawable` are recommissioned.
 //!
 //! ```text
 //!  Marking ──► Counting ──► Dropping ◄──► Proving ──► Over
@@ -24,9 +25,12 @@
 //! | `Counting` | the ranges are counted. `Dropping` follows if some have surplus replicas, and otherwise `Proving` |
 //! | `Dropping` | no range has surplus replicas |
 //! | `Proving` | each member has renewed its liveness, the marks lower no zone's replicas, or a member is lost and no leaving node can return. No range drops replicas now, so the only trouble is a member that is down and has not renewed |
-//! | `Withdrawn` | the nodes are marked again. After a recommission of the guard, the members must first stay healthy for `act_deadline` |
+//! | `Withdrawn` | the nodes are marked again. After a recommission of the guard, the members must first stay healthy for `act_deadline`, unless all marks have reappeared |
+//! | `Over` | its step does |
 //!
-//! The guard enters `Withdrawn` when the journal shows the recommission, and is `Counting` until then. A pause also leads there.
+//! A recommission takes `Dropping` and `Proving` back to `Counting`, which becomes `Withdrawn` when the journal shows it. An operation
+//! that has recommissioned its nodes for a pause resumes in `Withdrawn`. The third recommission stops the operation only once the
+//! witnesses see the marks cleared: while one remains, the guard is still needed.
 //!
 //! | file | decides |
 //! |---|---|
