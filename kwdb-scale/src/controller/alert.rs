@@ -15,7 +15,8 @@ use crate::error::{Error, ErrorReason};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Alert {
-    /// These nodes have all been down for a minute or longer. None of them is fenced.
+    /// These nodes have all been down for a minute or longer. The controller fences no machine meanwhile, but it may have
+    /// fenced one of theirs before.
     SeveralDown(Vec<NodeId>),
     /// This node is lost, but a node has KWDB's upgrade flag, or the nodes are not known to run the same release.
     LostInUpgrade(NodeId),
@@ -193,9 +194,11 @@ impl fmt::Display for Alert {
         );
 
         match self {
-            Self::SeveralDown(nodes) => {
-                write!(f, "{}; kwscale status asks their hosts", Diagnosis::Unknown.advise(nodes))
-            }
+            Self::SeveralDown(nodes) => write!(
+                f,
+                "{}; leave a node off if it is being removed or replaced, and ask kwscale status what to do with the others",
+                Diagnosis::Unknown.describe(nodes)
+            ),
             Self::LostInUpgrade(node) => {
                 write!(f, "{node} is lost while an upgrade is unfinished or releases differ; {by_hand}")
             }

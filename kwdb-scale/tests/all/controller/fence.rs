@@ -26,6 +26,12 @@ async fn fence_needs_a_majority_of_witnesses() {
     assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
 }
 
+#[test]
+fn alert_for_several_nodes_advises_no_restart_because_one_may_be_fenced() {
+    let text = Alert::SeveralDown(vec![NodeId(3), NodeId(4)]).to_string();
+    assert!(text.contains("leave a node off") && !text.contains("restart"), "{text}");
+}
+
 #[tokio::test]
 async fn machine_that_the_plan_needs_is_not_fenced() {
     let mut scene = Scene::new().await;
