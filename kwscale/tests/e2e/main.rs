@@ -86,9 +86,9 @@ const fn sim_only(name: &'static str, run: fn(&Case), why: &'static str) -> Entr
 }
 
 const REAL_FILES: &str = "a real node leaves logs and sockets of its own behind";
-const TWIN_GUIDE: &str = "the guide's lab is the twin's";
-const OWN_PROGRAM: &str = "its image holds the twin's program alone";
-const OF_THE_TWIN: &str = "it tests the twin itself";
+const SIMULATED_GUIDE: &str = "the guide's lab has simulated nodes";
+const OWN_PROGRAM: &str = "its image holds the simulator's program alone";
+const OF_THE_SIMULATOR: &str = "it tests the simulator itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// Cases that need rows, which simulated nodes do not store.
@@ -191,7 +191,7 @@ const SLOW: &[Entry] = &[
     sim_only(
         "operations_page_commands_work_as_documented",
         operations_page::operations_page_commands_work_as_documented,
-        TWIN_GUIDE,
+        SIMULATED_GUIDE,
     ),
     both(
         "every_change_works_with_non_default_configuration",
@@ -251,7 +251,7 @@ const SLOW: &[Entry] = &[
     sim_only(
         "guide_commands_work_with_the_kwbase_method",
         guide::commands_work_with_the_kwbase_method,
-        TWIN_GUIDE,
+        SIMULATED_GUIDE,
     ),
     sim_only(
         "netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key",
@@ -287,7 +287,7 @@ const SLOW: &[Entry] = &[
     sim_only(
         "netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo",
         netns_certificates::kill_in_any_phase_leaves_no_files_after_resume_or_undo,
-        "it counts on how fast the twin is, and a real node leaves logs and sockets of its own behind",
+        "it counts on how fast simulated nodes are, and a real node leaves logs and sockets of its own behind",
     ),
     sim_only(
         "netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host",
@@ -318,7 +318,7 @@ const SLOW: &[Entry] = &[
         container::adds_and_removes_a_node_in_a_podman_container,
         OWN_PROGRAM,
     ),
-    sim_only("guide_commands_work_with_deploy_sh", guide::commands_work_with_deploy_sh, TWIN_GUIDE),
+    sim_only("guide_commands_work_with_deploy_sh", guide::commands_work_with_deploy_sh, SIMULATED_GUIDE),
     both("deploy_sh_passes_the_lifecycle_and_control_contracts", |_| {
         run(deploy::cases::passes_the_lifecycle_and_control_contracts());
     }),
@@ -425,7 +425,7 @@ const SLOW: &[Entry] = &[
     sim_only(
         "undo_waits_for_a_decommission_command_that_still_runs",
         middle::undo_waits_for_a_decommission_command_that_still_runs,
-        "it puts a slow program in the place of the twin's",
+        "it puts a slow program in the place of the simulator's",
     ),
     both(
         "scale_in_finishes_if_the_leaving_node_is_killed",
@@ -504,43 +504,43 @@ const SLOW: &[Entry] = &[
     sim_only(
         "lab_cluster_starts_and_answers_kwbase_commands",
         lab::cluster_starts_and_answers_kwbase_commands,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     sim_only(
         "lab_node_joins_and_is_decommissioned_with_kwbase",
         lab::node_joins_and_is_decommissioned_with_kwbase,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     sim_only(
         "lab_killed_node_is_not_live_until_restarted",
         lab::killed_node_is_not_live_until_restarted,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     sim_only(
         "lab_secure_cluster_rejects_wrong_certificates",
         lab::secure_cluster_rejects_wrong_certificates,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     sim_only(
         "lab_single_replica_cluster_refuses_decommission",
         lab::single_replica_cluster_refuses_decommission,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     sim_only(
         "lab_start_fails_with_the_errors_of_a_real_kwbase",
         lab::start_fails_with_the_errors_of_a_real_kwbase,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
-    sim_only("lab_down_works_without_a_quorum", lab::down_works_without_a_quorum, OF_THE_TWIN),
+    sim_only("lab_down_works_without_a_quorum", lab::down_works_without_a_quorum, OF_THE_SIMULATOR),
     sim_only(
         "lab_processes_exit_when_the_directory_is_deleted",
         lab::processes_exit_when_the_directory_is_deleted,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     sim_only(
         "lab_starts_nodes_after_its_executable_is_replaced",
         lab::starts_nodes_after_its_executable_is_replaced,
-        OF_THE_TWIN,
+        OF_THE_SIMULATOR,
     ),
     both("lab_a_node_joins_dies_and_comes_back", lab::a_node_joins_dies_and_comes_back),
     both(
