@@ -11,7 +11,8 @@ use kwdb_scale::core::ports::{FactSource, Ports};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Link, SimHost, TableSpec, World};
 use kwdb_scale::{
-    Address, Change, Cluster, ClusterBuilder, Diagnosis, Event, NodeId, Progress, WarningKind, async_trait,
+    Address, Change, Cluster, ClusterBuilder, Diagnosis, Event, Finish, NodeId, Progress, WarningKind,
+    async_trait,
 };
 use kwdb_scale_sim::model::Cluster as Model;
 
@@ -124,6 +125,22 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
         assert_eq!(diagnoses(&cluster).await, [], "{with_host}");
         assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{with_host}");
     }
+}
+
+/// A real node is in this state for some seconds of its shutdown.
+#[tokio::test(start_paused = true)]
+async fn removal_of_an_empty_node_that_gossip_misses_is_refused_only_for_a_while() {
+    let world = settled(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    world.cluster().miss_in_gossip(NodeId(4), MINUTE);
+    let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err();
+    assert!(refusal.is_transient() && refusal.to_string().contains(Diagnosis::Missed.cure()), "{refusal}");
+
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
 /// Causes a failure just after the last node is marked. Returns the notes, waits and end of that scale-in.

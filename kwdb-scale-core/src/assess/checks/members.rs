@@ -63,17 +63,7 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
                     .remedies(gone::remedies(cx))
                     .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             ),
-            NodeClass::Member if node.upgrading != Fact::Known(true) => match node.is_healthy() {
-                Fact::Known(true) => {}
-                Fact::Known(false) => found.push(
-                    Problem::new(describe(cx, node))
-                        .evidence(liveness_evidence(node))
-                        .cure(diagnosis_of(cx, node).cure())
-                        .after_secs(10),
-                ),
-                Fact::Unknown(why) => found
-                    .push(Problem::unknown(&format!("whether {} is alive", name(node)), &why).after_secs(10)),
-            },
+            NodeClass::Member => found.extend(health_problem(cx, node)),
             _ => {}
         }
     }
@@ -82,6 +72,23 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
     // member is down.
     let is_fulfilled = cx.change.kind == OperationKind::Nothing && cx.request.operation.members().is_none();
     found.into_iter().map(|problem| problem.warn_if(is_fulfilled)).collect()
+}
+
+/// Returns a passing problem if a node is not known to be healthy, although its liveness has not expired.
+fn health_problem(cx: &Context<'_>, node: &Node) -> Option<Problem> {
+    // The check `none-upgrading` reports such a node.
+    if node.upgrading == Fact::Known(true) {
+        return None;
+    }
+
+    let problem = match node.is_healthy() {
+        Fact::Known(true) => return None,
+        Fact::Known(false) => Problem::new(describe(cx, node))
+            .evidence(liveness_evidence(node))
+            .cure(diagnosis_of(cx, node).cure()),
+        Fact::Unknown(why) => Problem::unknown(&format!("whether {} is alive", name(node)), &why),
+    };
+    Some(problem.after_secs(10))
 }
 
 fn liveness_evidence(node: &Node) -> Vec<String> {
@@ -103,20 +110,25 @@ fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
 }
 
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
-    cx.leaving
-        .iter()
-        .filter(|n| n.class == NodeClass::Dead)
-        .map(|n| {
-            Problem::new(format!(
-                "{}; a dead node is removed only if you state that its machine is gone",
-                describe(cx, n)
-            ))
-            .evidence(liveness_evidence(n))
-            .cure(cure_for_dead(cx, n))
-            .remedies(gone::remedies(cx))
-            .retry(Retry::WhenFactChanges(format!("liveness of {}", n.id)))
-        })
-        .collect()
+    let mut found = Vec::new();
+    for node in &cx.leaving {
+        match node.class {
+            NodeClass::Dead => found.push(
+                Problem::new(format!(
+                    "{}; a dead node is removed only if you state that its machine is gone",
+                    describe(cx, node)
+                ))
+                .evidence(liveness_evidence(node))
+                .cure(cure_for_dead(cx, node))
+                .remedies(gone::remedies(cx))
+                .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
+            ),
+            // The check `members-alive` does the same for a node that is not marked.
+            NodeClass::Leaving if !is_down(cx.obs, node) => found.extend(health_problem(cx, node)),
+            _ => {}
+        }
+    }
+    found
 }
 
 pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {

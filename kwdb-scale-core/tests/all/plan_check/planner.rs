@@ -8,7 +8,9 @@ use kwdb_scale_core::assess::OperationKind;
 use kwdb_scale_core::plan::{Plan, check};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::Means;
-use kwdb_scale_core::request::{Finish, Goal, NodeRef, OldData, Options, Redistribution, Request};
+use kwdb_scale_core::request::{
+    ExtraOptions, Finish, Goal, NodeRef, OldData, Options, Redistribution, Request,
+};
 use kwdb_scale_core::rows::SettingRow;
 use kwdb_scale_core::topology::{Locality, NodeId, StartMode, StoreId};
 use proptest::prelude::*;
@@ -28,6 +30,7 @@ enum Oddity {
     Draining(u32),
     StaleStatus(u32),
     Marked(u32),
+    NoReplicas(u32),
     /// A node with a NULL liveness column: 0 for decommissioning, 2 for upgrading, 3 for expiration.
     Null(u32, u8),
     NoDescriptor(u32),
@@ -104,6 +107,11 @@ fn bend(cluster: &mut Cluster, oddity: &Oddity) {
             }
         }
         Oddity::Marked(n) if fits(*n) => cluster.liveness[at(*n)].decommissioning = Some(true),
+        Oddity::NoReplicas(n) => {
+            for range in &mut cluster.ranges {
+                range.replicas.retain(|replica| *replica != store(*n));
+            }
+        }
         Oddity::Null(n, what) if fits(*n) => {
             let row = &mut cluster.liveness[at(*n)];
             match what {
@@ -229,6 +237,20 @@ fn repairs() -> impl Strategy<Value = Recipe> {
     })
 }
 
+/// Generates scale-ins of a marked node, which is either empty or taken over.
+fn removals_of_marked_nodes() -> impl Strategy<Value = Recipe> {
+    (recipes(2), 4..6_u32, any::<bool>()).prop_map(|(mut recipe, marked, is_empty)| {
+        let mut options = ExtraOptions::default();
+        options.take_over = !is_empty;
+        recipe.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(marked))] }.with(options);
+
+        recipe.members = marked;
+        recipe.odd.push(Oddity::Marked(marked));
+        recipe.odd.extend(is_empty.then_some(Oddity::NoReplicas(marked)));
+        recipe
+    })
+}
+
 fn names_of_hosts(request: &Request) -> BTreeSet<u32> {
     let goal = &request.operation;
     let hosts = goal.members().unwrap_or(goal.joining());
@@ -246,8 +268,9 @@ fn run(recipes: impl Strategy<Value = Recipe>, count: u32) -> BTreeMap<String, u
             Request { operation: recipe.operation, inventory: inventory(1..=10), options: recipe.options };
         let looked_at = names_of_hosts(&request).into_iter().map(|n| (host(n), free_host(n))).collect();
         let mut observation = cluster.observe(looked_at);
-        if request.operation.is_repair() {
-            // No member's host is inspected, so only the RPC can mark a dead node.
+        let has_marked_node = recipe.odd.iter().any(|oddity| matches!(oddity, Oddity::Marked(_)));
+        if request.operation.is_repair() || has_marked_node {
+            // No member's host is inspected, so only the RPC can mark a node.
             observation.means = Some(Means::AdminRpc { why: "it answers".into(), marks_on_hosts: false });
         }
 
@@ -298,6 +321,15 @@ fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
 fn repairs_that_the_checks_accept_pass_the_checker() {
     let seen = run(repairs(), 3000);
     for kind in ["in", "replace", "refused"] {
+        assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
+    let seen = run(removals_of_marked_nodes(), 3000);
+    for kind in ["in", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
     }
 }
