@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::streams::{enabled_streams, refused_stream_cure};
 use super::{Finding, Retry, Severity};
 use crate::details::Details;
+use crate::diagnosis::{Diagnosis, diagnose};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
@@ -299,11 +300,14 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
                 ranges.len(),
                 list.join(", ")
             ),
-            "restart or reconnect the nodes that are down, or stop fewer nodes at once; to remove a node permanently, \
+            "stop fewer nodes at once, or bring the others back as the status advises; to remove a node permanently, \
              scale it in first",
             Retry::WhenFactChanges("replicas of the ranges named".to_owned()),
         );
-        answer.evidence.extend(absent.iter().map(|node| format!("{node} is down or draining")));
+        for node in absent {
+            let sentence = diagnose(obs, node, None).map(|diagnosis| diagnosis.describe(&[node]));
+            answer.evidence.push(sentence.unwrap_or_else(|| format!("{node} is down or draining")));
+        }
     }
 
     let kept = ranges.len() - lost.len();
@@ -452,7 +456,10 @@ fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
                 "wait until its replicas are replaced, and try again"
             }
             NodeClass::Leaving => "wait until it is empty, stop it, and try again",
-            NodeClass::Dead => "restart or reconnect it, and scale it in; a dead node's data may be needed",
+            NodeClass::Dead => &format!(
+                "{}; a dead node's data may be needed until it is removed",
+                diagnose(obs, id, None).unwrap_or(Diagnosis::Unknown).cure()
+            ),
             NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
         };
         answer.add_objection(

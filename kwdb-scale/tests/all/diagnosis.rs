@@ -127,6 +127,22 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn answers_on_stops_and_wipes_give_the_same_account() {
+    for Condition { cause, without_host, .. } in CONDITIONS {
+        let world = settled(4);
+        let cluster = Cluster::simulated(&world);
+        cause(&world);
+        world.advance(MINUTE);
+        let diagnosis = diagnose(&cluster.observe().await.unwrap(), NodeId(2), None).unwrap();
+
+        let stop = cluster.ok_to_stop(["n3", "n4"]).await.unwrap().to_string();
+        assert!(stop.contains(without_host), "{stop}");
+        let wipe = cluster.safe_to_wipe([NodeId(2)]).await.unwrap().to_string();
+        assert!(wipe.contains(diagnosis.cure()), "{wipe}");
+    }
+}
+
 /// A real node is in this state for some seconds of its shutdown.
 #[tokio::test(start_paused = true)]
 async fn removal_of_an_empty_node_that_gossip_misses_is_refused_only_for_a_while() {
