@@ -187,7 +187,10 @@ impl Diagnosis {
                 "repair its network if it still runs, or else restart it with its existing store"
             }
             Self::HostSilent => "switch its machine on, or repair its network",
-            Self::Ended => "restart it with its existing store, and read its log if it exits again",
+            Self::Ended => {
+                "restart it only if its store is still there, because it would join as a new node without that; read its log \
+                 if it exits again"
+            }
             Self::CutOff => {
                 "unless it has only just started, repair its network; if that is sound, check its disk, then end its process \
                  with kill -9, never gracefully, and start it again"
