@@ -227,7 +227,7 @@ impl<'a> Resolver<'a> {
         let mut there = self.hosts.nodes_on(host);
         there.retain(|n| !self.gone.contains(&n.id));
         let Some((first, rest)) = there.split_first() else {
-            return Occupant::Free;
+            return self.occupant_for_sql(host, address);
         };
         if !rest.is_empty() {
             self.refuse_ambiguous(HOSTS, host, address, &there);
@@ -261,6 +261,19 @@ impl<'a> Resolver<'a> {
         if first.is_drained() {
             self.suggest(Remedy::for_empty(self.obs, vec![id]));
         }
+        Occupant::Refused
+    }
+
+    /// Refuses a joining host whose address a node uses for SQL only.
+    fn occupant_for_sql(&mut self, host: &HostName, address: &Address) -> Occupant<'a> {
+        let stays = |node: &&Node| node.class != NodeClass::Removed && !self.gone.contains(&node.id);
+        let mut nodes = self.obs.nodes.values().filter(stays);
+        let Some(node) = nodes.find(|node| node.sql_address.known() == Some(address)) else {
+            return Occupant::Free;
+        };
+
+        let message = format!("host {host}: {address} is the SQL address of {}", node.id);
+        self.refuse(HOSTS, message, Some("give the host another address".to_owned()), Retry::NeedsPerson);
         Occupant::Refused
     }
 

@@ -335,6 +335,18 @@ fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
 }
 
 #[test]
+fn host_at_the_sql_address_of_a_dead_member_is_refused() {
+    let recipe = Recipe {
+        members: 4,
+        mode: StartMode::MultiReplica,
+        odd: vec![Oddity::Dead(4), Oddity::NoAddress(4)],
+        operation: Goal::ScaleOut { hosts: vec![host(4)] },
+        options: Options::default(),
+    };
+    assert!(run(Just(recipe), 1).contains_key("refused"));
+}
+
+#[test]
 fn fixture_store_ids_differ_from_node_ids() {
     assert_ne!(store(1).0, 1);
 }
