@@ -4,6 +4,7 @@ use std::env;
 
 use proptest::test_runner::{Config, RngSeed};
 
+const SEED: &str = "PROPTEST_RNG_SEED";
 const CASES_FACTOR: &str = "KWDB_SCALE_CASES_FACTOR";
 
 /// Returns a configuration that tries the same cases in every run.
@@ -11,19 +12,19 @@ const CASES_FACTOR: &str = "KWDB_SCALE_CASES_FACTOR";
 /// `PROPTEST_RNG_SEED` chooses other cases, and `KWDB_SCALE_CASES_FACTOR` multiplies their number.
 pub(crate) fn config(cases: u32) -> Config {
     let defaults = Config::default();
-    let rng_seed = match defaults.rng_seed {
-        RngSeed::Random => RngSeed::Fixed(0),
-        chosen => chosen,
-    };
-
     let factor = cases_factor();
     Config {
         cases: cases * factor,
         max_global_rejects: defaults.max_global_rejects * factor,
-        rng_seed,
+        rng_seed: RngSeed::Fixed(seed()),
         failure_persistence: None,
         ..defaults
     }
+}
+
+fn seed() -> u64 {
+    let Ok(text) = env::var(SEED) else { return 0 };
+    text.parse().unwrap_or_else(|_| panic!("{SEED} is '{text}'; set it to a whole number, such as 7"))
 }
 
 fn cases_factor() -> u32 {
