@@ -56,13 +56,7 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
         match node.class {
             // The checks `target-alive` and `gone-down` examine a dead node that leaves.
             NodeClass::Dead if cx.change.remove.contains(&node.id) => {}
-            NodeClass::Dead => found.push(
-                Problem::new(describe(cx, node))
-                    .evidence(liveness_evidence(node))
-                    .cure(cure_for_dead(cx, node))
-                    .remedies(gone::remedies(cx))
-                    .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
-            ),
+            NodeClass::Dead => found.push(dead_node_problem(cx, node, describe(cx, node))),
             NodeClass::Member => found.extend(health_problem(cx, node)),
             _ => {}
         }
@@ -91,6 +85,14 @@ fn health_problem(cx: &Context<'_>, node: &Node) -> Option<Problem> {
     Some(problem.after_secs(10))
 }
 
+fn dead_node_problem(cx: &Context<'_>, node: &Node, message: String) -> Problem {
+    Problem::new(message)
+        .evidence(liveness_evidence(node))
+        .cure(cure_for_dead(cx, node))
+        .remedies(gone::remedies(cx))
+        .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id)))
+}
+
 fn liveness_evidence(node: &Node) -> Vec<String> {
     vec![format!("is_available {}, is_live {}", node.is_available, node.is_live)]
 }
@@ -113,16 +115,13 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in &cx.leaving {
         match node.class {
-            NodeClass::Dead => found.push(
-                Problem::new(format!(
+            NodeClass::Dead => {
+                let message = format!(
                     "{}; a dead node is removed only if you state that its machine is gone",
                     describe(cx, node)
-                ))
-                .evidence(liveness_evidence(node))
-                .cure(cure_for_dead(cx, node))
-                .remedies(gone::remedies(cx))
-                .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
-            ),
+                );
+                found.push(dead_node_problem(cx, node, message));
+            }
             // The check `members-alive` does the same for a node that is not marked.
             NodeClass::Leaving if !is_down(cx.obs, node) => found.extend(health_problem(cx, node)),
             _ => {}
