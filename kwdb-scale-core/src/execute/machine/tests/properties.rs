@@ -168,16 +168,16 @@ fn guard_recommissions_while_an_undo_waits_for_the_store() {
 
 #[test]
 fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
-    let undo_after_a_death =
-        [vec![Mishap::Nothing; 5], vec![Mishap::CancelUndo, Mishap::KillStaying]].concat();
-    let (_, _, records) = shrinking_run().run(&undo_after_a_death);
+    let mut mishaps = after_the_mark(Mishap::CancelUndo);
+    mishaps.push(Mishap::KillStaying);
+    let (_, _, records) = shrinking_run().run(&mishaps);
     let is_recommission =
         |record: &Record| matches!(record, Record::Intent { act: Act::Recommission { .. }, .. });
     let intent = records.iter().position(is_recommission).unwrap();
 
     let mut run = shrinking_run();
     run.store.trouble_at_record = Some((intent, Trouble::JournalFails(PortErrorKind::Other)));
-    let (world, end, _) = run.run(&undo_after_a_death);
+    let (world, end, _) = run.run(&mishaps);
     assert!(world.nodes[&5].bit, "{end}");
 }
 
