@@ -145,7 +145,7 @@ pub fn replies(nodes: u32, ranges: u64) -> Vec<Reply> {
     for gateway in [2, 3] {
         list.extend(view_survey().into_iter().map(|q| reply(gateway, q)));
     }
-    debug_assert_eq!(SETTINGS.len(), 6);
+    assert_eq!(SETTINGS.len(), 6);
     list
 }
 
