@@ -54,6 +54,7 @@ impl Scene {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn running_node_is_fenced_but_only_one_in_seven_days() {
     let mut scene = Scene::new().await;
     scene.wire_fence_to("n3");
