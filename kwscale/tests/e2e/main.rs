@@ -166,6 +166,11 @@ const QUICK: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    sim_only(
+        "compat_old_journals_resume_after_any_record",
+        |_| run(compat::resume::old_journals_resume_after_any_record()),
+        NO_CLUSTER,
+    ),
     both("controller_fences_a_frozen_node", controller::fences_a_frozen_node),
     both(
         "controller_replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks",
@@ -551,11 +556,6 @@ const SLOW: &[Entry] = &[
     sim_only(
         "compat_old_store_is_shown_and_resumed",
         compat::store::old_store_is_shown_and_resumed,
-        NO_CLUSTER,
-    ),
-    sim_only(
-        "compat_old_journals_resume_after_any_record",
-        |_| run(compat::resume::old_journals_resume_after_any_record()),
         NO_CLUSTER,
     ),
 ];
