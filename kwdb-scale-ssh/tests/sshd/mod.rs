@@ -100,6 +100,7 @@ impl Sshd {
                 // A separate HOME keeps the user's own login scripts from running.
                 dir.path().display(),
             );
+            let addresses = config.matches("ListenAddress").count();
             std::fs::write(dir.path().join("sshd_config"), config).unwrap();
             let mut child = Command::new(sshd)
                 .args(["-D", "-e", "-f", &at("sshd_config")])
@@ -120,7 +121,9 @@ impl Sshd {
                     }
                 }
             });
-            if is_ready.recv_timeout(PATIENCE).is_ok() {
+
+            // sshd opens and reports its addresses one after another.
+            if (0..addresses).all(|_| is_ready.recv_timeout(PATIENCE).is_ok()) {
                 return Self { dir, port, child, log };
             }
             // Another process took the port meanwhile, so try another.
