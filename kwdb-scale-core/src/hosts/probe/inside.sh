@@ -80,6 +80,8 @@ for dir do
   fi
 done
 version "$program"
+has_stat=
+if stat -c %a / >/dev/null 2>&1; then has_stat=yes; fi
 if [ -n "$certs" ]; then
   for file in ca.crt client.root.crt client.root.key; do
     if [ -f "$certs/$file" ] && [ -r "$certs/$file" ]; then emit "C+$file"; else emit "C-$file"; fi
@@ -90,7 +92,7 @@ if [ -n "$certs" ]; then
     nearest "$certs"
     if [ -d "$near" ] && [ -x "$near" ]; then emit 'Kcerts absent'; else emit 'Kcerts denied'; fi
   elif [ ! -d "$certs" ]; then emit 'Kcerts file'
-  elif [ ! -r "$certs" ] || [ ! -x "$certs" ] || ! stat -c %a / >/dev/null 2>&1; then emit 'Kcerts denied'
+  elif [ ! -r "$certs" ] || [ ! -x "$certs" ] || [ -z "$has_stat" ]; then emit 'Kcerts denied'
   else
     emit 'Kcerts there'
     count=0
@@ -109,7 +111,7 @@ if [ -n "$certs" ]; then
     done
   fi
 fi
-if stat -c %a / >/dev/null 2>&1; then
+if [ -n "$has_stat" ]; then
   lefts=0 beside=$certs
   if [ -L "$certs" ] && [ -d "$certs" ]; then beside=$(cd -P -- "$certs" && pwd -P); fi
   [ -z "$beside" ] || temporary "$beside".new-* "$beside".gone-*

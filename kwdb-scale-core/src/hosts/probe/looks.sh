@@ -1,21 +1,22 @@
-# Prints the first PEM block of the input in hexadecimal.
-digits() {
-  sed -n -e '/-----END/q' -e '/-----BEGIN/d' -e p | base64 -d 2>/dev/null | od -An -v -tx1 2>/dev/null | tr -d ' \n'
-}
+# Prints the bytes of the input in hexadecimal, in one line.
+digits() { echo $(od -An -v -tx1 2>/dev/null); }
+# Prints the public part of the key in file $1, in the format $2.
+public_key() { bound openssl pkey -in "$1" -pubout -outform "$2" -passin pass: 2>/dev/null </dev/null; }
 pair() {
   [ -f "$2" ] || return 0
   if [ ! -r "$1" ] || [ ! -r "$2" ]; then emit 'Kpair it is not readable'
   elif ! grep -q -e '-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----' < "$2"; then emit 'Kpair none'
   elif ! command -v openssl >/dev/null 2>&1; then emit 'Kpair the host has no openssl'
   else
-    of_key=$(bound openssl pkey -in "$2" -pubout -passin pass: 2>/dev/null </dev/null)
     # A certificate contains the public key verbatim. Searching for it is ten times as fast as parsing the
     # certificate with openssl.
-    held=$(printf '%s\n' "$of_key" | digits)
-    case $held,$(digits < "$1") in
+    held=$(public_key "$2" DER | digits)
+    whole=$(sed -n -e '/-----END/q' -e '/-----BEGIN/d' -e p < "$1" | base64 -d 2>/dev/null | digits)
+    case $held,$whole in
     ,*) ;;
     *,*"$held"*) emit 'Kpair yes'; return 0 ;;
     esac
+    of_key=$(public_key "$2" PEM)
     of_certificate=$(bound openssl x509 -in "$1" -noout -pubkey 2>/dev/null </dev/null)
     if [ -z "$of_certificate" ]; then emit 'Kpair openssl does not read the certificate'
     elif [ -z "$of_key" ]; then emit 'Kpair none'
@@ -39,7 +40,7 @@ version() {
     # Run the program as its owner, who could otherwise make root run anything. Stay root if setpriv is
     # missing, or if the owner cannot reach the file, as below /root.
     drop=
-    if [ "$(id -u)" = 0 ] && [ ! -O "$path" ]; then
+    if [ ! -O "$path" ] && [ "$(id -u)" = 0 ]; then
       drop=$(stat -L -c 'setpriv --reuid=%u --regid=%g --clear-groups' -- "$path" 2>/dev/null)
       $drop test -e "$path" 2>/dev/null || drop=
     fi
