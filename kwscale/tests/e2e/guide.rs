@@ -4,13 +4,12 @@
 //! reader would: a private directory, the answer to a prompt, and the consent token that a plan printed.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::Command;
 
 use rustix::process::Signal;
 
 use crate::netns;
-use crate::support::{Case, KWSCALE};
+use crate::support::{Case, search_path};
 
 const GUIDE: &str = include_str!("../../../docs/secure-cluster-tutorial.md");
 const EXIT: &str = "# exit ";
@@ -42,8 +41,7 @@ fn follow(case: &Case, from: &str, to: &str, written: &str, least: usize) {
     let place = case.place();
     let (home, lab) = (place.path(""), place.inside("").display().to_string());
     let lab = lab.trim_end_matches('/');
-    let programs = Path::new(KWSCALE).parent().unwrap().display();
-    let path = format!("{programs}:{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
+    let path = format!("{}:/usr/sbin", search_path());
     let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
     let mut token = None;
     for command in commands {

@@ -34,11 +34,17 @@ pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case)
 }
 
+/// Returns a PATH that begins with `kwscale` and the stand-ins in `bin`.
+pub(crate) fn search_path() -> String {
+    let built = Path::new(KWSCALE).parent().unwrap().display();
+    let stand_ins = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/bin");
+    format!("{built}:{stand_ins}:{}", std::env::var("PATH").unwrap())
+}
+
 /// Returns a command for `program` with `kwscale` on its PATH.
 pub(crate) fn with_kwscale(program: &str) -> Command {
-    let bin = Path::new(KWSCALE).parent().unwrap().display();
     let mut command = Command::new(program);
-    command.env("PATH", format!("{bin}:{}", std::env::var("PATH").unwrap())).env_remove(CLUSTER);
+    command.env("PATH", search_path()).env_remove(CLUSTER);
     command
 }
 
@@ -141,7 +147,7 @@ impl Case {
     /// Starts `kwscale` without waiting for it. Its output goes to files.
     pub(crate) fn start(&self, args: &[&str], env: &[(&str, &str)]) -> Running {
         self.start_command(
-            Command::new(KWSCALE).args(args).env_remove(CLUSTER).envs(env.iter().copied()),
+            with_kwscale(KWSCALE).args(args).envs(env.iter().copied()),
             format!("kwscale {}", args.join(" ")),
         )
     }
