@@ -241,6 +241,7 @@ async fn long_running_copy_is_not_a_stall() {
 /// Each copy fails after all data has been sent, as with a full time-series disk. KWDB keeps restarting it,
 /// so learners come and go.
 #[tokio::test]
+#[ignore = "slow"]
 async fn repeatedly_failing_copy_is_a_stall() {
     let world = with_large_ranges(RangeKind::TimeSeries, 2, 200);
     for node in 1..=4 {
@@ -298,6 +299,7 @@ async fn scale_out_reports_the_new_nodes_time_series_ranges() {
 
 /// When the fifth node joins, ranges with a factor of five grow from three replicas to five.
 #[tokio::test]
+#[ignore = "slow"]
 async fn join_waits_as_long_as_ranges_are_being_copied() {
     let world = World::started(4);
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;

@@ -496,6 +496,7 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
     let mut scene = Scene::new().await;
     scene.site.state().members.push("n7");

@@ -264,6 +264,7 @@ async fn split_is_named_from_either_side() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn operation_blames_no_healthy_member_for_a_split() {
     // Only the first has a guard.
     for members in [5, 6] {

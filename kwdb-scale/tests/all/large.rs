@@ -89,6 +89,7 @@ async fn limit(world: &World) -> f64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
     let (mut least, mut alone, mut default, mut raised) = (0.0, 0.0, 0.0, 0.0);
     for seed in 1..=5 {

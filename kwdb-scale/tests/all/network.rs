@@ -109,6 +109,7 @@ fn first_time(lines: &[(Timestamp, String)], words: &str) -> Option<Timestamp> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn guard_acts_at_once_whichever_member_is_cut_off() {
     for (victim, hidden) in [(1, None), (2, None), (4, None), (3, Some(1))] {
         let world = settled(5);

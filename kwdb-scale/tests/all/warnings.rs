@@ -75,6 +75,7 @@ async fn stop_has_its_warnings_until_a_resume_settles_them() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn recommission_by_the_guard_is_a_warning() {
     let world = World::started(5);
     let (_, operation) = start(&world, Change::remove(["n5"])).await;

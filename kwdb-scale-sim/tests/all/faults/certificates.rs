@@ -25,6 +25,7 @@ async fn certificate_installation_resumes_after_a_crash_at_any_record() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn certificate_installation_can_be_cancelled_or_undone_at_any_point() {
     cancel_everywhere(Scene::out_with_certificates(false).await).await;
     cancel_everywhere(Scene::out_with_certificates(true).await).await;

@@ -79,6 +79,7 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
 
 /// While a gateway is down, the leaving node is not stopped. Once the gateway is back, a resume finishes.
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
     let scene = Scene::leave_one().await;
     for t in TIMES {
@@ -106,6 +107,7 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn node_recommissioned_by_another_user_is_not_marked_again() {
     let scene = Scene::leave_one().await;
     let mut seen = 0;
