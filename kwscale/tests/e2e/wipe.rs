@@ -38,8 +38,13 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
     lab.with(&series, &["safe-to-wipe", "n4"]).exit(3).says(&["is in use by", "a node that has data there"]);
     let wipe = ["plan", "scale-out", "n4", "--wipe-old-data=delete"];
     lab.with(&series, &wipe).exit(3).says(&[&format!("process {}", other.as_raw_nonzero())]);
-    end(case, other);
 
+    // A second dead member could cost a range its quorum, and `safe-to-wipe` would then not inspect the host.
+    refuses_a_store_that_is_mounted_elsewhere(case, &lab, &home);
+    end(case, other);
+}
+
+fn refuses_a_store_that_is_mounted_elsewhere(case: &Case, lab: &TestLab<'_>, home: &Path) {
     let can = Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|o| o.status.success());
     if !can {
         assert!(
@@ -54,8 +59,8 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
     fs::create_dir(home.join("elsewhere")).unwrap();
     let mount = "cd \"$1\"; shift; exec unshare -m sh -ec 'mount --bind store elsewhere; exec \"$@\"' sh \"$@\" \
                  --store=\"$PWD/elsewhere\"";
-    let mounted = by_hand(case, &lab, mount, &home);
-    is_refused(&lab, &lab.cluster_file(), mounted);
+    let mounted = by_hand(case, lab, mount, home);
+    is_refused(lab, &lab.cluster_file(), mounted);
     end(case, mounted);
 }
 
