@@ -1,6 +1,6 @@
 //! Helpers that run `kwscale` and labs, and check their results.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -88,11 +88,17 @@ pub(crate) struct Out {
     pub(crate) line: String,
 }
 
+impl fmt::Display for Out {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}`, which printed:\n{}{}", self.line, self.stdout, self.stderr)
+    }
+}
+
 impl Out {
     /// Asserts the exit code.
     #[track_caller]
     pub(crate) fn exit(self, code: i32) -> Self {
-        assert_eq!(self.code, Some(code), "exit code of `{}`", self.line);
+        assert_eq!(self.code, Some(code), "exit code of {self}");
         self
     }
 
@@ -101,7 +107,7 @@ impl Out {
     pub(crate) fn says(self, words: &[&str]) -> Self {
         let all = format!("{}\n{}", self.stdout, self.stderr).to_lowercase();
         for word in words {
-            assert!(all.contains(&word.to_lowercase()), "`{}` does not say '{word}'", self.line);
+            assert!(all.contains(&word.to_lowercase()), "'{word}' is not in the output of {self}");
         }
         self
     }
