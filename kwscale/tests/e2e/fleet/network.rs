@@ -14,23 +14,22 @@ fn with_spare_db4(case: &Case) -> Option<Fleet<'_>> {
     Some(fleet)
 }
 
-/// Asserts that a check only warns if db4 replaces a lost machine.
-fn repair_is_only_warned(fleet: &Fleet<'_>, check: &str) {
-    fleet.root("db3", "systemctl kill -s KILL kaiwudb");
-    fleet.case.until("db3 is dead", 60, || fleet.ops("kwscale status").stdout.contains(" dead "));
-    fleet.plan("replace db3 --with db4 --gone").says(&[&format!("warning [{check}]")]);
-}
-
-pub(crate) fn name_unknown_to_members(case: &Case) {
+pub(crate) fn name_is_loopback_or_unknown(case: &Case) {
+    const TO_LOOPBACK: &str = "sed -i '/ db4$/s/10.77.5.14/127.0.1.1/' /etc/hosts";
     let Some(fleet) = with_spare_db4(case) else { return };
-    fleet.edit_db4("s/advertise-addr=10.77.5.14/advertise-addr=kw4/");
-    fleet.append_configuration("[[host]]\nname = \"db4\"\nadvertise_addr = \"kw4:26257\"");
+    let check = format!("kwscale check {ADD}");
 
+    fleet.edit_db4("s/listen-addr=0.0.0.0/listen-addr=db4/; s/advertise-addr=10.77.5.14/advertise-addr=kw4/");
+    fleet.append_configuration("[[host]]\nname = \"db4\"\nadvertise_addr = \"kw4:26257\"");
     fleet.announce_kw4(&["adm", "db1", "db2", "db3", "db4"]);
     fleet.plan(ADD);
 
+    fleet.root("db4", TO_LOOPBACK);
+    fleet.ops(&check).exit(3).says(&["host-loopback", "127.0.1.1", "/etc/hosts"]);
+    fleet.root("db4", "sed -i s/127.0.1.1/10.77.5.14/ /etc/hosts");
+
     fleet.root("db2", "sed -i /kw4/d /etc/hosts");
-    for command in [&format!("kwscale check {ADD}"), "kwscale apply plan.json --yes"] {
+    for command in [&check, "kwscale apply plan.json --yes"] {
         fleet.ops(command).exit(3).says(&["host-names", "db2 cannot resolve the name kw4"]);
     }
 
@@ -39,19 +38,11 @@ pub(crate) fn name_unknown_to_members(case: &Case) {
     fleet.plan(ADD);
     fleet.root("db2", "mv /root/getent /usr/bin");
 
-    repair_is_only_warned(&fleet, "host-names");
-}
-
-pub(crate) fn name_is_loopback(case: &Case) {
-    let Some(fleet) = with_spare_db4(case) else { return };
-    fleet.edit_db4("s/listen-addr=0.0.0.0/listen-addr=db4/");
-    fleet.configure(4);
-    fleet.plan(ADD);
-
-    fleet.root("db4", "sed -i s/10.77.5.14/127.0.1.1/ /etc/hosts");
-    fleet.ops(&format!("kwscale check {ADD}")).exit(3).says(&["host-loopback", "127.0.1.1", "/etc/hosts"]);
-
-    repair_is_only_warned(&fleet, "host-loopback");
+    // Both checks only warn if db4 replaces a lost machine.
+    fleet.root("db4", TO_LOOPBACK);
+    fleet.root("db3", "systemctl kill -s KILL kaiwudb");
+    case.until("db3 is dead", 60, || fleet.ops("kwscale status").stdout.contains(" dead "));
+    fleet.plan("replace db3 --with db4 --gone").says(&["warning [host-names]", "warning [host-loopback]"]);
 }
 
 pub(crate) fn joined_but_unreachable(case: &Case) {
