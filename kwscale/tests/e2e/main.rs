@@ -68,6 +68,7 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Trial};
 use support::{Case, run};
 
+#[derive(Clone, Copy)]
 struct Entry {
     name: &'static str,
     /// Reason why the case cannot run on a real KWDB.
@@ -164,6 +165,24 @@ const QUICK: &[Entry] = &[
     sim_only("compat_every_check_keeps_its_name", compat::files::every_check_keeps_its_name, NO_CLUSTER),
 ];
 
+/// The cases of the full tier that boot hosts, the longest first.
+const SYSTEMD: &[Entry] = &[
+    both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
+    both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
+    both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
+    both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
+    both("systemd_first_day", fleet::first_day::first_day),
+    both("systemd_application_requires_the_unit", fleet::units::application_requires_the_unit),
+    both("systemd_removed_node_returns", fleet::units::removed_node_returns),
+    both("systemd_name_is_loopback_or_unknown", fleet::network::name_is_loopback_or_unknown),
+    both("systemd_node_started_by_rc_local", fleet::units::node_started_by_rc_local),
+    both("systemd_unit_with_defaults", fleet::units::unit_with_defaults),
+    both("systemd_recipe_restarts_every_node_in_turn", fleet::restart::recipe_restarts_every_node_in_turn),
+    both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
+    both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),
+    both("systemd_listen_address_without_a_host", fleet::network::listen_address_without_a_host),
+];
+
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
     sim_only(
@@ -207,19 +226,6 @@ const SLOW: &[Entry] = &[
         store::store_of_another_cluster_is_left_alone,
         "it is about the store, and needs two labs",
     ),
-    both("systemd_first_day", fleet::first_day::first_day),
-    both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
-    both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
-    both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
-    both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
-    both("systemd_removed_node_returns", fleet::units::removed_node_returns),
-    both("systemd_node_started_by_rc_local", fleet::units::node_started_by_rc_local),
-    both("systemd_application_requires_the_unit", fleet::units::application_requires_the_unit),
-    both("systemd_unit_with_defaults", fleet::units::unit_with_defaults),
-    both("systemd_listen_address_without_a_host", fleet::network::listen_address_without_a_host),
-    both("systemd_name_is_loopback_or_unknown", fleet::network::name_is_loopback_or_unknown),
-    both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),
-    both("systemd_recipe_restarts_every_node_in_turn", fleet::restart::recipe_restarts_every_node_in_turn),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(
@@ -244,7 +250,6 @@ const SLOW: &[Entry] = &[
         "hooks_run_again_after_failure_timeout_or_kill",
         hooks::hooks_run_again_after_failure_timeout_or_kill,
     ),
-    both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
     both("pasted_suggestions_work_on_a_secure_cluster", pasted::suggestions_work_on_a_secure_cluster),
     both("pasted_suggestions_work_on_an_insecure_cluster", pasted::suggestions_work_on_an_insecure_cluster),
     both("gone_replaces_one_dead_node_and_removes_another", gone::replaces_one_dead_node_and_removes_another),
@@ -559,6 +564,16 @@ const SLOW: &[Entry] = &[
     ),
 ];
 
+/// Spreads [`SYSTEMD`] over [`SLOW`]. The former keep the processor busy, while the latter often wait.
+fn slow_cases() -> Vec<Entry> {
+    let spacing = SLOW.len() / SYSTEMD.len();
+    let mut cases = SLOW.to_vec();
+    for (index, entry) in SYSTEMD.iter().enumerate() {
+        cases.insert(index * spacing, *entry);
+    }
+    cases
+}
+
 fn main() -> ExitCode {
     // Simulated nodes may be this executable, started again.
     kwdb_scale_sim::process::hook();
@@ -593,8 +608,8 @@ fn main() -> ExitCode {
 
     let real_only = if real.is_some() { REAL_ONLY } else { &[] };
     let mut trials = Vec::new();
-    for (entries, is_slow) in [(real_only, true), (SLOW, true), (QUICK, false)] {
-        for entry in entries {
+    for (entries, is_slow) in [(real_only, true), (&slow_cases(), true), (QUICK, false)] {
+        for &entry in entries {
             if let (Some(why), Some(_)) = (entry.not_real, &real) {
                 eprintln!("left out {}: {why}", entry.name);
                 continue;
