@@ -58,12 +58,15 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
 
 /// Runs `kwscale`, and kills it as soon as it reports an action.
 pub(super) fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
-    let wait = format!("until grep -qsF '{action}' said; do kill -0 $! || exit; sleep 0.005; done");
-    fleet
-        .ops(&format!(
-            "rm -f said; kwscale {command} --yes --verbose >said 2>&1 & {wait}; kill -9 $!; cat said"
-        ))
-        .exit(0);
+    let script = format!(
+        "exec 3< <(exec kwscale {command} --yes --verbose 2>&1)
+         while read -r line <&3; do
+           echo \"$line\"
+           case $line in *'{action}'*) kill -9 $!; exit ;; esac
+         done
+         exit 1"
+    );
+    fleet.ops(&script).exit(0);
 }
 
 pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
