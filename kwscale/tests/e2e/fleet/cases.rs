@@ -74,6 +74,7 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
         ["create the user", "copy programs (1 of", "copy programs (2 of", "set up the service"];
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.has_members(&[1, 2, 3]);
+    fleet.boot_db5();
     fleet.configure(5);
     // As with a mounted disk, the store exists and belongs to root.
     fleet.root("db5", "mkdir -p /var/lib/kaiwudb/lost+found");
@@ -127,6 +128,7 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     fleet.has_members(&[1, 2, 3]);
     fleet.configure(4);
     fleet.ops("echo 'max_sql_memory = \"777MiB\"' >>cluster.toml").exit(0);
+    fleet.boot_db5();
     fleet.configure(5);
     fleet.root(
         "db1",

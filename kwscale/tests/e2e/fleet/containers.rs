@@ -31,6 +31,7 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     fleet.ops("kwscale resume --undo --yes").exit(0).says(&["is removed"]);
 
     // The undo has left the foreign tag, and a plan does not move it. db5 has no Docker.
+    fleet.boot_db5();
     fleet.configure(5);
     fleet.root("db2", &format!("sed -i '/ipc:/a\\    pid: host' {COMPOSE}"));
     let check =

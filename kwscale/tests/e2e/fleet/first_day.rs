@@ -49,6 +49,7 @@ pub(crate) fn first_day(case: &Case) {
         .exit(0);
     ops("kwscale status").exit(0).says(&["3 live members", "ca_host 'db1'"]);
 
+    fleet.boot_db5();
     ops(&format!("echo '{}' >>cluster.toml", table.replace('4', "5"))).exit(0);
     let issuing = "kwscale check scale-out db5 --install --certificates issue --wait-healthy 5s";
     ops(issuing).exit(3).says(&["ca_host"]);

@@ -2,7 +2,8 @@
 # Hosts for tests, in namespaces of this machine, with a real systemd, logind, sshd and sudo. logind has KillUserProcesses=yes.
 #
 #   fleet.sh image               make the base image in FLEET_IMAGE, with debootstrap; only this needs the network
-#   fleet.sh up                  boot db1 to db5, and the operator's machine adm, in FLEET_DIR
+#   fleet.sh up                  boot db1 to db4, and the operator's machine adm, in FLEET_DIR
+#   fleet.sh add db5             boot one more host
 #   fleet.sh down                end all hosts and delete them
 #   fleet.sh run HOST LINE       run a shell command as root
 #   fleet.sh ssh HOST LINE       run one in an SSH session of the user ops, who has sudo and a key for all hosts
@@ -251,16 +252,15 @@ login() {
 }
 
 up() {
-  local all host
+  local host
   [ ! -e "$STATE" ] || die "a fleet is in $STATE already; take it down first"
   [ ! -e "/run/netns/$NAME" ] || die "the network namespace $NAME exists"
   [ -n "$CGROOT" ] || die "no cgroup2 file system is mounted"
   install -d -m 700 "$STATE" "$STATE/keys"
   echo "$CGROOT$(sed -n 's|^0::||p' /proc/self/cgroup | sed 's|/$||')/$NAME" >"$STATE/cgroup"
-  all="adm $(seq -f db%g 5)"
   ssh-keygen -q -t ed25519 -N '' -C ops -f "$STATE/keys/ops"
   echo '127.0.0.1 localhost' >"$STATE/etc-hosts"
-  for host in $all; do
+  for host in adm db{1..5}; do
     ssh-keygen -q -t ed25519 -N '' -C "$host" -f "$STATE/keys/$host"
     echo "$host,$NET.$(number "$host") $(cat "$STATE/keys/$host.pub")" >>"$STATE/known_hosts"
     echo "$NET.$(number "$host") $host" >>"$STATE/etc-hosts"
@@ -270,11 +270,17 @@ up() {
   ip -n "$NAME" link add br0 address 02:77:00:00:00:01 type bridge
   ip -n "$NAME" addr add "$NET.1/24" dev br0
   ip -n "$NAME" link set br0 up
-  for host in $all; do
+  add adm db{1..4}
+}
+
+add() {
+  local host
+  for host; do
+    [[ $host =~ ^(adm|db[1-5])$ && ! -e $STATE/hosts/$host ]] || die "$host is no host that can be added"
     image "$host"
     switch_on "$host"
   done
-  for host in $all; do await_sshd "$host"; done
+  for host; do await_sshd "$host"; done
 }
 
 down() {
@@ -298,7 +304,7 @@ case $command in
     echo "$PACKAGES" >"$IMAGE.part/.packages"
     exec mv -T "$IMAGE.part" "$IMAGE"
     ;;
-  up | down) "$command"; exit ;;
+  up | add | down) "$command" "$@"; exit ;;
 esac
 known "${1:-}"
 case $command in

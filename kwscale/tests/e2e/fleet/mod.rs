@@ -168,6 +168,11 @@ impl<'a> Fleet<'a> {
         self.start(&["ssh", "adm", line]).end(self.case)
     }
 
+    /// Boots a second bare host, which few cases need.
+    fn boot_db5(&self) {
+        self.start(&["add", "db5"]).end(self.case).exit(0);
+    }
+
     fn reboot(&self, host: &str) {
         self.start(&["reboot", host]).end(self.case).exit(0);
     }

@@ -97,6 +97,7 @@ pub(crate) fn unit_with_defaults(case: &Case) {
     fleet.ops("kwscale --cluster bare.toml check scale-in db4").says(&["process-unseen", &store]);
 
     // Commands for db4 reach a machine without a node.
+    fleet.boot_db5();
     fleet
         .ops("sed -i '/^ssh = /s/kw4/db5/' bare.toml; kwscale --cluster bare.toml check scale-in db4")
         .says(&["its process is not found"]);
