@@ -23,7 +23,15 @@ done
 unit=$top/etc/systemd/system/$name.service
 state=$run/$name
 
-setting() { sed -n "s/^$1=//p" "$unit" 2>/dev/null | tail -n 1; }
+# Prints the last value of a key of the unit. Each inspection of a host asks for several, so this starts no process.
+setting() {
+  [ -r "$unit" ] || return 0
+  last=
+  while IFS= read -r text || [ -n "$text" ]; do
+    case $text in "$1="*) last=$text ;; esac
+  done <"$unit"
+  [ -z "$last" ] || printf '%s\n' "${last#*=}"
+}
 exists() { [ -f "$unit" ]; }
 must_exist() { exists || die 5 "Failed to $verb $name.service: Unit $name.service not found."; }
 
