@@ -335,6 +335,10 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
             i + 1,
             kwbase.display()
         ));
+
+        // With the default store, the process of another case's node would count as this host's.
+        let store = home.path().join(format!("store{i}"));
+        text.push_str(&format!("stores = [\"{}\"]\n", store.display()));
     }
     let file = home.path().join("cluster.toml");
     fs::write(&file, text).unwrap();
