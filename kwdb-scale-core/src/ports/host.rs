@@ -118,7 +118,7 @@ pub enum Spawned {
 ///
 /// # Wrapping it
 /// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
-#[cfg_attr(feature = "mock", mockall::automock)]
+#[cfg_attr(any(test, feature = "mock"), mockall::automock)]
 #[async_trait]
 pub trait HostTransport: Debug + Send + Sync {
     /// Returns the implementation that this one wraps. The default returns `None`.

@@ -40,6 +40,9 @@ pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, S
 pub use lock::{LockGuard, OperationLock};
 pub use store::{FromStore, SharedStore, StoreDescription};
 
+// Unit tests use this mock, and those of the packaged crate run without the feature.
+#[cfg(any(test, feature = "mock"))]
+pub use self::host::MockHostTransport;
 #[cfg(feature = "mock")]
 pub use {
     certificates::MockCertificateControl,
@@ -47,7 +50,6 @@ pub use {
     control::{MockDecommissionControl, MockReplicateQueue, MockSettingsControl},
     facts::MockFactSource,
     hooks::MockHookRunner,
-    host::MockHostTransport,
     journal::{MockJournal, MockJournals},
     lifecycle::MockNodeLifecycle,
     lock::{MockLockGuard, MockOperationLock},

@@ -140,8 +140,7 @@ fn expected_actions_cover_every_stop_reason_in_the_schema() {
         let children = schema.as_object().into_iter().flat_map(|object| object.values());
         own.or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(reasons))
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/schema/journal-v1.schema.json");
-    let schema: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+    let schema: Value = serde_json::from_str(include_str!("journal-v1.schema.json")).unwrap();
     let ours: Vec<Value> =
         TABLE.iter().filter_map(|(reason, _)| *reason).map(|reason| serde_json::json!(reason)).collect();
     assert_eq!(reasons(&schema), Some(&ours));
