@@ -292,6 +292,7 @@ const SLOW: &[Entry] = &[
         streams::enabled_stream_blocks_scale_in_unless_ignored,
         "its stream has no tables",
     ),
+    both("status_fails_quickly_without_a_quorum", init::status_fails_quickly_without_a_quorum),
     both("deploy_sh_adds_and_removes_two_nodes", |_| run(deploy::kwscale::adds_and_removes_two_nodes())),
     sim_only(
         "netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo",
@@ -509,7 +510,6 @@ const SLOW: &[Entry] = &[
     both("init_writes_a_working_configuration", init::writes_a_working_configuration),
     both("init_cures_of_mistakes_in_the_file_work", init::cures_of_mistakes_in_the_file_work),
     both("init_needs_certs_for_a_secure_cluster", init::needs_certs_for_a_secure_cluster),
-    both("status_fails_quickly_without_a_quorum", init::status_fails_quickly_without_a_quorum),
     sim_only(
         "lab_cluster_starts_and_answers_kwbase_commands",
         lab::cluster_starts_and_answers_kwbase_commands,
