@@ -1,6 +1,6 @@
-//! A controller draws the same conclusions from the journals of 60d1aeaa as the controller that wrote them.
+//! A controller draws the same conclusions from the journals of older releases as the controller that wrote them.
 //!
-//! Each folder in `tests/data/60d1aeaa/controller` has the journal of one operation on n1 to n4. Never edit one.
+//! Each folder in `tests/data/*/controller` has the journals of operations on n1 to n4. Never edit one.
 
 use std::error::Error;
 use std::fs;
@@ -12,7 +12,7 @@ use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, HostName, NodeId, Past, async_trait};
 use tempfile::TempDir;
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/60d1aeaa/controller");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const HOUR: Duration = Duration::from_secs(3600);
 /// The token that 60d1aeaa has offered for the removal that was undone. Services keep tokens in their inventory.
 const TOKEN: &str = "20261123T130456.764Z-1";
@@ -35,7 +35,7 @@ impl Fence for NoPowerSwitch {
     }
 }
 
-/// A simulated cluster whose only journal is a sample.
+/// A simulated cluster whose only journals are those of a sample.
 struct Scene {
     world: World,
     cluster: Cluster,
@@ -95,7 +95,7 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");
     perform(&world, Change::replace(["n3"], ["n5"]).gone()).await;
-    let scene = Scene::after("repair", world).await;
+    let scene = Scene::after("60d1aeaa/controller/repair", world).await;
     let members = || Desired::members(["n1", "n2", "n3", "n4"]);
 
     assert_eq!(scene.decide(members()).await, Decision::Nothing);
@@ -113,7 +113,7 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
 async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
     let world = four_nodes_and_three_free_hosts();
     perform(&world, Change::add(["n7"])).await;
-    let scene = Scene::after("addition", world).await;
+    let scene = Scene::after("60d1aeaa/controller/addition", world).await;
 
     let rested = scene.operation.last_record() + Limits::default().between_changes;
     let without_n7 = Desired::members(["n1", "n2", "n3", "n4"]);
@@ -129,7 +129,7 @@ async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
 
 #[tokio::test]
 async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
-    let scene = Scene::after("undone-removal", four_nodes_and_three_free_hosts()).await;
+    let scene = Scene::after("60d1aeaa/controller/undone-removal", four_nodes_and_three_free_hosts()).await;
     let without_n4 = || Desired::members(["n1", "n2", "n3"]);
     scene.world.advance(HOUR);
 
@@ -140,4 +140,29 @@ async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
     // The undo has given the day's only removal back.
     let removal = Decision::Remove { node: NodeId(4), host: "n4".into() };
     assert_eq!(scene.decide(without_n4().released([TOKEN])).await, removal);
+}
+
+#[tokio::test]
+async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
+    let world = four_nodes_and_three_free_hosts();
+    world.kill("n3");
+    let scene = Scene::after("f3ebab84/controller/withdrawn-repair", world).await;
+
+    let repair = Decision::Repair { node: NodeId(3), host: "n3".into(), spares: vec!["n6".into()] };
+    assert_eq!(scene.decide(Desired::members(["n1", "n2", "n3", "n4"])).await, repair);
+}
+
+#[tokio::test]
+async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replaced() {
+    let world = four_nodes_and_three_free_hosts();
+    world.kill("n3");
+    perform(&world, Change::replace(["n3"], ["n5"]).gone()).await;
+
+    let reused = SimHost::numbered(3);
+    assert!(world.cluster().wipe_store(&reused.store_key(&reused.stores[0])));
+    world.kill("n2");
+    perform(&world, Change::replace(["n2"], ["n3"]).gone()).await;
+
+    let scene = Scene::after("f3ebab84/controller/reused-spare", world).await;
+    assert_eq!(scene.decide(Desired::members(["n1", "n2", "n4", "n5"])).await, Decision::Nothing);
 }
