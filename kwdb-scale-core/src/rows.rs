@@ -107,6 +107,16 @@ pub enum Query {
     },
     /// The open SQL connections of every node that ever joined, from `kwdb_internal.kv_node_status`, and their limit.
     Connections,
+    /// The unexpired rows that each of these nodes has in a time-series range, from `get_range_count` (from V3.0.1).
+    ///
+    /// The query fails if a node is down or has no replica, and hangs if one is frozen. A learner counts 0. Each
+    /// count scans the meta ranges.
+    RowCounts {
+        /// The range.
+        range: RangeId,
+        /// The nodes of its replicas.
+        nodes: Vec<NodeId>,
+    },
 }
 
 impl Query {
@@ -124,6 +134,7 @@ impl Query {
                 | Self::StoredSettings(_)
                 | Self::Touch { .. }
                 | Self::Connections
+                | Self::RowCounts { .. }
         )
     }
 }
@@ -169,6 +180,8 @@ pub enum Rows {
     Blocks(Vec<BlocksRow>),
     /// Answer to [`Query::Connections`].
     Connections(Vec<ConnectionsRow>),
+    /// Answer to [`Query::RowCounts`].
+    RowCounts(Vec<RowCountRow>),
 }
 
 impl Rows {
@@ -427,6 +440,23 @@ impl BlocksRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, bytes: u64, logical_bytes: u64) -> Self {
         Self { node_id, bytes, logical_bytes }
+    }
+}
+
+/// See [`Query::RowCounts`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RowCountRow {
+    /// The node.
+    pub node_id: NodeId,
+    /// The number of rows in its replica.
+    pub rows: u64,
+}
+
+impl RowCountRow {
+    /// Creates a row.
+    pub fn new(node_id: NodeId, rows: u64) -> Self {
+        Self { node_id, rows }
     }
 }
 

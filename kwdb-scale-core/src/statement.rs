@@ -8,7 +8,8 @@
 //! The result therefore contains the clock even if no rows match, in which case the column `present` is NULL.
 //! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1). All
 //! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, the
-//! ids in `system.zones` and `SHOW DISTRIBUTION`. All except [`Query::Cluster`] require the admin role.
+//! ids in `system.zones`, `SHOW DISTRIBUTION` and `get_range_count`. All except [`Query::Cluster`] and
+//! [`Query::RowCounts`] require the admin role.
 //!
 //! `kwdb_internal.ranges` is never used, because it contacts every leaseholder and hangs on an unavailable
 //! range. `ranges_no_leases` scans only the meta ranges. It lists learners and voters, including the incoming
@@ -22,7 +23,7 @@ pub mod touch;
 use jiff::Timestamp;
 
 use crate::rows::{Answer, Query, Rows, identifier};
-use crate::topology::{Address, RangeId, StoreId};
+use crate::topology::{Address, NodeId, RangeId, StoreId};
 use crate::util::port_error::{PortError, PortErrorKind};
 use cell::Table;
 
@@ -120,6 +121,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Connections => "connections",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
+        Query::RowCounts { .. } => "rows of replicas",
     }
 }
 
@@ -192,6 +194,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
         Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
+        Query::RowCounts { .. } => &["server_time", "present", "node_id", "row_count"],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
@@ -270,6 +273,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Connections => (SELECT_CONNECTIONS.to_owned(), "r.node_id"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
+        Query::RowCounts { range, nodes } => (select_row_counts(*range, nodes), "r.node_id"),
         Query::Zones => (SELECT_ZONES.to_owned(), "r.zone_id, r.subzone_id"),
         Query::Jobs => (SELECT_JOBS.to_owned(), "r.job_id"),
         Query::Settings(names) => (select_settings("kwdb_internal.cluster_settings", names), "r.variable"),
@@ -439,6 +443,14 @@ fn select_blocks(database: &str) -> String {
     )
 }
 
+fn select_row_counts(RangeId(range): RangeId, nodes: &[NodeId]) -> String {
+    let nodes = format_id_array(nodes.iter().map(|node| node.0));
+    format!(
+        "SELECT true AS present, node_id, get_range_count({range}, node_id) AS row_count \
+         FROM (SELECT unnest({nodes}) AS node_id)"
+    )
+}
+
 fn select_settings(table: &str, names: &[String]) -> String {
     let list = names.iter().map(|name| literal(&name.to_lowercase())).collect::<Vec<_>>().join(", ");
     format!(
@@ -504,6 +516,14 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         candidates.extend(parse_literals(list).map(Query::StoredSettings));
     }
 
+    if let Some((_, rest)) = text.split_once("get_range_count(")
+        && let Some((range, _)) = rest.split_once(',')
+        && let Ok(range) = range.parse()
+        && let Some(nodes) = parse_id_array(rest, NodeId)
+    {
+        candidates.push(Query::RowCounts { range: RangeId(range), nodes });
+    }
+
     if let Some((_, rest)) = text.split_once("FROM DATABASE \"")
         && let Some((database, _)) = rest.rsplit_once('"')
     {
@@ -560,6 +580,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Moves { .. } => Rows::Moves(table.parse_rows(row::parse_move)?),
         Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
+        Query::RowCounts { .. } => Rows::RowCounts(table.parse_rows(row::parse_row_count)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
         Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
         Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
@@ -630,6 +651,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
+        (Query::RowCounts { .. }, Rows::RowCounts(rows)) => rows.iter().map(row::row_count_cells).collect(),
         (Query::Abandoned, Rows::Abandoned(rows)) => rows
             .iter()
             .map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::format_timestamp)])

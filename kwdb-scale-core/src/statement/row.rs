@@ -6,8 +6,8 @@ use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
     AbandonedRow, BlocksRow, ClusterRow, ConnectionsRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow,
-    RangeKind, RangeRow, ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow,
-    StreamRow, ZoneRow,
+    RangeKind, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow,
+    StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -238,6 +238,17 @@ pub(super) fn parse_blocks(cells: &Cells<'_>) -> Result<BlocksRow, StatementErro
 
 pub(super) fn blocks_cells(row: &BlocksRow) -> Vec<Option<String>> {
     [row.node_id.0.into(), row.bytes, row.logical_bytes].map(|n| Some(n.to_string())).into()
+}
+
+pub(super) fn parse_row_count(cells: &Cells<'_>) -> Result<RowCountRow, StatementError> {
+    Ok(RowCountRow {
+        node_id: NodeId(cells.required_number("node_id")?),
+        rows: cells.required_number("row_count")?,
+    })
+}
+
+pub(super) fn row_count_cells(row: &RowCountRow) -> Vec<Option<String>> {
+    vec![Some(row.node_id.0.to_string()), Some(row.rows.to_string())]
 }
 
 pub(super) fn parse_abandoned(cells: &Cells<'_>) -> Result<AbandonedRow, StatementError> {

@@ -224,6 +224,7 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Moves { stores: Vec::new(), ranges: Vec::new(), limit: 1 },
         Query::Blocks("d".into()),
         Query::Touch { stores: vec![StoreId(4)], ranges: vec![RangeId(7)], limit: 20 },
+        Query::RowCounts { range: RangeId(7), nodes: vec![NodeId(1), NodeId(3)] },
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

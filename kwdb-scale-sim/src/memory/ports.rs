@@ -537,6 +537,8 @@ async fn finish_statement<T>(
             (PortErrorKind::ShuttingDown, "server is not accepting clients (57P01)".to_owned())
         }
         QueryError::NoSuchTable => (PortErrorKind::Unsupported, format!("{error} (42P01)")),
+        QueryError::NoSuchFunction => (PortErrorKind::Unsupported, format!("{error} (42883)")),
+        QueryError::NoReplica => (PortErrorKind::Other, format!("{error} (XXUUU)")),
         QueryError::Syntax => (PortErrorKind::Other, format!("{error} (42601)")),
     };
     Err(PortError::new(kind, format!("{gateway}: {text}")))

@@ -51,6 +51,7 @@ mod network;
 mod pool;
 mod raft;
 mod replicas;
+mod row_counts;
 mod rows;
 mod scanner;
 mod schema;

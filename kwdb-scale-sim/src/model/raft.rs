@@ -86,7 +86,7 @@ impl Cluster {
         times
     }
 
-    fn lags(&self, range: &Range, store: StoreId) -> bool {
+    pub(super) fn lags(&self, range: &Range, store: StoreId) -> bool {
         self.store(store)
             .and_then(|store| store.catches_up_at.get(&range.id))
             .is_some_and(|at| *at > self.now)

@@ -156,6 +156,7 @@ impl Cluster {
         let arrives = self.receive(range, add);
         let Some(r) = self.ranges.get_mut(range) else { return };
         r.learners.push(add);
+        r.copy_rows_to(add);
         r.change = Some(Change { number, add, remove, queue, began, arrives });
         let bytes = r.bytes;
         if let Some(s) = queue.and_then(|store| self.store_mut(store)) {
@@ -318,6 +319,10 @@ impl Cluster {
     }
 
     fn forget_replica(&mut self, range: usize, store: StoreId) {
+        if let Some(r) = self.ranges.get_mut(range) {
+            r.short.remove(&store);
+        }
+
         let bytes = self.ranges.get(range).map_or(0, |r| r.bytes);
         let old_files = self.ranges.get(range).and_then(|r| self.files_left_by(r));
         let (up, now) = (self.store_up(store), self.now);

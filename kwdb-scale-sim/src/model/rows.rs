@@ -118,6 +118,7 @@ impl Cluster {
                 Rows::StartFlags(self.members.iter().filter_map(row).collect())
             }
             Query::Blocks(database) => Rows::Blocks(self.blocks_rows(database)?),
+            Query::RowCounts { range, nodes } => Rows::RowCounts(self.row_counts(*range, nodes)?),
             Query::Streams => Rows::Streams(self.stream_rows()?),
             // The simulator cannot answer a query that a newer core has added.
             _ => return Err(QueryError::Hang),

@@ -1,5 +1,7 @@
 //! Ranges and tables: those that exist after `init`, and those created later.
 
+use std::collections::BTreeSet;
+
 use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 
@@ -259,6 +261,7 @@ impl Cluster {
             zone,
             voters,
             learners: Vec::new(),
+            short: BTreeSet::new(),
             leaseholder: None,
             lease_lapsed: false,
             activity: Activity::Busy,

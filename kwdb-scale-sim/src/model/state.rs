@@ -234,6 +234,8 @@ pub(crate) struct Range {
     pub(crate) zone: &'static str,
     pub(crate) voters: Vec<StoreId>,
     pub(crate) learners: Vec<StoreId>,
+    /// The voters and learners that lack their time-series rows.
+    pub(crate) short: BTreeSet<StoreId>,
     pub(crate) leaseholder: Option<StoreId>,
     /// True if the leaseholder has restarted. The first replica that needs the lease then takes it.
     pub(crate) lease_lapsed: bool,

@@ -178,6 +178,10 @@ pub enum QueryError {
     NoSuchTable,
     /// SQLSTATE 42601: this release lacks the statement.
     Syntax,
+    /// SQLSTATE 42883: this release lacks the function.
+    NoSuchFunction,
+    /// SQLSTATE XXUUU: a node whose rows are to be counted is down, or has no such replica.
+    NoReplica,
 }
 
 impl fmt::Display for QueryError {
@@ -188,6 +192,8 @@ impl fmt::Display for QueryError {
             Self::NotAccepting => "server is not accepting clients",
             Self::NoSuchTable => "relation does not exist",
             Self::Syntax => "syntax error",
+            Self::NoSuchFunction => "unknown function",
+            Self::NoReplica => "node have no replica of this range",
         })
     }
 }

@@ -305,6 +305,11 @@ impl Lab {
         if let Some(store) = start.stores.first().filter(|_| registration.has_mode) {
             cluster.write_start_mode(store, &start.mode);
         }
+        if registration.has_lost_rows
+            && let Some((node, _)) = start.stores.iter().find_map(|store| cluster.disks.get(store)?.identity)
+        {
+            cluster.lose_rows(node);
+        }
         crate::cli::register_flags(&mut cluster, &address, &registration.args)
             .map_err(|text| format!("ERROR: {text}"))?;
         let reply = cluster.start_node(start).map_err(|error| error.to_string())?;

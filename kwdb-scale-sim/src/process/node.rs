@@ -132,6 +132,7 @@ async fn run(
         stores: stores.iter().map(Store::name).collect(),
         cluster: stores.iter().find_map(Store::cluster),
         has_mode: stores.first().is_some_and(Store::has_mode),
+        has_lost_rows: stores.iter().any(Store::has_lost_rows),
         certs,
     };
     let stream = lab.ask(Ask::Node(Box::new(registration))).await.map_err(|e| format!("lab: {e}"))?;

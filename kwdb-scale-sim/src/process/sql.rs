@@ -1,6 +1,6 @@
 //! Answers statements from the model.
 
-use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::topology::RangeId;
 use kwdb_scale_core::{start_command, statement};
 use tokio::sync::watch;
@@ -10,6 +10,9 @@ use super::statement::{Statement, Value};
 use crate::model::{Cluster, QueryError, SqlRefusal, TableSpec};
 use crate::pgwire::wire::{Reply, SqlError};
 use crate::pgwire::{Handler, Phase, VERSION};
+
+/// The number of ranges into which KWDB splits a new time-series table.
+const RANGES_PER_SERIES_TABLE: u32 = 5;
 
 impl Handler for Front {
     fn phase(&self) -> watch::Receiver<Phase> {
@@ -230,6 +233,11 @@ impl Front {
                 cluster.create_table(TableSpec { partitions, ..TableSpec::new(&database, &table, 1) })?;
                 Ok(Reply::Done("CREATE TABLE"))
             }
+            Statement::CreateSeriesTable { database, table } => {
+                let spec = TableSpec::new(&database, &table, RANGES_PER_SERIES_TABLE);
+                cluster.create_table(TableSpec { kind: RangeKind::TimeSeries, ..spec })?;
+                Ok(Reply::Done("CREATE TABLE"))
+            }
             Statement::Split { database, table, points } => {
                 if !cluster.split(&database, &table, points) {
                     return Err(SqlError::new(
@@ -311,6 +319,8 @@ fn variable(name: &str) -> Option<&'static str> {
 
 fn refused(error: QueryError) -> SqlError {
     match error {
+        QueryError::NoSuchFunction => SqlError::new("42883", error.to_string()),
+        QueryError::NoReplica => SqlError::new("XXUUU", error.to_string()),
         QueryError::Syntax => SqlError::new("42601", error.to_string()),
         QueryError::NoSuchTable => SqlError::new("42P01", error.to_string()),
         QueryError::NotAccepting => SqlError::new("57P01", "server is not accepting clients"),

@@ -33,6 +33,10 @@ pub(super) enum Statement {
         table: String,
         partitions: Vec<String>,
     },
+    CreateSeriesTable {
+        database: String,
+        table: String,
+    },
     /// `SPLIT AT`, with the number of split points.
     Split {
         database: String,
@@ -95,13 +99,17 @@ impl Statement {
                 Some(Self::CreateUser { name: unquoted(rest.first()?), password })
             }
             ["grant", "admin", "to", user] => Some(Self::GrantAdmin { to: unquoted(user) }),
-            ["create", "database", rest @ ..] => {
+            ["create", "database", rest @ ..] | ["create", "ts", "database", rest @ ..] => {
                 let rest = rest.strip_prefix(&["if", "not", "exists"]).unwrap_or(rest);
                 Some(Self::CreateDatabase(unquoted(rest.first()?)))
             }
             ["create", "table", rest @ ..] => {
                 let rest = rest.strip_prefix(&["if", "not", "exists"]).unwrap_or(rest);
                 let (database, table, rest) = name(rest)?;
+                if rest.contains(&"tags") {
+                    return Some(Self::CreateSeriesTable { database, table });
+                }
+
                 let partitions = rest
                     .windows(3)
                     .filter(|w| matches!(w, ["partition", _, "values"]))

@@ -79,6 +79,15 @@ impl Store {
         self.path.join(START_MODE).exists()
     }
 
+    /// Returns `true` if a version file of the time-series engine is empty, as a power cut can leave it.
+    pub(crate) fn has_lost_rows(&self) -> bool {
+        let entries = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
+        entries(self.path.join("tsdb"))
+            .flat_map(|group| entries(group.path()))
+            .filter(|file| file.file_name().to_string_lossy().starts_with("TSVERSION-"))
+            .any(|file| file.metadata().is_ok_and(|file| file.len() == 0))
+    }
+
     /// Records that the store has joined a cluster, and writes the start mode if given.
     pub(crate) fn joined(&mut self, cluster: &str, mode: Option<&str>) -> io::Result<()> {
         self.manifest.cluster = Some(cluster.to_owned());

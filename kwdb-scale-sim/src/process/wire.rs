@@ -50,6 +50,9 @@ pub(crate) struct Registration {
     pub(crate) cluster: Option<String>,
     /// True if the first store has the file `kwbase.start_mode`.
     pub(crate) has_mode: bool,
+    /// True if a store has lost its time-series rows.
+    #[serde(default)]
+    pub(crate) has_lost_rows: bool,
     /// Certificates of a secure node.
     pub(crate) certs: Option<NodeCerts>,
 }

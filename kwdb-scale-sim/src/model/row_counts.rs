@@ -1,0 +1,73 @@
+//! The number of rows in each replica of a time-series range.
+//!
+//! KWDB does not sync its time-series files, so a replica can lack rows after a power cut. Raft does not notice.
+
+use kwdb_scale_core::rows::{RangeKind, RowCountRow};
+use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
+use kwdb_scale_core::version::Version;
+
+use super::cluster::Cluster;
+use super::state::Range;
+use super::types::QueryError;
+
+/// The rows of a whole replica.
+const ALL_ROWS: u64 = 1000;
+/// The rows of a replica that has yet to catch up after a restart.
+const ROWS_WHILE_BEHIND: u64 = 880;
+
+impl Cluster {
+    /// Empties each time-series replica of a node, as a power cut can. The node keeps its replicas and its leases.
+    pub fn lose_rows(&mut self, node: NodeId) {
+        let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
+        for range in self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries) {
+            range.short.extend(range.voters.iter().filter(|store| stores.contains(store)));
+        }
+    }
+
+    /// Returns each voter that has [lost its rows](Self::lose_rows), or is a copy of one that had.
+    pub fn short_replicas(&self) -> Vec<(RangeId, NodeId)> {
+        let mut replicas = Vec::new();
+        for range in &self.ranges {
+            for store in range.voters.iter().filter(|store| range.short.contains(store)) {
+                replicas.extend(self.node_of(*store).map(|node| (RangeId(range.id), node)));
+            }
+        }
+        replicas
+    }
+
+    /// Answers `get_range_count` for each node.
+    pub(super) fn row_counts(&self, id: RangeId, nodes: &[NodeId]) -> Result<Vec<RowCountRow>, QueryError> {
+        if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 0, 1)) {
+            return Err(QueryError::NoSuchFunction);
+        }
+
+        let range = self.ranges.iter().find(|range| range.id == id.0 && range.kind == RangeKind::TimeSeries);
+        let range = range.ok_or(QueryError::NoReplica)?;
+        nodes.iter().map(|node| Ok(RowCountRow::new(*node, self.count_rows(range, *node)?))).collect()
+    }
+
+    fn count_rows(&self, range: &Range, node: NodeId) -> Result<u64, QueryError> {
+        let mut replicas = range.voters.iter().chain(&range.learners).copied();
+        let store = replicas.find(|store| self.node_of(*store) == Some(node)).ok_or(QueryError::NoReplica)?;
+
+        let process = self.member(node).and_then(|member| self.processes.get(member.process as usize));
+        let process = process.filter(|process| process.is_running()).ok_or(QueryError::NoReplica)?;
+        if process.hangs() || process.stale_gossip.is_some() {
+            return Err(QueryError::Hang);
+        }
+
+        if range.short.contains(&store) || range.learners.contains(&store) {
+            return Ok(0);
+        }
+        Ok(if self.lags(range, store) { ROWS_WHILE_BEHIND } else { ALL_ROWS })
+    }
+}
+
+impl Range {
+    /// Gives a new replica the rows of the lease holder, which sends the copy (replica_command.go).
+    pub(super) fn copy_rows_to(&mut self, store: StoreId) {
+        if self.leaseholder.is_some_and(|holder| self.short.contains(&holder)) {
+            self.short.insert(store);
+        }
+    }
+}
