@@ -66,6 +66,7 @@
 //! | [`topology`] | identities, addresses, localities, start modes, the class of a node |
 //! | [`rows`], [`statement`] | the fixed set of queries, their SQL, and the typed rows they return |
 //! | [`fact`], [`observation`], [`details`], [`health`] | facts derived from rows, each either known or explicitly unknown |
+//! | [`comparison`] | the replicas of time-series ranges that lack rows |
 //! | [`diagnosis`] | what is wrong with a node, and its cure |
 //! | [`host_facts`] | the result of inspecting a host |
 //! | [`installation`] | the account and files that make a bare host a copy of a member |
@@ -109,6 +110,7 @@
 pub mod assess;
 pub mod canonical;
 pub mod certificate;
+pub mod comparison;
 pub mod details;
 pub mod diagnosis;
 pub mod execute;

@@ -340,6 +340,16 @@ impl RangeRow {
         self.kind == RangeKind::TimeSeries
     }
 
+    /// Returns `database.table`, or the start key if the range has no table.
+    pub(crate) fn label(&self) -> String {
+        match (&self.database, &self.table) {
+            (Some(database), Some(table)) if !database.is_empty() && !table.is_empty() => {
+                text(&format!("{database}.{table}"))
+            }
+            _ => self.start_key.clone(),
+        }
+    }
+
     /// Returns `true` for a range of a dropped time-series database that awaits garbage collection. On V3.2.1, its
     /// copy fails on a node that has never had the table.
     pub(crate) fn is_dropped_series(&self) -> bool {

@@ -29,6 +29,7 @@ pub use event::{
 };
 pub use io::awaited::Awaited;
 pub use io::canceller::Canceller;
+pub use io::compare::Compare;
 pub use io::driver::Advance;
 pub use io::inputs::{Caller, check_for_plan};
 pub use io::leftovers::{Remains, clean_certificates};

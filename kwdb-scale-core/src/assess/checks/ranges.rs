@@ -27,12 +27,7 @@ impl<'a> RangeIndex<'a> {
     /// Formats a range as `r58 (app.kv) on s1, s2, s3`.
     fn describe(&self, id: RangeId) -> String {
         let Some(row) = self.0.get(&id) else { return id.to_string() };
-        let what = match (&row.database, &row.table) {
-            (Some(database), Some(table)) if !database.is_empty() && !table.is_empty() => {
-                format!("{database}.{table}")
-            }
-            _ => row.start_key.clone(),
-        };
+        let what = row.label();
         let stores: Vec<String> = row.replicas.iter().map(ToString::to_string).collect();
         format!("{id} ({what}) on {}", stores.join(", "))
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod awaited;
 pub(super) mod canceller;
+pub(super) mod compare;
 pub(super) mod driver;
 mod hooks;
 pub(super) mod inputs;

@@ -537,7 +537,7 @@ async fn inspect_hosts(
     join_all(inspections).await.into_iter().collect()
 }
 
-async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
+pub(super) async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
     let result = facts.fetch(gateway, &query).await.map_err(|e| format!("{gateway}: {}", e.chain()));
     Reply { gateway: gateway.clone(), query, result }
 }

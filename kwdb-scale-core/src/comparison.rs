@@ -1,0 +1,236 @@
+//! Finds the replicas of time-series ranges that lack rows.
+//!
+//! KWDB does not sync its time-series files. After a power cut a replica can be *short*: it has fewer rows than
+//! another replica of its range, and KWDB does not notice. If it holds the lease, clients miss those rows, and each
+//! new replica is a copy of it.
+//!
+//! Counts show neither wrong values, nor a loss that all replicas share, nor a gap that is smaller than the writes
+//! during a count.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::fact::Fact;
+use crate::observation::Observation;
+use crate::rows::RangeRow;
+use crate::topology::{NodeId, RangeId, format_node_ids};
+
+/// The name of the check that reports short replicas.
+pub const CHECK: &str = "replica-rows";
+
+/// Maximum number of tables that one sentence names.
+const MOST_TABLES: usize = 5;
+
+/// The result of counting the rows of time-series replicas. `Display` says how many ranges were compared.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// The number of time-series ranges, without those of dropped databases. `None` if the ranges could not be read.
+    pub ranges: Option<usize>,
+    /// The number of ranges whose live replicas were compared.
+    pub compared: usize,
+    /// The replicas that lack rows.
+    pub short: Vec<ShortReplica>,
+    /// The reasons why ranges or replicas were left out. Empty if none was. Their wording may change.
+    pub not_compared: Vec<String>,
+}
+
+/// A replica that has fewer rows than another replica of its range.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ShortReplica {
+    /// The range.
+    pub range: RangeId,
+    /// Its table, as `database.table`.
+    pub table: String,
+    /// The node of the replica.
+    pub node: NodeId,
+    /// The rows of this replica.
+    pub rows: u64,
+    /// The rows of the fullest replica.
+    pub expected: u64,
+    /// `true` if the range's leader has confirmed that the replica is not merely behind. That needs the admin RPC.
+    pub is_caught_up: bool,
+}
+
+impl Comparison {
+    /// Creates the result of a comparison that could not begin.
+    pub(crate) fn not_begun(why: impl Into<String>) -> Self {
+        Self { not_compared: vec![why.into()], ..Self::default() }
+    }
+
+    /// Returns `true` if every replica of every time-series range was compared, and none is short.
+    pub fn are_all_equal(&self) -> bool {
+        self.ranges == Some(self.compared) && self.short.is_empty() && self.not_compared.is_empty()
+    }
+
+    /// Returns the nodes that have a short replica.
+    pub fn short_nodes(&self) -> BTreeSet<NodeId> {
+        self.short.iter().map(|replica| replica.node).collect()
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.ranges {
+            None => f.write_str("the rows of time-series replicas were not compared")?,
+            Some(0) => f.write_str("there is no time-series range to compare")?,
+            Some(ranges) => {
+                write!(f, "rows were compared in {} of {ranges} time-series ranges", self.compared)?
+            }
+        }
+        match self.short.len() {
+            0 if self.compared == 0 => {}
+            0 => f.write_str(", and their replicas agree")?,
+            1 => f.write_str(", and 1 replica is short")?,
+            many => write!(f, ", and {many} replicas are short")?,
+        }
+        self.not_compared.iter().try_for_each(|why| write!(f, "; {why}"))
+    }
+}
+
+impl fmt::Display for ShortReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { range, table, node, rows, expected, .. } = self;
+        write!(f, "{range} ({table}): {node} has {rows} of {expected} rows")
+    }
+}
+
+/// Names the nodes and the tables of short replicas, and the sum of the missing rows.
+pub(crate) fn describe_loss(short: &[ShortReplica]) -> String {
+    let nodes = Vec::from_iter(BTreeSet::from_iter(short.iter().map(|replica| replica.node)));
+    let lack = if nodes.len() == 1 { "lacks" } else { "lack" };
+    let missing: u64 = short.iter().map(|replica| replica.expected.saturating_sub(replica.rows)).sum();
+
+    let tables = BTreeSet::from_iter(short.iter().map(|replica| replica.table.as_str()));
+    let mut names = Vec::from_iter(tables.iter().copied().take(MOST_TABLES)).join(", ");
+    if tables.len() > MOST_TABLES {
+        names.push_str(&format!(" and {} more", tables.len() - MOST_TABLES));
+    }
+
+    format!(
+        "{} {lack} {missing} time-series rows that other replicas have, in {names}",
+        format_node_ids(&nodes)
+    )
+}
+
+/// One count of each live voter of a range.
+pub(crate) type Counts = BTreeMap<NodeId, u64>;
+
+/// Returns the replicas whose higher count is below the lower count of another one.
+///
+/// Writers and expiry change the counts while they are read, so a single difference proves nothing.
+pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> Vec<ShortReplica> {
+    let pairs = first.iter().filter_map(|(node, one)| Some((*node, *one, *second.get(node)?)));
+    let Some(expected) = pairs.clone().map(|(_, one, other)| one.min(other)).max() else { return Vec::new() };
+
+    let mut short = Vec::new();
+    for (node, one, other) in pairs {
+        let rows = one.max(other);
+        if rows < expected {
+            let table = range.label();
+            short.push(ShortReplica {
+                range: range.range_id,
+                table,
+                node,
+                rows,
+                expected,
+                is_caught_up: false,
+            });
+        }
+    }
+    short
+}
+
+/// Returns the time-series ranges, except those of dropped databases.
+pub(crate) fn series_ranges(obs: &Observation) -> impl Iterator<Item = &RangeRow> {
+    obs.ranges.known().into_iter().flatten().filter(|range| range.is_series() && !range.is_dropped_series())
+}
+
+/// Returns the nodes whose replica of a range can be counted. A learner would count 0 until its copy ends.
+pub(crate) fn live_voters(obs: &Observation, range: &RangeRow) -> Vec<NodeId> {
+    let nodes = range.replicas.iter().filter_map(|store| obs.node_of_store(*store));
+    nodes.filter(|node| node.is_available == Fact::Known(true)).map(|node| node.id).collect()
+}
+
+/// Returns the time-series ranges in an order whose beginning covers every node, and as many tables as possible.
+pub(crate) fn sample_first(obs: &Observation) -> Vec<RangeId> {
+    let tables_in_turn = take_turns(series_ranges(obs).map(|range| (range.table_id, range.range_id)));
+    let voters =
+        BTreeMap::from_iter(series_ranges(obs).map(|range| (range.range_id, live_voters(obs, range))));
+
+    let mut by_node = Vec::new();
+    for range in tables_in_turn {
+        match voters.get(&range) {
+            Some(nodes) if !nodes.is_empty() => by_node.extend(nodes.iter().map(|node| (Some(*node), range))),
+            _ => by_node.push((None, range)),
+        }
+    }
+    take_turns(by_node)
+}
+
+/// Takes one range of each group in turn. A range that is in several groups is taken once.
+pub(crate) fn take_turns<G: Ord>(ranges: impl IntoIterator<Item = (G, RangeId)>) -> Vec<RangeId> {
+    let mut groups: BTreeMap<G, VecDeque<RangeId>> = BTreeMap::new();
+    for (group, range) in ranges {
+        groups.entry(group).or_default().push_back(range);
+    }
+
+    let mut order = Vec::new();
+    let mut taken = BTreeSet::new();
+    while !groups.is_empty() {
+        for range in groups.values_mut().filter_map(VecDeque::pop_front) {
+            if taken.insert(range) {
+                order.push(range);
+            }
+        }
+        groups.retain(|_, ranges| !ranges.is_empty());
+    }
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::RangeKind;
+
+    /// Returns the node, the rows and the expected rows of each short replica.
+    fn short_of(first: [u64; 3], second: [u64; 3]) -> Vec<(u32, u64, u64)> {
+        let range = RangeRow {
+            range_id: RangeId(80),
+            kind: RangeKind::TimeSeries,
+            start_key: "/Table/78".into(),
+            table_id: Some(78),
+            database: Some("plant".into()),
+            table: Some("meters".into()),
+            index: None,
+            replicas: Vec::new(),
+            learners: Vec::new(),
+        };
+        let [first, second] = [first, second].map(|counts| (1..).map(NodeId).zip(counts).collect());
+
+        let short = find_short(&range, &first, &second);
+        short.iter().map(|replica| (replica.node.0, replica.rows, replica.expected)).collect()
+    }
+
+    #[test]
+    fn writers_and_expiry_make_no_replica_short() {
+        assert_eq!(short_of([100, 110, 120], [120, 140, 150]), []);
+        assert_eq!(short_of([150, 140, 130], [130, 110, 100]), []);
+    }
+
+    #[test]
+    fn replica_is_short_if_both_its_counts_are_below_both_of_another() {
+        assert_eq!(short_of([100, 99, 100], [100, 99, 100]), [(2, 99, 100)]);
+        assert_eq!(short_of([10, 20, 1130], [40, 50, 1160]), [(1, 40, 1130), (2, 50, 1130)]);
+    }
+
+    #[test]
+    fn every_group_has_a_turn_before_one_has_its_second() {
+        let ranges = [('a', 1), ('a', 2), ('a', 3), ('b', 1), ('b', 4), ('c', 5)];
+        let order = take_turns(ranges.map(|(group, range)| (group, RangeId(range))));
+        assert_eq!(order, [1, 5, 2, 4, 3].map(RangeId));
+    }
+}
