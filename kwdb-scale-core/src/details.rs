@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 
+use crate::comparison::Comparison;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
@@ -43,6 +44,9 @@ pub struct Details {
     /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the error. `observe_details` leaves it
     /// empty.
     pub stop_errors: BTreeMap<NodeId, (PortErrorKind, String)>,
+    /// The comparison of the rows of time-series replicas. It can take many seconds, so `observe_details` leaves it
+    /// out. An operation makes its own before it changes anything.
+    pub rows: Option<Comparison>,
     /// The transient errors behind unknown facts, here and in the observation. A refusal for such a fact
     /// [may pass](crate::assess::Finding::may_pass).
     #[doc(hidden)]

@@ -125,6 +125,9 @@ impl Goal {
         if matches!(goal, Self::ScaleIn { .. } | Self::ScaleInGone { .. }) {
             options.install = None;
         }
+        if goal.is_repair() {
+            options.short_replicas = ShortReplicas::default();
+        }
         options.take_over &= matches!(goal, Self::ScaleIn { .. });
         options.unlisted_gone &= goal.members().is_some();
 
@@ -420,6 +423,18 @@ pub enum Streams {
     Ignore,
 }
 
+/// Handling of a change while a time-series replica [lacks rows](crate::comparison).
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ShortReplicas {
+    /// Refuse the change, unless it is the cure. A repair only warns.
+    #[default]
+    Refuse,
+    /// Continue with a warning. The change may delete the last copy of those rows.
+    Ignore,
+}
+
 /// Options in addition to [`Options`]. [`Goal::with`] adds them to a request, which makes them part of the plan and its id.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -444,6 +459,9 @@ pub struct ExtraOptions {
     /// [`for_observation`](crate::assess::for_observation).
     #[serde(skip_serializing_if = "is_default")]
     pub unlisted_gone: bool,
+    /// Handling of time-series replicas that lack rows.
+    #[serde(skip_serializing_if = "is_default")]
+    pub short_replicas: ShortReplicas,
 }
 
 /// Selects the member whose installation is copied to a bare host.

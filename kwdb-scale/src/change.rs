@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use kwdb_scale_core::request::{
     Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
-    Streams,
+    ShortReplicas, Streams,
 };
 use kwdb_scale_core::topology::HostName;
 use serde::{Deserialize, Serialize};
@@ -112,6 +112,16 @@ impl Change {
     /// Applies to all changes. The removal of [`gone`](Self::gone) machines only warns.
     pub fn streams(self, streams: Streams) -> Self {
         let options = self.goal.extra_options().streams(streams);
+        self.extra_options(options)
+    }
+
+    /// Sets what to do if a time-series replica [lacks rows](crate::Cluster::compare_rows). By default the change is
+    /// refused, unless it is the cure.
+    ///
+    /// Let only a person choose to ignore that. Repairs and controllers drop this option.
+    pub fn short_replicas(self, short_replicas: ShortReplicas) -> Self {
+        let mut options = self.goal.extra_options();
+        options.short_replicas = short_replicas;
         self.extra_options(options)
     }
 

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::history::Past;
 use crate::operation::{Operation, ResumeOptions, Unfinished};
 use crate::plan::Plan;
+use crate::review::SharedRows;
 
 impl Cluster {
     /// Builds the request for a change.
@@ -44,14 +45,14 @@ impl Cluster {
         if patience.is_zero() {
             return self.observe_request(request, &Awaited::default()).await;
         }
-        Ok(self.review_within(request, patience, waiting).await?.observation)
+        Ok(self.review_within(request, patience, &SharedRows::default(), waiting).await?.observation)
     }
 
     /// Runs all checks for a request.
     #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
     #[doc(hidden)]
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
-        self.assess(observation, request, Awaited::default()).await
+        self.assess(observation, request, Awaited::default(), &SharedRows::default()).await
     }
 
     /// Plans a request from its observation.
@@ -61,7 +62,7 @@ impl Cluster {
         self.plan_or_refuse(
             observation,
             request,
-            &self.assess(observation, request, Awaited::default()).await,
+            &self.assess(observation, request, Awaited::default(), &SharedRows::default()).await,
         )
         .await
     }

@@ -6,7 +6,7 @@ use kwdb_scale_core::assess::{Assessment, Finding, Remedy, Retry, Severity, asse
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::request::{NodeRef, Request};
+use kwdb_scale_core::request::{NodeRef, Redistribution, Request};
 use kwdb_scale_core::topology::{HostName, NodeId};
 use serde::Serialize;
 
@@ -131,6 +131,15 @@ impl Cure {
             }
             Remedy::StopEmpty(nodes) => {
                 Self::Plan(Change::remove(nodes.clone()).extra_options(goal.extra_options()))
+            }
+            Remedy::RemoveShort(node) => {
+                Self::Plan(Change::remove([*node]).streams(goal.extra_options().streams))
+            }
+            Remedy::ReplaceShort(node) => {
+                let requested = goal.joining().iter().find(|host| map.nodes_on(host).is_empty());
+                let hosts = requested.map(|host| vec![host.clone()]).or_else(|| free_hosts(&map, 1))?;
+                let change = with_requested_options(Change::replace([*node], hosts), request);
+                Self::Plan(change.redistribution(Redistribution::OffDuring))
             }
             Remedy::Recommission(nodes) => Self::Recommission(nodes.clone()),
             Remedy::Resume(id) => Self::Resume(id.clone()),

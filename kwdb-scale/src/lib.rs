@@ -260,6 +260,7 @@ mod operation;
 mod status;
 
 mod journals;
+mod rows;
 mod safety;
 
 mod access;
@@ -312,13 +313,15 @@ pub use error::{Error, ErrorReason, Refusal};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Severity};
+pub use kwdb_scale_core::comparison::{Comparison, ShortReplica};
 pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
 pub use kwdb_scale_core::hook::{Hook, HookNode};
 pub use kwdb_scale_core::ports::async_trait;
 pub use kwdb_scale_core::request::{
-    Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Streams,
+    Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, ShortReplicas,
+    Streams,
 };
 pub use kwdb_scale_core::secret::Secret;
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
@@ -330,6 +333,7 @@ pub use operation::{
 pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
+pub use rows::RowStatus;
 pub use safety::{Answer, SharedMachine, StopRequest, Untested};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,

@@ -5,11 +5,11 @@ use std::fmt::Display;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kwdb_scale::{Change, Cluster, Cure};
+use kwdb_scale::{Change, Cluster, Comparison, Cure, ReviewRequest};
 use kwdb_scale_core::assess::{Assessment, Choice, Remedy, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::request::{Certificates, OldData, Options, Request};
+use kwdb_scale_core::request::{Certificates, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::topology::NodeId;
 
 use crate::cli::{Global, change_line, effective_options};
@@ -51,7 +51,10 @@ pub(crate) async fn commands(
     output: Option<&Path>,
 ) -> Vec<String> {
     let (changes, subcommands) = collect_cures(observation, request, assessment);
-    let plans = join_all(changes.into_iter().map(|change| plan(global, cluster, change, output))).await;
+    let plans = join_all(
+        changes.into_iter().map(|change| plan(global, cluster, change, assessment.rows.clone(), output)),
+    )
+    .await;
     let plans: Vec<String> = plans.into_iter().flatten().collect();
     let others: Vec<String> = subcommands.iter().map(|words| command(global, words)).collect();
 
@@ -104,25 +107,32 @@ fn collect_cures(
     (changes, subcommands)
 }
 
-/// Returns the command that plans `change`, or `None` if it would be refused.
+/// Returns the command that plans `change`, or `None` if it would be refused. With `rows`, it does not
+/// count them again.
 pub(crate) async fn plan(
     global: &Global,
     cluster: &Cluster,
     change: Change,
+    rows: Option<Comparison>,
     output: Option<&Path>,
 ) -> Option<String> {
     let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
-    let arguments = acceptable_plan_arguments(cluster, change).await?;
+    let arguments = acceptable_plan_arguments(cluster, change, rows).await?;
     Some(command(global, format_args!("plan {arguments}{output}")))
 }
 
 /// Reviews a change, and adds the options that its refusals ask for. Returns the arguments for `plan`, or
 /// `None` if the change is still refused.
-async fn acceptable_plan_arguments(cluster: &Cluster, change: Change) -> Option<String> {
+async fn acceptable_plan_arguments(
+    cluster: &Cluster,
+    change: Change,
+    mut rows: Option<Comparison>,
+) -> Option<String> {
     let goal = change.goal().clone();
     let mut options = effective_options(change.chosen_options(), &goal);
     loop {
-        let review = cluster.review(Change::from(goal.clone()).options(options)).await.ok()?;
+        let request = ReviewRequest::new(Change::from(goal.clone()).options(options));
+        let review = cluster.review(request.reusing(rows.clone())).await.ok()?;
         if review.plan.is_some() {
             return Some(change_line(&goal, options));
         }
@@ -133,6 +143,7 @@ async fn acceptable_plan_arguments(cluster: &Cluster, change: Change) -> Option<
         }
 
         options = with_required_options(options, &review.assessment)?;
+        rows = rows.or(review.assessment.rows);
     }
 }
 
@@ -147,6 +158,9 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
     if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
         options.old_data = OldData::MoveAside;
     }
+    if options.redistribution == Redistribution::Leave && replaces_short_node(assessment) {
+        options.redistribution = Redistribution::OffDuring;
+    }
     if options.certificates.is_present() {
         if asks(Choice::IssueCertificates) {
             options.certificates = Certificates::Issue;
@@ -156,4 +170,10 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
     }
 
     (options != before).then_some(options)
+}
+
+/// Returns `true` if a change removes the one node that has short replicas, and is refused for its joins.
+fn replaces_short_node(assessment: &Assessment) -> bool {
+    let [node] = *assessment.change.remove else { return false };
+    assessment.refusals().any(|refusal| assessment.remedies(refusal).contains(&Remedy::ReplaceShort(node)))
 }

@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::comparison::Comparison;
 use crate::details::{Configuration, Details};
 use crate::fact::Fact;
 use crate::health::{RangeHealth, range_health};
@@ -87,6 +88,10 @@ impl<'a> Context<'a> {
         self.details
             .map(|details| &details.configuration)
             .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
+    }
+
+    pub(super) fn comparison(&self) -> Option<&'a Comparison> {
+        self.details?.rows.as_ref()
     }
 
     /// Returns the facts of a host, if it could be inspected.

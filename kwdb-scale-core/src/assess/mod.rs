@@ -27,8 +27,8 @@ use checks::Subject;
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
-    balances_series, enabled_streams, enables_unit, flag_conflicts, ignores_streams, is_foreign,
-    is_installed_by, models, switches_rebalance_off, switches_repair_on,
+    balances_series, comparison_budget, copies_series, enabled_streams, enables_unit, flag_conflicts,
+    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;
@@ -41,6 +41,7 @@ pub use resolve::{for_observation, resolve};
 pub(crate) use rounds::{Round, leaving_first, rounds};
 pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};
 
+use crate::comparison::Comparison;
 use crate::details::Details;
 use crate::observation::Observation;
 use crate::policy::Policy;
@@ -118,6 +119,10 @@ pub struct Assessment {
     /// Permanent refusals first, then other refusals, warnings and information. Each group is in the order of
     /// the catalogue.
     pub findings: Vec<Finding>,
+    /// The comparison of the rows of time-series replicas. `None` if the change copies none, or another check refuses
+    /// it. It is not serialized.
+    #[serde(skip)]
+    pub rows: Option<Comparison>,
     #[serde(skip)]
     remedies: Vec<(Finding, Vec<Remedy>)>,
     /// The value for `kv.queue.process.guaranteed_time_budget` that keeps the requested rate from shortening
@@ -207,7 +212,8 @@ pub(crate) fn run_checks(
     all.retain(|(_, remedies)| !remedies.is_empty());
 
     let time_budget = checks::time_budget(&context);
-    Assessment { change, findings, remedies: all, time_budget }
+    let rows = context.comparison().cloned();
+    Assessment { change, findings, rows, remedies: all, time_budget }
 }
 
 /// Adds a second cure to each refusal of a repair, if it would be accepted without its new hosts.

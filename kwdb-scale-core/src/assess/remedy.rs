@@ -34,6 +34,11 @@ pub enum Remedy {
     Resume(String),
     /// Undo the operation with this id.
     Undo(String),
+    /// Remove this node, which alone has short replicas.
+    RemoveShort(NodeId),
+    /// Replace this node, which alone has short replicas, with
+    /// [`Redistribution::OffDuring`](crate::request::Redistribution::OffDuring).
+    ReplaceShort(NodeId),
 }
 
 impl Remedy {

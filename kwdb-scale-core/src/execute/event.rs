@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::assess::When;
 use crate::canonical;
+use crate::comparison::Comparison;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Cancel, End, Record};
 use crate::observation::{Reply, Service};
@@ -136,6 +137,14 @@ pub(crate) struct Checks {
     pub request: Request,
     /// The nodes that were stopped gracefully, according to the plan.
     pub stopped: BTreeSet<NodeId>,
+    /// The comparison of rows, once this stage has made it.
+    pub rows: Option<Comparison>,
+}
+
+impl Checks {
+    pub(super) fn new(when: When, request: Request) -> Self {
+        Self { when, request, stopped: BTreeSet::new(), rows: None }
+    }
 }
 
 impl Look {

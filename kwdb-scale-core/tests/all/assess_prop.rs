@@ -230,6 +230,7 @@ const OTHERS: &[&str] = &[
     "plan-facts",
     "hooks",
     "custom-check",
+    "replica-rows",
     "take-over",
     "targets-known",
     "hosts-known",

@@ -15,6 +15,7 @@ use crate::error::{Error, ErrorReason};
 use crate::history::Past;
 use crate::history::initiator::{CONTROLLER, CONTROLLER_WITHOUT_FENCE};
 use crate::operation::{Operation, ResumeOptions};
+use crate::review::SharedRows;
 
 impl Controller {
     pub(super) async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
@@ -34,10 +35,14 @@ impl Controller {
     ) -> Result<Operation, Error> {
         let past = look.operation(id)?;
         let lost = past.ledger().plan.gone();
+        let rows = &SharedRows::default();
         let planned = repair::plan_with_any(others, |host| {
             let change =
                 if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
-            self.cluster.plan(look.desired.with_options(change))
+            async move {
+                let request = self.cluster.request_for(look.desired.with_options(change))?;
+                self.cluster.review_once(&request, rows).await?.into_plan()
+            }
         });
         drop(self.unless_outdated(look, planned.await).await?);
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kwdb_scale_core::request::{ExtraOptions, OldData, Options};
+use kwdb_scale_core::request::{ExtraOptions, OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 
 use super::Report;
@@ -149,10 +149,10 @@ impl Desired {
 
     /// Sets the options of every change, by calling the methods of [`Change`] in `set`.
     ///
-    /// The controller never clears data and decides itself which machines are gone. So `old_data`, `gone` and `take_over`
-    /// have no effect here.
+    /// The controller never gives up data, and decides itself which machines are gone. So `old_data`, `short_replicas`,
+    /// `gone` and `take_over` have no effect here.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
-        let model = set(Change::add(Vec::<HostName>::new()));
+        let model = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
         let options = Options { old_data: OldData::default(), ..model.options };
         Self { options, extra_options: model.goal.extra_options(), ..self }
     }

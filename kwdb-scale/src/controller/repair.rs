@@ -15,6 +15,7 @@ use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::plan::Plan;
+use crate::review::SharedRows;
 
 /// A lost node whose machine is to be fenced.
 pub(super) struct Loss<'a> {
@@ -38,29 +39,36 @@ impl Loss<'_> {
         desired: &Desired,
         spares: &[HostName],
     ) -> Result<Repair, Error> {
+        let rows = SharedRows::default();
         let planning = plan_with_any(spares, |spare| {
             let change = if spare.is_some() {
                 Change::replace([self.node], spare)
             } else {
                 Change::remove([self.node])
             };
-            self.plan_change(cluster, desired.with_options(change.gone()))
+            self.plan_change(cluster, desired.with_options(change.gone()), &rows)
         });
         planning.await
     }
 
-    async fn plan_change(&self, cluster: &Cluster, change: Change) -> Result<Repair, Error> {
+    async fn plan_change(
+        &self,
+        cluster: &Cluster,
+        change: Change,
+        rows: &SharedRows,
+    ) -> Result<Repair, Error> {
         let request = cluster.request_for(change)?;
-        let mut review = cluster.review_once(&request).await?;
+        let mut review = cluster.review_once(&request, rows).await?;
 
         // If the members see the node live, the second assessment refuses too.
         let still_runs = review.assessment.refused()
             && review.assessment.refusals().all(|finding| finding.check == "gone-down");
-        let findings = review.assessment.findings.clone();
+        let mut findings = review.assessment.findings.clone();
         let diagnosis = diagnose(&review.observation, self.node, still_runs.then_some(Clue::ProcessRuns));
         let plan = if still_runs {
             review.observation.hosts.insert(self.host.clone(), Fact::unknown("its machine is switched off"));
-            let assessment = cluster.assess(&review.observation, &request, Awaited::default()).await;
+            let assessment = cluster.assess(&review.observation, &request, Awaited::default(), rows).await;
+            findings.extend_from_slice(&assessment.findings);
             cluster.plan_or_refuse(&review.observation, &request, &assessment).await?
         } else {
             review.into_plan()?

@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
 use crate::history::{Past, Revision, Why};
-use crate::review::CheckInputs;
+use crate::review::{CheckInputs, SharedRows};
 
 /// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as it was planned.
 #[derive(Clone, Debug, Default)]
@@ -192,6 +192,7 @@ impl Cluster {
                 runs_checks: !ledger.admitted,
                 joining: ledger.plan.change.add.clone(),
                 awaited: Awaited::default(),
+                rows: SharedRows::default(),
             }));
             if options.ignore_streams {
                 operation.ignore_streams();

@@ -24,7 +24,7 @@ use crate::history;
 use crate::history::{History, Past};
 use crate::journals::damage_error;
 use crate::plan::{Start, validate_plan};
-use crate::review::CheckInputs;
+use crate::review::{CheckInputs, SharedRows};
 
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
@@ -124,6 +124,7 @@ impl Cluster {
             runs_checks: false,
             joining: operation.ledger().plan.change.add.clone(),
             awaited: Awaited::default(),
+            rows: SharedRows::default(),
         }));
         if operation.ledger().plan.request.operation.is_repair() {
             let observation = self.observe().await?;

@@ -38,10 +38,13 @@ impl Cluster {
         let mut details = Details::default();
         self.add_own_details(observation, &mut details).await;
 
-        // The checks need a request, so use one that concerns no host.
+        check_configuration(observation, &details, &self.empty_request())
+    }
+
+    /// Returns a request that concerns no host, for checks that run without a change.
+    pub(crate) fn empty_request(&self) -> Request {
         let operation = Goal::ScaleOut { hosts: Vec::new() };
-        let request = Request { operation, inventory: self.inventory(), options: Options::default() };
-        check_configuration(observation, &details, &request)
+        Request { operation, inventory: self.inventory(), options: Options::default() }
     }
 
     /// Returns the configuration with its names resolved. Empty for a simulation.

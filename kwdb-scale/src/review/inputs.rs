@@ -1,8 +1,12 @@
 //! The inputs of checks that come from the configuration, the journals and the caller.
 
+use std::sync::{Arc, OnceLock};
+
 use async_trait::async_trait;
+use jiff::SignedDuration;
 use kwdb_scale_core::assess::resolve;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
+use kwdb_scale_core::comparison::Comparison;
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
 use kwdb_scale_core::execute::{Awaited, Caller};
@@ -18,6 +22,9 @@ use crate::access::no_journal;
 use crate::cluster::Cluster;
 use crate::history::Past;
 
+/// The comparison of rows that all attempts at one plan share. The first attempt that needs it makes it.
+pub(crate) type SharedRows = Arc<OnceLock<Comparison>>;
+
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
     pub(crate) cluster: Cluster,
@@ -27,6 +34,7 @@ pub(crate) struct CheckInputs {
     pub(crate) joining: Vec<HostName>,
     /// The calls of the observation, if the caller has made it.
     pub(crate) awaited: Awaited,
+    pub(crate) rows: SharedRows,
 }
 
 #[async_trait]
@@ -43,6 +51,15 @@ impl Caller for CheckInputs {
 
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
         if self.runs_checks { self.cluster.run_custom_checks(observation, request).await } else { Vec::new() }
+    }
+
+    async fn compare_rows(&self, observation: &Observation, budget: SignedDuration) -> Option<Comparison> {
+        if let Some(earlier) = self.rows.get() {
+            return Some(earlier.clone());
+        }
+
+        let rows = self.cluster.compare_rows_within(observation, Some(budget), &mut |_, _| {}).await;
+        Some(self.rows.get_or_init(|| rows).clone())
     }
 
     fn refuses(&self, check: &str) -> bool {
@@ -65,6 +82,7 @@ impl Cluster {
         observation: &Observation,
         request: &Request,
         awaited: Awaited,
+        rows: &SharedRows,
     ) -> Assessment {
         let (change, _) = resolve(observation, request);
         let leaving = change.remove.into_iter().collect();
@@ -78,7 +96,13 @@ impl Cluster {
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
         };
 
-        let caller = CheckInputs { cluster: self.clone(), runs_checks: true, joining: change.add, awaited };
+        let caller = CheckInputs {
+            cluster: self.clone(),
+            runs_checks: true,
+            joining: change.add,
+            awaited,
+            rows: rows.clone(),
+        };
         check_for_plan(&ports, observation, request, self.policy(), &caller).await
     }
 

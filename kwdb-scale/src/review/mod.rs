@@ -26,7 +26,7 @@ use crate::history::Past;
 use crate::plan::{Plan, validate_plan};
 
 pub(crate) use configuration::resolve;
-pub(crate) use inputs::CheckInputs;
+pub(crate) use inputs::{CheckInputs, SharedRows};
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
 
@@ -106,7 +106,7 @@ impl Cluster {
     /// See [`plan`](Self::plan).
     pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
         let request = self.request_for(change.into())?;
-        self.review_within(&request, patience, |_| {}).await?.into_plan()
+        self.review_within(&request, patience, &SharedRows::default(), |_| {}).await?.into_plan()
     }
 
     /// Checks and plans a change, and estimates its cost, without modifying the cluster.
@@ -130,9 +130,9 @@ impl Cluster {
     /// Returns [`Error::Unreadable`] if the cluster cannot be [observed](Self::observe), and [`Error::Spec`] if certificates are requested
     /// but the configuration does not allow making them.
     pub async fn review<'a>(&self, change: impl Into<ReviewRequest<'a>>) -> Result<Review, Error> {
-        let ReviewRequest { change, patience, on_wait } = change.into();
+        let ReviewRequest { change, patience, on_wait, rows } = change.into();
         let request = self.request_for(change)?;
-        let review = self.review_within(&request, patience, on_wait).await?;
+        let review = self.review_within(&request, patience, &rows, on_wait).await?;
         self.complete_review(review).await
     }
 
@@ -185,7 +185,11 @@ impl Cluster {
     }
 
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
-    pub(crate) fn review_once<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, Result<Review, Error>> {
+    pub(crate) fn review_once<'a>(
+        &'a self,
+        request: &'a Request,
+        rows: &'a SharedRows,
+    ) -> BoxFuture<'a, Result<Review, Error>> {
         Box::pin(async move {
             let awaited = Awaited::default();
             let observation = self.observe_request(request, &awaited).await?;
@@ -193,7 +197,7 @@ impl Cluster {
                 self.check_store().await?;
             }
 
-            let mut assessment = self.assess(&observation, request, awaited).await;
+            let mut assessment = self.assess(&observation, request, awaited, rows).await;
             let (plan, cures) = match self.plan_or_refuse(&observation, request, &assessment).await {
                 Ok(plan) => (Some(plan), Vec::new()),
                 Err(Error::Refused(refusal)) => {

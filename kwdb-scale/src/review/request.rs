@@ -4,7 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::comparison::Comparison;
 
+use super::SharedRows;
 use crate::change::Change;
 
 pub(crate) type OnWait<'a> = Box<dyn FnMut(&[Finding]) + Send + 'a>;
@@ -27,17 +29,29 @@ pub struct ReviewRequest<'a> {
     pub(super) change: Change,
     pub(super) patience: Duration,
     pub(super) on_wait: OnWait<'a>,
+    pub(super) rows: SharedRows,
 }
 
 impl<'a> ReviewRequest<'a> {
     /// Creates a request that does not wait.
     pub fn new(change: impl Into<Change>) -> Self {
-        Self { change: change.into(), patience: Duration::ZERO, on_wait: Box::new(|_| {}) }
+        Self {
+            change: change.into(),
+            patience: Duration::ZERO,
+            on_wait: Box::new(|_| {}),
+            rows: SharedRows::default(),
+        }
     }
 
     /// Retries for up to `patience` while all refusals are temporary. No command runs on a host while SQL alone shows a refusal.
     pub fn patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
+    }
+
+    /// Uses the comparison of an earlier review, if there is one, instead of counting rows again.
+    #[doc(hidden)]
+    pub fn reusing(self, rows: Option<Comparison>) -> Self {
+        Self { rows: SharedRows::new(rows.map(Into::into).unwrap_or_default()), ..self }
     }
 
     /// Calls `on_wait` with the refusals before each pause.

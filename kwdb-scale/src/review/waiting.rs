@@ -10,7 +10,7 @@ use kwdb_scale_core::execute::{ObserveOptions, observe};
 use kwdb_scale_core::ports::{Clock, PortError};
 use kwdb_scale_core::request::Request;
 
-use super::Review;
+use super::{Review, SharedRows};
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -24,13 +24,14 @@ impl Cluster {
         &self,
         request: &Request,
         patience: Duration,
+        rows: &SharedRows,
         mut waiting: impl FnMut(&[Finding]),
     ) -> Result<Review, Error> {
         let clock = self.ports().clock;
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
 
         loop {
-            let review = match self.review_once(request).await {
+            let review = match self.review_once(request, rows).await {
                 // A cluster may answer no query for some seconds after a member has died.
                 Err(Error::Unreadable(error)) if error.kind().is_transient() && clock.now() < until => {
                     waiting(&[unreadable_finding(&error)]);

@@ -9,7 +9,7 @@ use jiff::SignedDuration;
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::request::{
     Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
-    Streams,
+    ShortReplicas, Streams,
 };
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_core::words::parse_duration;
@@ -104,6 +104,16 @@ pub(crate) struct RequestOptions {
         help_heading = "Moving data"
     )]
     pub(crate) streams: StreamsArg,
+    /// What to do if a time-series replica lacks rows.
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        default_value = "refuse",
+        help_heading = "Moving data"
+    )]
+    pub(crate) short_replicas: ShortReplicasArg,
 }
 
 /// Parses a positive duration of at most one year.
@@ -145,6 +155,15 @@ pub(crate) enum CertificatesArg {
     Issue,
     /// Copy the CA's key to the host and issue them there, as KWDB's manual does.
     Archive,
+}
+
+/// See [`ShortReplicas`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
+pub(crate) enum ShortReplicasArg {
+    /// Allow only the change that cures it.
+    Refuse,
+    /// Continue with a warning. The last copy of those rows may be deleted.
+    Ignore,
 }
 
 /// See [`Streams`].
@@ -327,6 +346,10 @@ impl RequestOptions {
             .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
 
         let mut options = ExtraOptions::default().streams(streams).install(install).rate(self.rate);
+        options.short_replicas = match self.short_replicas {
+            ShortReplicasArg::Refuse => ShortReplicas::Refuse,
+            ShortReplicasArg::Ignore => ShortReplicas::Ignore,
+        };
         options.take_over = matches!(change, ChangeCommand::ScaleIn { take_over: true, .. });
         change.operation().with(options)
     }
@@ -398,6 +421,9 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     words.extend(non_default_options(options));
     if let Some(rate) = extra.rate {
         words.push(format!("--rate {}", rate.to_string().replace(' ', "")));
+    }
+    if extra.short_replicas == ShortReplicas::Ignore {
+        words.push("--short-replicas ignore".to_owned());
     }
     if extra.streams == Streams::Ignore {
         words.push("--streams ignore".to_owned());

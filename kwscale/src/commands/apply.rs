@@ -5,7 +5,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use kwdb_scale::{
-    Cluster, Cure, Error, History, HostName, Obstacle, Operation, Outlook, Past, Plan, ResumeOptions,
+    Cluster, Cure, Error, History, HostName, Obstacle, Operation, Outlook, Past, Plan, ResumeOptions, Review,
     WarningKind,
 };
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
@@ -17,7 +17,7 @@ use kwdb_scale_local::{FileJournal, FileLock};
 use super::detach::{detach, leave_terminal};
 use super::history;
 use super::plan::{
-    change_of, commands_after_refusal, confirm_plan, describe_displaced_operations, read_plan,
+    commands_after_refusal, confirm_plan, describe_displaced_operations, read_plan, review_without_rows,
     show_plan_summary,
 };
 use super::unfinished::{self, Survey};
@@ -107,7 +107,8 @@ async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -
     };
 
     // A recommission can make it valid again.
-    if cluster.plan(change_of(plan)).await.is_ok_and(|now| now.fingerprint == plan.fingerprint) {
+    let review = cluster.review(review_without_rows(plan)).await;
+    if review.and_then(Review::into_plan).is_ok_and(|now| now.fingerprint == plan.fingerprint) {
         return Ok(());
     }
     let at = clock(done.last_record());
@@ -121,7 +122,7 @@ async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -
 async fn warn_of_unfinished(ui: &Ui, cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) {
     let may_end_others = plan.marks_dead_nodes() && !survey.history.unfinished().is_empty();
     if may_end_others
-        && let Ok(review) = cluster.review(change_of(plan)).await
+        && let Ok(review) = cluster.review(review_without_rows(plan)).await
         && !review.gives_way.is_empty()
     {
         for line in describe_displaced_operations(&review) {

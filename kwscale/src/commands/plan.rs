@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
+use kwdb_scale::{Change, Cluster, Comparison, Cure, Error, Forecast, Plan, Review, ReviewRequest};
 use kwdb_scale_core::assess::{Change as Resolved, Choice, Finding, OperationKind, Remedy};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
@@ -200,7 +200,7 @@ pub(crate) async fn commands_after_refusal(
             return cures;
         }
     }
-    Vec::from_iter(advice::plan(global, cluster, change, Some(file)).await)
+    Vec::from_iter(advice::plan(global, cluster, change, review.assessment.rows, Some(file)).await)
 }
 
 pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
@@ -225,6 +225,11 @@ fn forecast_lines(forecast: &Forecast) -> Vec<String> {
     forecast.to_string().lines().map(str::to_owned).collect()
 }
 
+/// Returns the review that shows what a plan would do now. Planning has counted the rows, and the start does.
+pub(super) fn review_without_rows(plan: &Plan) -> ReviewRequest<'static> {
+    ReviewRequest::new(change_of(plan)).reusing(Some(Comparison::default()))
+}
+
 /// Shows the plan with a current forecast, and asks for confirmation.
 pub(crate) async fn confirm_plan(
     ui: &Ui,
@@ -234,7 +239,7 @@ pub(crate) async fn confirm_plan(
 ) -> Result<bool, Failure> {
     let mut forecast = Vec::new();
     // Ignore a failed review: the checks at the start of the operation will fail too, and report why.
-    if let Ok(review) = cluster.review(change_of(plan)).await {
+    if let Ok(review) = cluster.review(review_without_rows(plan)).await {
         forecast.extend(review.forecast.iter().flat_map(forecast_lines));
     }
 

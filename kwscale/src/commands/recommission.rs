@@ -84,7 +84,7 @@ async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> 
     let cure = refusal.cures().pop();
     let mut failure = Failure::from(refusal);
     if let Some(Cure::Plan(change)) = cure
-        && let Some(command) = plan(global, cluster, change, None).await
+        && let Some(command) = plan(global, cluster, change, None, None).await
     {
         failure.message.push_str(&format!("; do that with {command}"));
     }

@@ -2,16 +2,17 @@
 
 use super::Cause::{Asked, DataLoss, Failure, Harm, WrongTarget};
 use super::InRepair::{Refuses, Same, Skipped, Warns};
-use super::Input::{Caller, Cluster, Configuration, Hosts, Journals, Queries, StopTrial};
+use super::Input::{Caller, Cluster, Configuration, Hosts, Journals, Queries, Rows, StopTrial};
 use super::When::{Installed, Mark, Plan, Start, Status};
 use super::{
     Check, Input, Problem, Severities, Subject, When, addresses, authority, capacity, certificates, cluster,
     configuration, flags, free_space, gone, holders, hosts, install, localities, machine, means, members,
-    memory, mounts, names, network, notes, owner, processes, ranges, rate, script, series, series_disks,
-    service, settings, stores, streams, take_over, upgrades, zones,
+    memory, mounts, names, network, notes, owner, processes, ranges, rate, replica_rows, script, series,
+    series_disks, service, settings, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
 use crate::assess::{Context, Severity};
+use crate::comparison;
 
 const NO: Option<Severity> = None;
 const INFO: Option<Severity> = Some(Severity::Info);
@@ -647,6 +648,30 @@ static CATALOGUE: &[Check] = &[
         when: &[Plan, Start],
         subject: Some(Subject::Health),
         run: settings::find_unfinished_jobs,
+    },
+    Check {
+        name: comparison::CHECK,
+        what: "no time-series replica lacks rows; only a warning if the change is the cure, in a take-over, with \
+               `--short-replicas ignore`, or if `ts.dedup.rule` keeps duplicates",
+        source: "time-series files are not synced (ts_io.cpp), and the lease holder sends each copy \
+                 (replica_command.go)",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
+        repair: Warns,
+        inputs: &[Cluster, Rows],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: replica_rows::find_short_replicas,
+    },
+    Check {
+        name: "rows-compared",
+        what: "in how many time-series ranges the rows were compared",
+        source: "each count scans the meta ranges (server/admin.go)",
+        severities: Severities { scale_out: INFO, scale_in: INFO, replace: INFO, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Rows],
+        when: &[Plan],
+        subject: None,
+        run: replica_rows::note_extent,
     },
     Check {
         name: "streams",
@@ -1609,7 +1634,7 @@ static CATALOGUE: &[Check] = &[
         source: "kv.allocator.ts_consider_rebalance.enabled",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         repair: Same,
-        inputs: &[Cluster],
+        inputs: &[Cluster, Rows],
         when: &[Plan, Start],
         subject: None,
         run: settings::check_ts_rebalance,

@@ -27,6 +27,7 @@ mod owner;
 mod processes;
 mod ranges;
 mod rate;
+mod replica_rows;
 mod script;
 mod series;
 mod series_disks;
@@ -47,6 +48,7 @@ pub(super) use catalogue::is_health;
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub(crate) use rate::time_budget;
+pub(crate) use replica_rows::{comparison_budget, copies_series};
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{balances_series, switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
@@ -124,6 +126,8 @@ pub(crate) enum Input {
     Journals,
     /// The results of [`check_stop`](crate::ports::NodeLifecycle::check_stop).
     StopTrial,
+    /// The comparison of the rows of time-series replicas.
+    Rows,
     /// The findings of the caller's own checks.
     Caller,
 }

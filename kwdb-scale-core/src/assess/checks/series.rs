@@ -10,8 +10,8 @@ use crate::words::SERIES_SPACE_RETURNS;
 /// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
 /// snapshot, and from the log (replica_raftstorage.go).
 pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
-    let Fact::Known(Some(rule)) = cx.obs.setting(DEDUP_RULE) else { return Vec::new() };
-    if !rule.starts_with("keep") || !cx.moves_series() {
+    let Some(rule) = rule_that_keeps_duplicates(cx) else { return Vec::new() };
+    if !cx.moves_series() {
         return Vec::new();
     }
 
@@ -20,6 +20,11 @@ pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
          doubled"
     );
     vec![Problem::new(message).cure("stop the writers of time-series tables until no range moves any more")]
+}
+
+pub(super) fn rule_that_keeps_duplicates<'a>(cx: &Context<'a>) -> Option<&'a str> {
+    let Fact::Known(rule) = cx.obs.setting(DEDUP_RULE) else { return None };
+    rule.filter(|rule| rule.starts_with("keep"))
 }
 
 pub(super) fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {

@@ -158,7 +158,9 @@ pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.single_replica() || !paused_settings(cx).is_empty() {
+    // Balancing would spread the loss of a short replica, so do not advise it.
+    let has_short_replica = cx.comparison().is_some_and(|rows| !rows.short.is_empty());
+    if cx.single_replica() || !paused_settings(cx).is_empty() || has_short_replica {
         return Vec::new();
     }
 

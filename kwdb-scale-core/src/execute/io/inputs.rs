@@ -2,7 +2,7 @@
 //! facts.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -11,7 +11,10 @@ use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
 use super::observe::{ObserveOptions, observe_details, observe_hosts};
-use crate::assess::{Assessment, Finding, Input, Severity, When, for_observation, run_checks};
+use crate::assess::{
+    Assessment, Finding, Input, Severity, When, comparison_budget, copies_series, for_observation, run_checks,
+};
+use crate::comparison::Comparison;
 use crate::details::Details;
 use crate::execute::event::Checks;
 use crate::fact::Fact;
@@ -38,6 +41,11 @@ pub trait Caller: Send + Sync {
     /// Runs the caller's own checks.
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding>;
 
+    /// Compares the rows of time-series replicas for a plan, or returns the result of an earlier attempt at that plan.
+    async fn compare_rows(&self, _observation: &Observation, _budget: SignedDuration) -> Option<Comparison> {
+        None
+    }
+
     /// Returns `true` if the caller treats a warning of this check as a refusal.
     fn refuses(&self, check: &str) -> bool;
 }
@@ -52,7 +60,7 @@ pub async fn check_for_plan(
     caller: &dyn Caller,
 ) -> Assessment {
     let request = for_observation(request, observation).into_owned();
-    let checks = Checks { when: When::Plan, request, stopped: BTreeSet::new() };
+    let checks = Checks::new(When::Plan, request);
     let details = observe_details(&*ports.facts, observation).await;
     gather_and_check(ports, observation, details, &checks, policy, Some(caller)).await
 }
@@ -89,6 +97,7 @@ async fn gather_and_check(
     let request = &checks.request;
 
     details.stopped.clone_from(&checks.stopped);
+    details.rows.clone_from(&checks.rows);
     if let Some(caller) = caller
         && (Input::Configuration.is_needed(when) || Input::Journals.is_needed(when))
     {
@@ -105,6 +114,14 @@ async fn gather_and_check(
     }
 
     let Some(caller) = caller else { return assessment };
+
+    // This comes last, because it is slow. An operation compares between its polls instead.
+    if when == When::Plan && !assessment.refused() && copies_series(observation, &assessment.change) {
+        let is_urgent = request.operation.is_repair() || request.operation.takes_over();
+        details.rows = caller.compare_rows(observation, comparison_budget(is_urgent)).await;
+        assessment = run_checks(when, observation, Some(&details), request, policy);
+    }
+
     if Input::Caller.is_needed(when) {
         assessment.findings.extend(caller.check(observation, request).await);
     }

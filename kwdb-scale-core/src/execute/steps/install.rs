@@ -1,7 +1,5 @@
 //! Installs KWDB on a bare host, checks the result before the first start, and removes it in an undo.
 
-use std::collections::BTreeSet;
-
 use super::support::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
 use crate::execute::event::{Checks, Progress};
@@ -48,7 +46,7 @@ pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
         inventory: ledger.plan.request.inventory.clone(),
         options: Options::default(),
     };
-    Some(Checks { when: When::Installed, request, stopped: BTreeSet::new() })
+    Some(Checks::new(When::Installed, request))
 }
 
 /// Returns a stop if a check refuses a host that the operation has installed.

@@ -9,8 +9,14 @@ use crate::controller::limits::{DAY, later};
 use crate::controller::memory::only_death;
 
 /// The warnings that keep the machine of a running node on.
-const RISKS: [&str; 5] =
-    ["locality-majority", "locality-kept", "locality-machine", "locality-tiers", "gone-last-copy"];
+const RISKS: [&str; 6] = [
+    "locality-majority",
+    "locality-kept",
+    "locality-machine",
+    "locality-tiers",
+    "gone-last-copy",
+    "replica-rows",
+];
 
 /// The earlier fences, as they concern the node that is lost now.
 #[derive(Default)]

@@ -46,7 +46,7 @@ pub(in crate::execute) fn checks(ledger: &Ledger) -> Checks {
         Step::ClearData { nodes, .. } => nodes.as_slice(),
         _ => &[],
     });
-    Checks { when: When::Start, request, stopped: cleared.copied().collect() }
+    Checks { when: When::Start, request, stopped: cleared.copied().collect(), rows: None }
 }
 
 /// Returns a poll that reads the whole cluster for `checks`.

@@ -3,8 +3,6 @@
 //!
 //! Other operations may have removed members, and disks may have filled, since the preflight.
 
-use std::collections::BTreeSet;
-
 use crate::assess::When;
 use crate::execute::event::Checks;
 use crate::execute::state::State;
@@ -31,7 +29,7 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[No
 pub(in crate::execute) fn checks(state: &State) -> Checks {
     let mut nodes = state.ledger.leaving_next();
     nodes.retain(|node| !state.roster.is_marked(*node));
-    Checks { when: When::Mark, request: state.ledger.removal_of(nodes), stopped: BTreeSet::new() }
+    Checks::new(When::Mark, state.ledger.removal_of(nodes))
 }
 
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {

@@ -3,8 +3,6 @@
 //! Recommissioning alone is not enough, because KWDB would then balance replicas back onto the node. So balancing is switched off first.
 //! Nodes that are proven empty stay marked, because nothing of theirs moves any more.
 
-use std::collections::BTreeSet;
-
 use jiff::Timestamp;
 
 use super::preflight;
@@ -145,7 +143,7 @@ fn is_seen_down(views: &[GatewayView<'_>], node: NodeId) -> bool {
 
 /// Returns the checks for the end of a suspension, if nodes are marked next.
 fn checks(state: &State) -> Option<Checks> {
-    Some(Checks { when: When::Start, request: state.ledger.next_removal()?, stopped: BTreeSet::new() })
+    Some(Checks::new(When::Start, state.ledger.next_removal()?))
 }
 
 pub(in crate::execute) fn build_continuation_poll(state: &State, is_checked: bool, at: Timestamp) -> Look {

@@ -1,0 +1,87 @@
+//! Compares the rows of time-series replicas.
+
+use futures_util::future::BoxFuture;
+use jiff::SignedDuration;
+use kwdb_scale_core::assess::{Finding, check_configuration};
+use kwdb_scale_core::comparison::{CHECK, Comparison};
+use kwdb_scale_core::details::Details;
+use kwdb_scale_core::execute::Compare;
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::topology::NodeClass;
+use serde::Serialize;
+
+use crate::access::no_journal;
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+type OnProgress<'a> = &'a mut (dyn FnMut(usize, usize) + Send);
+
+/// The result of [`Cluster::compare_rows`].
+#[derive(Clone, Debug, Serialize)]
+#[must_use = "a replica may be short"]
+#[non_exhaustive]
+pub struct RowStatus {
+    /// The counts.
+    #[serde(flatten)]
+    pub comparison: Comparison,
+    /// The description of the short replicas, with their cure. `None` if none is short.
+    pub finding: Option<Finding>,
+}
+
+impl Cluster {
+    /// Compares the rows of the replicas of all time-series ranges. Call it after a power cut. Changes nothing.
+    ///
+    /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with the square
+    /// of that number, and a difference takes at least 10 s more to confirm. You may drop the future at any time.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
+    /// let rows = cluster.compare_rows(|counted, all| println!("{counted} of {all}")).await?;
+    /// if let Some(finding) = &rows.finding {
+    ///     println!("{finding}");
+    /// } else if !rows.comparison.are_all_equal() {
+    ///     println!("{}", rows.comparison);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`observe`](Self::observe). A count that fails is reported in [`Comparison::not_compared`].
+    pub async fn compare_rows(
+        &self,
+        mut on_progress: impl FnMut(usize, usize) + Send,
+    ) -> Result<RowStatus, Error> {
+        self.compare_all_rows(&mut on_progress).await
+    }
+
+    fn compare_all_rows<'a>(
+        &'a self,
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<RowStatus, Error>> {
+        Box::pin(async move {
+            let observation = self.observe().await?;
+            let comparison = self.compare_rows_within(&observation, None, on_progress).await;
+
+            let mut details = Details::default();
+            details.rows = Some(comparison.clone());
+            let findings = check_configuration(&observation, &details, &self.empty_request());
+            Ok(RowStatus { comparison, finding: findings.into_iter().find(|finding| finding.check == CHECK) })
+        })
+    }
+
+    pub(crate) async fn compare_rows_within(
+        &self,
+        observation: &Observation,
+        budget: Option<SignedDuration>,
+        on_progress: OnProgress<'_>,
+    ) -> Comparison {
+        let control = Box::pin(async {
+            let inventory = self.inventory();
+            let members = observation.of_class(NodeClass::Member);
+            let gateways =
+                Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
+            self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()).control
+        });
+        Compare { ports: &self.ports(), control, budget, on_progress }.run(observation).await
+    }
+}
