@@ -75,6 +75,10 @@ pub(crate) enum Command {
         /// Also show the output of deploy.sh, kw-status and decommission_progress on hosts that use deploy.sh.
         #[arg(long)]
         deploy: bool,
+        /// Also compare the rows of all time-series replicas, for after a power cut. Exits with 5 if one is short,
+        /// and with 3 if some were not compared.
+        #[arg(long)]
+        rows: bool,
         /// The directory of journals. The default is kwscale-journal beside cluster.toml.
         #[arg(long, value_name = "DIR")]
         journal: Option<PathBuf>,

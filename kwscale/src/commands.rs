@@ -14,6 +14,7 @@ pub(crate) mod lab;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod recommission;
+mod rows;
 pub(crate) mod safety;
 pub(crate) mod status;
 pub(crate) mod unfinished;

@@ -84,8 +84,9 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         #[cfg(feature = "bench")]
         Command::Bench(command) => commands::bench::run(ui, command).await,
 
-        Command::Status { deploy, journal } => {
-            commands::status::status(ui, global, *deploy, journal.as_deref()).await
+        Command::Status { deploy, rows, journal } => {
+            let extras = commands::status::Extras { deploy: *deploy, rows: *rows };
+            commands::status::status(ui, global, extras, journal.as_deref()).await
         }
         Command::Observe { output } => commands::status::observe(ui, global, output.as_deref()).await,
         Command::Hosts { hosts } => commands::hosts::hosts(ui, global, &cli::names_in(hosts)).await,

@@ -7,24 +7,32 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use kwdb_scale::{Cluster, Status};
+use kwdb_scale::{Cluster, RowStatus, Status};
 use kwdb_scale_core::kwbase::parse::StatusRow;
 use kwdb_scale_core::topology::{HostName, NodeId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::history::{Record, describe_running};
-use super::unwatched;
+use super::{rows, unwatched};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{configured_journal_dir, open, open_with};
 use crate::report::{Report, ids};
+use crate::screen::Names;
 use crate::ui::Ui;
+
+/// The parts of a status that are read only on request.
+#[derive(Clone, Copy)]
+pub(crate) struct Extras {
+    pub(crate) deploy: bool,
+    pub(crate) rows: bool,
+}
 
 pub(crate) async fn status(
     ui: &Ui,
     global: &Global,
-    deploy: bool,
+    extras: Extras,
     journal: Option<&Path>,
 ) -> Result<Exit, Failure> {
     let cluster = open_with(global, journal).await?;
@@ -62,10 +70,11 @@ pub(crate) async fn status(
     record.survey.use_observation(&observation);
     let mut status = cluster.status_of(&observation).await;
     cluster.find_cut_off_nodes(&mut status, &observation).await;
-    let deploy_statuses = if deploy { Some(read_deploy_statuses(&cluster).await) } else { None };
+    let deploy_statuses = if extras.deploy { Some(read_deploy_statuses(&cluster).await) } else { None };
     if ui.json() {
-        ui.print_json(&status_json(&status, &record, deploy_statuses))?;
-        return Ok(Exit::Done);
+        let rows = if extras.rows { Some(rows::compare(ui, &cluster).await?) } else { None };
+        ui.print_json(&status_json(&status, &record, deploy_statuses, rows.as_ref()))?;
+        return Ok(rows.as_ref().map_or(Exit::Done, rows::exit_of));
     }
 
     let holder = cluster.ports().lock.holder().await.ok().flatten();
@@ -91,7 +100,13 @@ pub(crate) async fn status(
     if let Some(statuses) = &deploy_statuses {
         print_deploy_statuses(ui, statuses);
     }
-    Ok(Exit::Done)
+    if !extras.rows {
+        return Ok(Exit::Done);
+    }
+
+    let rows = rows::compare(ui, &cluster).await?;
+    rows::print(ui, &rows, &Names::from_observation(&observation, &cluster.inventory()));
+    Ok(rows::exit_of(&rows))
 }
 
 /// Returns the library's status with what it lacks: the journal paths, and the commands that continue
@@ -100,6 +115,7 @@ fn status_json(
     status: &Status,
     record: &Record<'_>,
     deploy_statuses: Option<BTreeMap<HostName, DeployStatus>>,
+    rows: Option<&RowStatus>,
 ) -> Value {
     let mut object = json!(status);
     let Some(fields) = object.as_object_mut() else { return object };
@@ -110,6 +126,9 @@ fn status_json(
     fields.insert("unfinished".to_owned(), json!(unfinished));
     if let Some(statuses) = deploy_statuses {
         fields.insert("deploy".to_owned(), json!(statuses));
+    }
+    if let Some(rows) = rows {
+        fields.insert("rows".to_owned(), json!(rows));
     }
     object
 }

@@ -1,0 +1,43 @@
+//! `status --rows`: compares the rows of all time-series replicas.
+
+use std::time::{Duration, Instant};
+
+use kwdb_scale::{Cluster, RowStatus};
+
+use crate::failure::{Exit, Failure};
+use crate::screen::Names;
+use crate::ui::Ui;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) async fn compare(ui: &Ui, cluster: &Cluster) -> Result<RowStatus, Failure> {
+    let mut said_at = Instant::now();
+    let on_progress = |counted: usize, all: usize| {
+        if counted == all {
+            ui.say(format_args!(
+                "counting rows: {all} of {all} ranges; a difference takes 10 s or more to confirm"
+            ));
+        } else if said_at.elapsed() >= PROGRESS_INTERVAL {
+            ui.say(format_args!("counting rows: {counted} of {all} ranges"));
+            said_at = Instant::now();
+        }
+    };
+    Ok(cluster.compare_rows(on_progress).await?)
+}
+
+pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
+    ui.show(names.add_host_names(&rows.comparison.to_string()));
+    if let Some(finding) = &rows.finding {
+        ui.show(names.add_host_names(&finding.to_string()));
+    }
+}
+
+pub(super) fn exit_of(rows: &RowStatus) -> Exit {
+    if !rows.comparison.short.is_empty() {
+        Exit::NeedsPerson
+    } else if rows.comparison.are_all_equal() {
+        Exit::Done
+    } else {
+        Exit::Refused
+    }
+}
