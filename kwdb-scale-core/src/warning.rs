@@ -81,6 +81,8 @@ pub enum WarningKind {
     NoAdminRpc = 23,
     /// A node that the operation has added has restarted. No live node is marked until it stays up.
     NodeRestarted = 24,
+    /// A time-series replica lacks rows, or did during the operation. Its copies may lack them too.
+    ShortReplica = 25,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Retreats;
 use super::StreamGap;
-use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason};
+use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, SHORT_REPLICA, StopReason};
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
 use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD};
 use crate::request::{Certificates, Goal, Streams};
 use crate::topology::{Gateway, HostName, NodeClass, NodeId};
+use crate::warning::Warning;
 
 /// The latest run of a hook for a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -119,6 +120,8 @@ pub struct Ledger {
     /// A recommission since the last mark may have had no answer.
     pub(crate) has_unanswered_recommission: bool,
     pub(crate) retreats: Retreats,
+    /// The latest warning about each node that a comparison has found short.
+    pub(super) short_replicas: Vec<Warning>,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
     #[doc(hidden)]
     pub is_outdated: bool,
@@ -172,6 +175,7 @@ impl Ledger {
             has_unanswered_mark: false,
             has_unanswered_recommission: false,
             retreats: Retreats::default(),
+            short_replicas: Vec::new(),
             is_outdated: false,
         }
     }
@@ -214,6 +218,9 @@ impl Ledger {
                     Purpose::GiveWay => Record::GaveWay,
                 };
                 self.apply(&request)?;
+            }
+            Record::SettingFound { name, stored: Some(warning) } if name == SHORT_REPLICA => {
+                self.note_short_replica(warning);
             }
             Record::SettingFound { name, stored } => self.found = Some((name.clone(), stored.clone())),
             Record::SuspensionDue => self.suspension_due = true,

@@ -6,6 +6,7 @@
 mod ledger;
 mod record;
 mod retreats;
+mod short_replicas;
 mod stream_gap;
 
 pub(crate) use retreats::Retreats;

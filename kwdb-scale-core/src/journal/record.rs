@@ -301,6 +301,9 @@ impl Stopped {
     }
 }
 
+/// The name of the [`Record::SettingFound`] that holds a warning about a short replica.
+pub(super) const SHORT_REPLICA: &str = "kwdb-scale:short-replica";
+
 /// One entry of the journal.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -413,6 +416,8 @@ pub enum Record {
     /// The operation is suspended at the next safe point, also if it is interrupted before that.
     SuspensionDue,
     /// The row of `system.settings` for the setting that the next action changes.
+    ///
+    /// Under the name `kwdb-scale:short-replica`, it holds one of the [warnings](super::Ledger::warnings) instead.
     SettingFound {
         /// The name of the setting.
         name: String,

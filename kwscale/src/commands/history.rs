@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, Why, in_words};
+use kwdb_scale::{
+    Cluster, History, Past, PastStep, Resumption, Snapshot, Warning, WarningKind, Why, in_words,
+};
 use kwdb_scale_core::execute::{End, StopReason, StreamGap};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 use serde::Serialize;
@@ -366,8 +368,14 @@ fn details_text(record: &Record<'_>, past: &Past) -> String {
     }
 
     text.extend(past.ledger().stream_gaps.iter().map(|gap| format!("{gap}\n")));
+    text.extend(short_replicas(past).map(|warning| format!("{warning}\n")));
     text.push_str(&format!("journal: {}", record.survey.path(past).display()));
     text
+}
+
+/// Returns the warnings of an operation about replicas that lack rows.
+pub(super) fn short_replicas(past: &Past) -> impl Iterator<Item = Warning> {
+    past.warnings().into_iter().filter(|warning| warning.kind == WarningKind::ShortReplica)
 }
 
 fn steps_table(steps: &[PastStep]) -> String {

@@ -78,6 +78,9 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
             for gap in &past.ledger().stream_gaps {
                 ui.show(gap);
             }
+            for warning in super::history::short_replicas(past) {
+                ui.show(warning);
+            }
         }
         // The operation's journal is in another directory.
         (None, Some(last)) if ui.json() => ui.print_json(last)?,

@@ -14,6 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
+use super::compare::{before, compare_through};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
@@ -24,7 +25,7 @@ use crate::execute::machine::{Extension, Input, Machine, Output};
 use crate::execute::moves::requests::Running;
 use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
-use crate::topology::NodeId;
+use crate::topology::{Address, NodeId};
 use crate::util::time::later;
 use crate::words::panic_message;
 
@@ -157,6 +158,7 @@ impl Driver {
                 select(pin!(self.canceller.wait_for_request()), poll_fn(|cx| self.hook.poll(cx))).await;
             }
 
+            Output::Compare { gateway, budget, pause_at } => self.compare(&gateway, budget, pause_at).await,
             Output::Listen => self.listen(),
             Output::MakeWay => self.undo_others().await,
             Output::Yield => self.report(Input::Event(Event::Woke)),
@@ -253,6 +255,24 @@ impl Driver {
         if let Input::Event(Event::Looked(looked)) | Input::Checked(looked, _) = &mut input {
             looked.nudged = self.requests.take_answers();
         }
+        self.report(input);
+    }
+
+    /// Compares rows, and abandons that if the caller has a request, or a pause falls due.
+    async fn compare(&mut self, gateway: &Address, budget: SignedDuration, pause_at: Option<Timestamp>) {
+        let comparing = async {
+            let comparing = compare_through(&self.ports, gateway, budget);
+            match pause_at {
+                Some(pause_at) => before(&self.ports, pause_at, comparing).await,
+                None => Some(comparing.await),
+            }
+        };
+
+        let comparing = self.requests.drive_during(comparing);
+        let input = match select(pin!(self.canceller.wait_for_request()), pin!(comparing)).await {
+            Either::Right((Some(comparison), _)) => Input::Compared(comparison),
+            _ => Input::Event(Event::Woke),
+        };
         self.report(input);
     }
 

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 
 use super::Machine;
 use super::io::{Extension, Input, JournalState, Output};
+use crate::comparison::Comparison;
 use crate::execute::event::{Effect, Event};
 use crate::execute::state::State;
 
@@ -13,7 +14,7 @@ use crate::execute::state::State;
 /// an action or a sleep, pass its result as the next event. The operation has ended when
 /// [`Ledger::ended`](crate::journal::Ledger::ended) is set.
 ///
-/// No effect can run a hook, so each hook of the plan fails.
+/// No effect can run a hook, so each hook of the plan fails. Nor are the rows of replicas compared.
 pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) {
     let mut machine = Machine::with_state(state.clone());
     machine.handle(at, Input::Event(event));
@@ -38,6 +39,9 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
                 machine.handle(at, Input::Lease(Ok(0)));
             }
             Output::Yield => machine.handle(at, Input::Event(Event::Woke)),
+            Output::Compare { .. } => {
+                machine.handle(at, Input::Compared(Comparison::not_begun("execute::step cannot count rows")));
+            }
             Output::StartHook(..) => {
                 let error = "execute::step cannot run hooks; use execute::Operation, or plan without hooks";
                 machine.handle(at, Input::HookEnded(Err(error.to_owned())));

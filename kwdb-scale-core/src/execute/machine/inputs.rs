@@ -32,6 +32,7 @@ impl Machine {
                 self.state.checked = Some(checked);
             }
             Input::Event(Event::Acted(result)) => self.accept_outcome(result),
+            Input::Compared(comparison) => self.transition(at).finish_comparison(comparison),
             Input::Unanswered(members) => self.state.late_calls.expect(Call::Recommission, members),
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(report) => self.begin_repair(at, report),

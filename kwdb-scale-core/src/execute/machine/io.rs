@@ -3,12 +3,13 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::assess::Assessment;
+use crate::comparison::Comparison;
 use crate::execute::event::{Effect, Event, Looked, Progress};
 use crate::hook::Hook;
 use crate::journal::End;
 use crate::observation::Observation;
 use crate::ports::PortError;
-use crate::topology::NodeId;
+use crate::topology::{Address, NodeId};
 
 /// Something that the driver reports.
 #[derive(Debug)]
@@ -16,6 +17,7 @@ pub(in crate::execute) enum Input {
     Event(Event),
     /// The results of a poll, with the inputs and the findings of its checks.
     Checked(Looked, Box<(Observation, Assessment)>),
+    Compared(Comparison),
     /// The guard's recommission was also sent to these members, which have not answered.
     Unanswered(Vec<NodeId>),
     /// The caller asks for a pause at this time.
@@ -54,6 +56,13 @@ pub(in crate::execute) enum Output {
     AwaitHook,
     /// Undo the operations that block a repair. Then report [`Input::MadeWay`].
     MakeWay,
+    /// Compare the rows of time-series replicas. Then report [`Input::Compared`], or [`Event::Woke`] if a request of
+    /// the caller or the time of a pause comes first.
+    Compare {
+        gateway: Address,
+        budget: SignedDuration,
+        pause_at: Option<Timestamp>,
+    },
     /// Let other work run if the budget is used up. Then report [`Event::Woke`].
     Yield,
     End(End),

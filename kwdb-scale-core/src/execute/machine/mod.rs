@@ -127,6 +127,7 @@ impl Machine {
 
     pub(super) fn see_members(&mut self, observation: &Observation) {
         self.state.roster.update(&self.state.ledger, observation);
+        self.state.comparisons.note_ranges(observation);
     }
 
     pub(super) fn cede_settings(&mut self, names: Vec<String>) {

@@ -7,8 +7,9 @@ use jiff::{SignedDuration, Timestamp};
 use super::fence::Urgency;
 use super::io::{JournalState, Output};
 use super::{HookState, Machine, Turn, outage};
+use crate::assess::comparison_budget;
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
-use crate::execute::state::Stage;
+use crate::execute::state::{Occasion, Stage};
 use crate::hook::Hook;
 use crate::journal::Act;
 use crate::util::time::later;
@@ -171,7 +172,21 @@ impl Machine {
             // Do not sleep on the clock: a virtual one would race ahead of a hook that takes real time.
             Some(_) if self.state.hooks.is_awaited() && self.hook == HookState::Running => Output::AwaitHook,
             Some(sleep) => Output::Effect(sleep.clone()),
-            None => Output::Yield,
+            None => self.due_comparison(at).unwrap_or(Output::Yield),
+        })
+    }
+
+    fn due_comparison(&self, at: Timestamp) -> Option<Output> {
+        let state = &self.state;
+        if !state.is_comparison_due() {
+            return None;
+        }
+
+        let is_urgent = state.is_repair() && state.comparisons.wanted() != Some(Occasion::End);
+        Some(Output::Compare {
+            gateway: state.gateways(at).first()?.sql_address.clone(),
+            budget: comparison_budget(is_urgent),
+            pause_at: state.ending.pause_time(),
         })
     }
 

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use super::sight::{self, Sight};
 use super::{silent_hosts, waits};
 use crate::assess::Assessment;
+use crate::comparison::Comparison;
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -18,7 +19,7 @@ use crate::execute::report::summary;
 use crate::execute::report::text::describe_action;
 use crate::execute::report::warnings;
 use crate::execute::state::ending::{Course, Halt};
-use crate::execute::state::{Rest, Stage, State};
+use crate::execute::state::{Occasion, Rest, Stage, State};
 use crate::execute::steps;
 use crate::execute::steps::hook;
 use crate::execute::steps::support::guarding;
@@ -165,6 +166,11 @@ impl Transition<'_> {
             return self.finish_plan();
         }
 
+        // With no effect queued, the machine asks for the comparison. Its end leads back here.
+        if state.is_comparison_due() {
+            return;
+        }
+
         let mut look = steps::build_poll(state, self.at);
         look.begun.extend(steps::support::interrupted::checks_to_poll(state, self.at));
         look.longest_scan = state.schedule.longest_scan();
@@ -221,6 +227,7 @@ impl Transition<'_> {
             None => (sight::observation(self.state, looked), None),
         };
         self.state.roster.update(&self.state.ledger, &obs);
+        self.state.comparisons.note_ranges(&obs);
         self.state.requests.expire(self.at, &obs);
         self.state.sleepers.record_answers(self.at, looked);
         self.state.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
@@ -499,6 +506,31 @@ impl Transition<'_> {
         }
     }
 
+    pub(super) fn finish_comparison(&mut self, comparison: Comparison) {
+        for record in self.state.ledger.short_replica_records(&comparison) {
+            self.record(record);
+        }
+        self.notify(Progress::Detail { text: comparison.to_string() });
+
+        // The checks report at the start, and the result does at the end.
+        if self.state.comparisons.wanted() == Some(Occasion::Midway) {
+            for warning in self.state.ledger.short_replica_warnings() {
+                self.warn(warning);
+            }
+        }
+        self.state.comparisons.finish(comparison);
+    }
+
+    /// Sends the warnings about short replicas, and returns the lines about rows for the result.
+    fn report_rows(&mut self) -> Vec<String> {
+        let warnings = self.state.ledger.short_replica_warnings();
+        let mut lines = Vec::from_iter(self.state.comparisons.result(Occasion::End).map(ToString::to_string));
+        lines.extend(warnings.iter().map(ToString::to_string));
+
+        self.warn_without_note(warnings);
+        lines
+    }
+
     fn finish_stage(&mut self, note: String) {
         match self.state.stage {
             Stage::Preflight => {
@@ -539,6 +571,7 @@ impl Transition<'_> {
 
         let mut notes = steps::stages::undo::summary(self.state, note);
         notes.extend(self.state.ledger.stream_gaps.iter().map(ToString::to_string));
+        notes.extend(self.report_rows());
 
         if self.state.ledger.yielded_to.is_empty() {
             self.end(End::Undone(notes));
@@ -562,6 +595,7 @@ impl Transition<'_> {
         let lost = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));
         notes.extend(lost.map(|node| ledger.plan.warning_against_restart(node)));
         notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));
+        notes.extend(self.report_rows());
         self.end(End::Done(notes));
     }
 

@@ -112,6 +112,7 @@ pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> 
     if !stopped.reason.is_final() && !state.ledger.is_outdated {
         stopped.evidence.extend(state.ledger.standing(stopped.reason));
         stopped.evidence.extend(describe_certificates(state));
+        stopped.evidence.extend(state.ledger.short_replica_warnings().iter().map(ToString::to_string));
     }
     End::Stopped(stopped)
 }

@@ -1,6 +1,7 @@
 //! The state of an operation: the durable part, and the results of its polls so far.
 
 mod clearance;
+mod comparisons;
 pub(super) mod ending;
 mod hooks;
 mod interrupted;
@@ -18,7 +19,9 @@ use std::collections::{BTreeSet, VecDeque};
 use jiff::{SignedDuration, Timestamp};
 
 use self::clearance::Clearance;
-use self::ending::Ending;
+use self::comparisons::Comparisons;
+pub(super) use self::comparisons::Occasion;
+use self::ending::{Course, Ending};
 use self::hooks::HookQueue;
 use self::interrupted::Interrupted;
 use self::lost::GoneMachines;
@@ -62,6 +65,7 @@ pub struct State {
     pub(super) roster: Roster,
     pub(super) witnesses: Witnesses,
     pub(super) clearance: Clearance,
+    pub(super) comparisons: Comparisons,
     pub(super) stops: Stops,
     pub(super) restarts: Restarts,
     pub(super) gone: GoneMachines,
@@ -146,6 +150,7 @@ impl State {
             roster: Roster::new(&ledger.plan),
             witnesses: Witnesses::default(),
             clearance,
+            comparisons: Comparisons::at_resume(&ledger),
             stops: Stops::default(),
             restarts: Restarts::default(),
             gone: GoneMachines::default(),
@@ -182,6 +187,31 @@ impl State {
     pub(super) fn is_guarding(&self) -> bool {
         !matches!(self.stage, Stage::Suspend | Stage::Continue | Stage::Recheck)
             && self.guard.is_needed(&self.ledger)
+    }
+
+    /// Returns `true` if rows are to be compared before the next poll.
+    ///
+    /// That never delays the guard, a request of the caller, or the mark of a repair, whose plan has compared them.
+    pub(super) fn is_comparison_due(&self) -> bool {
+        let follows_plan =
+            matches!(self.ending.course, Course::Finish | Course::PauseAt(_)) && self.ending.halt.is_none();
+        let mut ahead = self.ledger.plan.steps.iter().skip(self.ledger.cursor);
+
+        self.comparisons.wanted().is_some()
+            && follows_plan
+            && !self.members().is_empty()
+            && matches!(self.stage, Stage::Preflight | Stage::Step)
+            && !self.is_guarding()
+            && !ahead.any(|step| self.is_awaited_by_ranges(step))
+    }
+
+    /// Returns `true` for the step after which a repair has set its mark, or a take-over has its guard.
+    fn is_awaited_by_ranges(&self, step: &Step) -> bool {
+        match step {
+            Step::MarkGone { .. } => true,
+            Step::Mark { .. } => self.ledger.goal.takes_over(),
+            _ => false,
+        }
     }
 
     /// Returns a roll call as the guard sees it. It acts only during a step.

@@ -43,7 +43,7 @@ pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
 
 fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.current_step(), &state.work) {
-        (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(&state.ledger), at),
+        (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(state), at),
         (_, Work::Recheck { .. }) => preflight::build_poll(state, recheck::checks(state), at),
         (_, Work::Undo(work)) => undo::build_poll(state, work, at),
         (_, Work::Suspend) => suspend::build_poll(state, at),

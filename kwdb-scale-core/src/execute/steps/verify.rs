@@ -12,8 +12,8 @@ use super::support::view::{
     health_queries, mark_state, poll_gateways, successor,
 };
 use crate::execute::event::Look;
-use crate::execute::state::State;
 use crate::execute::state::work::Verifying;
+use crate::execute::state::{Occasion, State};
 use crate::fact::Fact;
 use crate::ports::ProcessState;
 use crate::request::Finish;
@@ -87,6 +87,11 @@ pub(super) fn decide(
         && let Some(query) = shares::query(ctx)
     {
         work.shares = Some(query);
+        return Verdict::Again;
+    }
+
+    ctx.state.comparisons.want(Occasion::End);
+    if ctx.state.is_comparison_due() {
         return Verdict::Again;
     }
 

@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use crate::assess::{Change, Finding, When};
+use crate::assess::{Change, Finding, When, copies_series};
+use crate::comparison;
 use crate::details::Details;
 use crate::execute::event::{Checks, Look};
-use crate::execute::state::State;
+use crate::execute::state::{Occasion, State};
 use crate::execute::steps::clear_data::difference_from_consent;
 use crate::execute::steps::support::names::host;
 use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::support::view::gateway_views;
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
-use crate::journal::{Ledger, StopReason};
+use crate::journal::StopReason;
 use crate::observation::{Observation, full_survey, view_survey};
 use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
 use crate::request::Request;
@@ -39,14 +40,16 @@ pub(in crate::execute) fn hosts_to_inspect(plan: &Plan) -> Vec<HostName> {
     hosts.into_iter().collect()
 }
 
-pub(in crate::execute) fn checks(ledger: &Ledger) -> Checks {
+pub(in crate::execute) fn checks(state: &State) -> Checks {
+    let ledger = &state.ledger;
     let request = Request { operation: ledger.goal.clone(), ..ledger.plan.request.clone() };
     // The planner has already confirmed from the journals that these nodes were stopped gracefully.
     let cleared = ledger.plan.steps.iter().flat_map(|step| match step {
         Step::ClearData { nodes, .. } => nodes.as_slice(),
         _ => &[],
     });
-    Checks { when: When::Start, request, stopped: cleared.copied().collect(), rows: None }
+    let rows = state.comparisons.result(Occasion::Start).cloned();
+    Checks { when: When::Start, request, stopped: cleared.copied().collect(), rows }
 }
 
 /// Returns a poll that reads the whole cluster for `checks`.
@@ -78,7 +81,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     }
 
     let plan = ctx.plan();
-    let assessment = ctx.assess(&checks(&ctx.state.ledger));
+    let assessment = ctx.assess(&checks(ctx.state));
     let now = Fingerprint::of(ctx.obs, &[]);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(drift_from_restarts(&plan, ctx.obs));
@@ -86,13 +89,19 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     let refusals: Vec<String> =
         refusing.iter().map(ToString::to_string).chain(changes_in_old_data(&plan, ctx.obs)).collect();
     if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
+        schedule_comparison(ctx, &plan);
+        if ctx.state.is_comparison_due() {
+            return Verdict::Again;
+        }
+
         crate::execute::steps::support::streams::record_gaps(ctx);
         ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
 
     // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
-    if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) {
+    let lacks_rows = refusing.iter().any(|finding| finding.check == comparison::CHECK);
+    if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) && !lacks_rows {
         *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());
     }
@@ -111,6 +120,18 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     let message = format!("the plan no longer matches the cluster{why}; nothing was done");
     let advice = advice_after_refusal(&plan, ctx.obs);
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
+}
+
+/// A repair compares rows only when it is planned, and at its end. A take-over does once its guard allows it.
+fn schedule_comparison(ctx: &mut Ctx<'_>, plan: &Plan) {
+    let goal = &plan.request.operation;
+    if !copies_series(ctx.obs, &plan.change) {
+        ctx.state.comparisons.skip_all();
+    } else if goal.takes_over() {
+        ctx.state.comparisons.want(Occasion::Midway);
+    } else if !goal.is_repair() {
+        ctx.state.comparisons.want(Occasion::Start);
+    }
 }
 
 /// Accepts fewer polls if they are slow, so that the refusal comes before the deadline.

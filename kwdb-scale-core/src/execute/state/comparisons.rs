@@ -1,0 +1,63 @@
+//! Remembers when a run compares the rows of time-series replicas. It does so once for each occasion.
+
+use crate::comparison::{Comparison, series_ranges};
+use crate::journal::Ledger;
+use crate::observation::Observation;
+use crate::plan::Step;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::execute) enum Occasion {
+    /// The other checks of the preflight have passed. A short replica can still refuse the change.
+    Start,
+    /// The operation is resumed, or has taken a decommission over.
+    Midway,
+    /// The end state is verified.
+    End,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::execute) struct Comparisons {
+    /// The last list of ranges had time-series ones.
+    has_series: bool,
+    /// The change copies no time-series range.
+    is_needless: bool,
+    wanted: Option<Occasion>,
+    last: Option<(Occasion, Comparison)>,
+}
+
+impl Comparisons {
+    pub(in crate::execute) fn at_resume(ledger: &Ledger) -> Self {
+        let is_at_end = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Verify { .. }) | None);
+        Self { wanted: (ledger.admitted && !is_at_end).then_some(Occasion::Midway), ..Self::default() }
+    }
+
+    pub(in crate::execute) fn note_ranges(&mut self, obs: &Observation) {
+        if obs.ranges.known().is_some() {
+            self.has_series = series_ranges(obs).next().is_some();
+        }
+    }
+
+    pub(in crate::execute) fn skip_all(&mut self) {
+        self.is_needless = true;
+    }
+
+    /// Asks for a comparison, unless this occasion has had one.
+    pub(in crate::execute) fn want(&mut self, occasion: Occasion) {
+        if self.result(occasion).is_none() {
+            self.wanted = Some(occasion);
+        }
+    }
+
+    pub(in crate::execute) fn wanted(&self) -> Option<Occasion> {
+        self.wanted.filter(|_| self.has_series && !self.is_needless)
+    }
+
+    pub(in crate::execute) fn finish(&mut self, comparison: Comparison) {
+        self.last = self.wanted.take().map(|occasion| (occasion, comparison));
+    }
+
+    pub(in crate::execute) fn result(&self, occasion: Occasion) -> Option<&Comparison> {
+        let (last, comparison) = self.last.as_ref()?;
+        (*last == occasion).then_some(comparison)
+    }
+}

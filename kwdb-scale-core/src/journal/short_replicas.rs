@@ -1,0 +1,80 @@
+//! The warnings about short replicas that a journal keeps.
+//!
+//! Older releases call a journal with a new kind of record damaged. So each warning is a [`Record::SettingFound`] under
+//! a name that no setting can have, which they skip.
+
+use std::collections::BTreeSet;
+
+use super::record::SHORT_REPLICA;
+use super::{Ledger, Record};
+use crate::comparison::{CHECK, Comparison, describe_loss};
+use crate::plan::Step;
+use crate::request::ShortReplicas;
+use crate::topology::{NodeId, format_node_ids};
+use crate::warning::{Warning, WarningKind};
+
+impl Ledger {
+    /// Returns a record for each node that a comparison has found short.
+    pub(crate) fn short_replica_records(&self, comparison: &Comparison) -> Vec<Record> {
+        let mut records = Vec::new();
+        for node in comparison.short_nodes() {
+            let mut replicas = comparison.short.clone();
+            replicas.retain(|replica| replica.node == node);
+
+            let warning = self.short_replica_warning(&describe_loss(&replicas)).with_node(node);
+            let stored = serde_json::to_string(&warning).ok();
+            records.push(Record::SettingFound { name: SHORT_REPLICA.to_owned(), stored });
+        }
+        records
+    }
+
+    pub(super) fn note_short_replica(&mut self, stored: &str) {
+        if let Ok(warning) = serde_json::from_str::<Warning>(stored) {
+            self.short_replicas.retain(|earlier| earlier.node != warning.node);
+            self.short_replicas.push(warning);
+        }
+    }
+
+    /// Returns a warning for each node that was found short, until the operation has emptied that node.
+    ///
+    /// No later comparison clears one: the counts also agree once every replica is a copy of the short one.
+    pub(crate) fn short_replica_warnings(&self) -> Vec<Warning> {
+        if self.short_replicas.is_empty() {
+            return Vec::from_iter(self.planned_short_replica_warning());
+        }
+
+        let mut emptied: BTreeSet<NodeId> = BTreeSet::new();
+        for step in self.plan.steps.iter().take(self.cursor) {
+            if let Step::AwaitEmpty { nodes } = step {
+                emptied.extend(nodes);
+            }
+        }
+
+        // Several short nodes can copy from each other while they leave.
+        let mut warnings = self.short_replicas.clone();
+        if warnings.len() == 1 {
+            warnings.retain(|warning| warning.node.is_none_or(|node| !emptied.contains(&node)));
+        }
+        warnings
+    }
+
+    /// Returns the finding of a plan that goes ahead although it cures nothing.
+    fn planned_short_replica_warning(&self) -> Option<Warning> {
+        let goes_ahead =
+            self.goal.is_repair() || self.goal.extra_options().short_replicas == ShortReplicas::Ignore;
+        let finding = self.plan.findings.iter().find(|finding| goes_ahead && finding.check == CHECK)?;
+        Some(self.short_replica_warning(&format!("the plan has found that {}", finding.message)))
+    }
+
+    fn short_replica_warning(&self, loss: &str) -> Warning {
+        let mut text = format!(
+            "{loss}; copies of its replicas lack them too, so run status --rows when the operation has ended"
+        );
+
+        let gone = self.plan.gone();
+        if !gone.is_empty() {
+            text.push_str(&format!("; {} may have the best copy, so keep its disks", format_node_ids(&gone)));
+        }
+        Warning::new(WarningKind::ShortReplica, text)
+    }
+}
