@@ -79,7 +79,7 @@ pub enum WarningKind {
     KeysLeft,
     /// The admin RPC does not answer, so the run uses `kwbase` on hosts, and cannot hurry ranges.
     NoAdminRpc = 23,
-    /// A node that the operation has added has restarted. No live node is marked until it stays up.
+    /// A node that the operation has added has restarted. No live node is marked, drained or stopped until it stays up.
     NodeRestarted = 24,
     /// A time-series replica lacks rows, or did during the operation. Its copies may lack them too.
     ShortReplica = 25,

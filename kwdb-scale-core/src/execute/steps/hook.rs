@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use super::stop;
 use super::support::emptiness::planned_stores;
 use super::support::names::{address, name};
+use super::support::restarts;
 use super::support::verdict::{Ctx, Verdict};
 use super::support::view::poll_gateways;
 use crate::execute::aftermath::owed::Owed;
@@ -125,9 +126,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
         }
         None if was_started_here => Verdict::AwaitHook,
         // The operation may have been resumed long after the node was proven empty.
-        _ if hook == Hook::Leaving => {
-            stop::block_unless_empty(ctx, node).unwrap_or_else(|| start_or_skip(ctx, hook, node))
-        }
+        _ if hook == Hook::Leaving => stop::block_unless_empty(ctx, node)
+            .or_else(|| restarts::keep_live_node(ctx, node))
+            .unwrap_or_else(|| start_or_skip(ctx, hook, node)),
         _ => start_or_skip(ctx, hook, node),
     }
 }

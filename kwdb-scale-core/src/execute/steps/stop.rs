@@ -10,6 +10,7 @@ use super::support::boot;
 use super::support::down::{self, count_expired_views};
 use super::support::emptiness::{planned_stores, stop_for_recommission};
 use super::support::names::name;
+use super::support::restarts;
 use super::support::sickness;
 use super::support::verdict::{self, Ctx, Verdict};
 use super::support::view::{
@@ -361,6 +362,10 @@ pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: Node
         return Some(Verdict::Again);
     }
     if let Some(verdict) = super::support::jobs::await_transfers(ctx) {
+        return Some(verdict);
+    }
+
+    if let Some(verdict) = restarts::keep_live_node(ctx, node) {
         return Some(verdict);
     }
 

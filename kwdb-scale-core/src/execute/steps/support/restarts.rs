@@ -1,7 +1,7 @@
 //! Watches new nodes for restarts. A node that crashes and is restarted before its liveness expires looks healthy in every poll.
 
 use super::names::name;
-use super::verdict::Ctx;
+use super::verdict::{self, Ctx, Verdict};
 use super::view::gateway_views;
 use crate::diagnosis::Diagnosis;
 use crate::fact::Fact;
@@ -46,6 +46,21 @@ pub(in crate::execute) fn problem(ctx: &Ctx<'_>) -> Option<String> {
     let advice = Diagnosis::Restarting.advise(&names);
     (!nodes.is_empty())
         .then(|| format!("{advice}; a new node must stay up for {probation:#} after a restart"))
+}
+
+/// Holds back the end of an emptied node that is live, while a new node keeps restarting. An undo may still need it.
+pub(in crate::execute) fn keep_live_node(ctx: &mut Ctx<'_>, node: NodeId) -> Option<Verdict> {
+    let problem = problem(ctx)?;
+    if ctx.obs.nodes.get(&node)?.is_available == Fact::Known(false) {
+        return None;
+    }
+
+    let mut verdict = verdict::await_preconditions(ctx, vec![problem]);
+    if let Verdict::Stop(stopped) = &mut verdict {
+        let name = name(&ctx.state.ledger, node);
+        stopped.next.push(format!("repair the new node and resume, or undo the operation to keep {name}"));
+    }
+    Some(verdict)
 }
 
 fn epoch_of(ctx: &Ctx<'_>, node: NodeId) -> Option<i64> {
