@@ -215,6 +215,20 @@ impl Diagnosis {
         format!("{}; {for_each}{}", self.describe(names), self.cure())
     }
 
+    /// Adds to `advice` what to check after a power cut, if the cluster has time-series data and the advice is to
+    /// start the node.
+    #[doc(hidden)]
+    pub fn with_power_cut(self, advice: impl Into<String>, has_series: bool) -> String {
+        let mut advice = advice.into();
+        if has_series && matches!(self, Self::Unknown | Self::HostSilent | Self::Ended | Self::Restarting) {
+            advice.push_str(
+                "; a power cut can damage its time-series files, so run status --rows once it is up, and if it crashes \
+                 again, read logs/TsEngine.log in its store, and leave it off",
+            );
+        }
+        advice
+    }
+
     /// Returns `true` if the node's machine or store may be lost, so that a removal with `--gone` is worth offering.
     pub fn may_be_gone(self) -> bool {
         matches!(

@@ -466,7 +466,7 @@ impl Observation {
     }
 
     /// Returns `true` if the cluster is known to have time-series ranges.
-    pub(crate) fn has_series(&self) -> bool {
+    pub fn has_series(&self) -> bool {
         self.ranges.known().is_some_and(|ranges| ranges.iter().any(|r| r.kind == RangeKind::TimeSeries))
     }
 

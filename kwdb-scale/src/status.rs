@@ -171,6 +171,8 @@ pub struct RangeStatus {
     pub good: bool,
     /// Up to ten ranges that are unavailable or under-replicated.
     pub examples: Vec<RangeId>,
+    /// `true` if some ranges hold time-series data.
+    pub has_time_series: bool,
 }
 
 /// A decommission that no operation guards. If a member goes down now, KWDB drops live replicas.
@@ -333,7 +335,7 @@ impl Status {
                 .filter(|host| hosts.removed_from(host).is_empty())
                 .cloned()
                 .collect(),
-            ranges: unknown.value_or_note("range health", health).map(|h| range_status(&h)),
+            ranges: unknown.value_or_note("range health", health).map(|h| range_status(&h, obs)),
             page_query: unknown
                 .value_or_note("the health query of KWDB's manual", page_health(obs, policy.max_status_age)),
             settings: unknown.value_or_note("settings", obs.settings.clone()),
@@ -484,7 +486,7 @@ fn sum_over_stores(node: &Node, figure: fn(&StoreRow) -> Option<u64>) -> Fact<u6
     total.map_or_else(|| Fact::unknown("a store reports NULL"), Fact::Known)
 }
 
-fn range_status(health: &RangeHealth) -> RangeStatus {
+fn range_status(health: &RangeHealth, obs: &Observation) -> RangeStatus {
     let bad = health.unavailable.iter().copied().chain(health.under_replicated.iter().map(|u| u.range));
     RangeStatus {
         total: health.total,
@@ -495,5 +497,6 @@ fn range_status(health: &RangeHealth) -> RangeStatus {
         unmapped: health.unmapped.len(),
         good: health.is_good(),
         examples: bad.take(10).collect(),
+        has_time_series: obs.has_series(),
     }
 }

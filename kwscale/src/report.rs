@@ -103,8 +103,9 @@ impl Report<'_> {
         for (diagnosis, names) in group(leaving) {
             text.push_str(&format!("{}\n", diagnosis.describe(&names)));
         }
+        let has_series = self.0.ranges.as_ref().is_some_and(|ranges| ranges.has_time_series);
         for (diagnosis, names) in group(sick.clone()) {
-            text.push_str(&format!("{}\n", diagnosis.advise(&names)));
+            text.push_str(&format!("{}\n", diagnosis.with_power_cut(diagnosis.advise(&names), has_series)));
         }
         if !sick.is_empty() && sick.iter().all(|(diagnosis, _)| diagnosis.may_be_gone()) {
             text.push_str(&format!("{}\n", self.advice_if_gone(global)));

@@ -208,7 +208,12 @@ fn default_manual_cure(
     let diagnosed = |node: &NodeId| Some((diagnose(observation?, *node, None)?, ledger.plan.name_of(*node)));
     let groups = group(dead.iter().filter_map(diagnosed));
     if !groups.is_empty() {
-        let advice = Vec::from_iter(groups.iter().map(|(diagnosis, names)| diagnosis.advise(names)));
+        let has_series = observation.is_some_and(Observation::has_series);
+        let advice = Vec::from_iter(
+            groups
+                .iter()
+                .map(|(diagnosis, names)| diagnosis.with_power_cut(diagnosis.advise(names), has_series)),
+        );
         return Some(Cure::Person(format!("{}; then resume", advice.join("; "))));
     }
 

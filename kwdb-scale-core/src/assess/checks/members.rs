@@ -100,9 +100,9 @@ fn liveness_evidence(node: &Node) -> Vec<String> {
 /// Returns the cure of its diagnosis, and what to do if the node does not come back.
 fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     let diagnosis = diagnosis_of(cx, node);
-    let cure = diagnosis.cure();
+    let cure = diagnosis.with_power_cut(diagnosis.cure(), cx.has_series);
     if !diagnosis.may_be_gone() {
-        return cure.to_owned();
+        return cure;
     }
 
     if cx.single_replica() {

@@ -37,6 +37,10 @@ impl Comparisons {
         }
     }
 
+    pub(in crate::execute) fn has_series(&self) -> bool {
+        self.has_series
+    }
+
     pub(in crate::execute) fn skip_all(&mut self) {
         self.is_needless = true;
     }

@@ -30,7 +30,8 @@ pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
             let text = format!(
                 "the new {} has restarted; {}",
                 name(&ctx.state.ledger, node.id),
-                Diagnosis::Restarting.cure()
+                Diagnosis::Restarting
+                    .with_power_cut(Diagnosis::Restarting.cure(), ctx.state.comparisons.has_series())
             );
             ctx.warn(Warning::new(WarningKind::NodeRestarted, text).with_node(node.id));
         }

@@ -16,7 +16,10 @@ pub(in crate::execute) fn describe(ctx: &Ctx<'_>, nodes: &[NodeId]) -> String {
 /// Like [`describe`], with the cures.
 pub(in crate::execute) fn advise(ctx: &Ctx<'_>, nodes: &[NodeId]) -> String {
     let groups = by_diagnosis(ctx, nodes).into_iter();
-    Vec::from_iter(groups.map(|(diagnosis, names)| diagnosis.advise(&names))).join("; ")
+    let has_series = ctx.state.comparisons.has_series();
+    let advice =
+        groups.map(|(diagnosis, names)| diagnosis.with_power_cut(diagnosis.advise(&names), has_series));
+    Vec::from_iter(advice).join("; ")
 }
 
 /// Returns what a person must do before a resume, if any of these nodes are down.
