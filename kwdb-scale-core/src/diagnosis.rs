@@ -10,9 +10,13 @@ use serde::Serialize;
 
 use crate::fact::Fact;
 use crate::health::range_health;
+use crate::host_facts::{DirectoryUse, HostFacts};
 use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation};
 use crate::topology::{NodeClass, NodeId};
+
+/// A disk with fewer free bytes is full. A write that fails can leave up to one file's worth of space.
+const LEAST_FREE_BYTES: u64 = 64 << 20;
 
 /// What is wrong with a node. Where the facts fit two causes, one variant stands for both.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
@@ -43,6 +47,10 @@ pub enum Diagnosis {
     },
     /// The node is down, and a node of another cluster answers at its address.
     OtherCluster,
+    /// The node's process has ended, and a disk of its data is full.
+    DiskFull,
+    /// The node's process has ended, and a disk of its data is read-only.
+    DiskReadOnly,
 }
 
 /// What a caller knows about a node, beyond what the members see.
@@ -57,6 +65,29 @@ pub enum Clue {
     ProcessEnded,
     /// The caller has seen it restart lately.
     Restarts,
+    /// Its host shows that it has no process, and that a disk of its data is full.
+    DiskFull,
+    /// Its host shows that it has no process, and that a disk of its data is read-only.
+    DiskReadOnly,
+}
+
+impl Clue {
+    /// Returns the clue for a node whose process has ended on a host with these facts.
+    #[doc(hidden)]
+    pub fn of_ended_process(host: &HostFacts) -> Self {
+        let file_systems = host.machine.iter().flat_map(|machine| &machine.file_systems);
+        let of_data = file_systems.filter(|system| system.purpose != DirectoryUse::External);
+
+        for space in of_data.filter_map(|system| system.space.known()) {
+            if host.setup.read_only.contains(&space.mount) {
+                return Self::DiskReadOnly;
+            }
+            if space.free < LEAST_FREE_BYTES.min(space.size / 20) {
+                return Self::DiskFull;
+            }
+        }
+        Self::ProcessEnded
+    }
 }
 
 /// Returns what is wrong with a node. Returns `None` if it is healthy, removed as usual, or unknown.
@@ -87,8 +118,10 @@ pub fn diagnose(obs: &Observation, node: NodeId, clue: Option<Clue>) -> Option<D
 
     Some(match (clue, successor) {
         (_, Some(by)) if has_expired(obs, node) => Diagnosis::Replaced { by },
-        // Unlike all that follows, this holds on either side of a split.
+        // Unlike all that follows, these hold on either side of a split.
         (Some(Clue::ProcessEnded), _) => Diagnosis::Ended,
+        (Some(Clue::DiskFull), _) => Diagnosis::DiskFull,
+        (Some(Clue::DiskReadOnly), _) => Diagnosis::DiskReadOnly,
         _ if !sees_majority(obs) => Diagnosis::NoMajority,
         (Some(Clue::Restarts), _) => Diagnosis::Restarting,
         _ if !has_expired(obs, node) => Diagnosis::Missed,
@@ -166,6 +199,10 @@ impl Diagnosis {
                 "gossips, but cannot renew its liveness: its disk has stalled, or it is overloaded",
                 "gossip, but cannot renew their liveness: a disk has stalled, or they are overloaded",
             ),
+            Self::DiskFull => ("is down, and its disk is full", "are down, and their disks are full"),
+            Self::DiskReadOnly => {
+                ("is down, and its disk is read-only", "are down, and their disks are read-only")
+            }
             Self::Restarting => ("keeps restarting", "keep restarting"),
             Self::OtherCluster => (
                 "is down, and a node of another cluster answers at its address",
@@ -199,6 +236,8 @@ impl Diagnosis {
                 "if that lasts, check its disk and its load; before you remove it, end its process with kill -9, or \
                  switch its machine off"
             }
+            Self::DiskFull => "make room without deleting a file of KWDB, and then restart it",
+            Self::DiskReadOnly => "read the kernel's log, repair the file system, and then restart it",
             Self::Restarting => "read its log, and fix the cause",
             Self::Replaced { .. } => {
                 "its store is no longer there, so remove it by its id, with scale-in --gone"
@@ -233,7 +272,13 @@ impl Diagnosis {
     pub fn may_be_gone(self) -> bool {
         matches!(
             self,
-            Self::Unknown | Self::HostSilent | Self::Ended | Self::Replaced { .. } | Self::OtherCluster
+            Self::Unknown
+                | Self::HostSilent
+                | Self::Ended
+                | Self::DiskFull
+                | Self::DiskReadOnly
+                | Self::Replaced { .. }
+                | Self::OtherCluster
         )
     }
 }

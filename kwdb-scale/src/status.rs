@@ -137,7 +137,7 @@ pub struct NodeStatus {
     /// KWDB omits a separate disk for time-series data, or adds it to the store's. Only an
     /// [inspection](kwdb_scale_core::ports::NodeLifecycle::inspect) of the host shows that disk, as `kwscale hosts` does.
     pub capacity_bytes: Option<u64>,
-    /// The free part of [`capacity_bytes`](Self::capacity_bytes).
+    /// The free part of [`capacity_bytes`](Self::capacity_bytes). If the node is [down](Self::down_since), it is out of date.
     pub free_bytes: Option<u64>,
     #[serde(skip)]
     fullest_store: Option<f64>,
@@ -223,16 +223,30 @@ impl Cluster {
     /// Asks the host of each sick node whether that node still runs. Sets [`NodeStatus::is_cut_off`], and updates
     /// [`NodeStatus::diagnosis`].
     ///
-    /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
+    /// This takes up to six seconds. It asks the hosts because a node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
         let probes = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some()).map(|node| async {
-            let clue = self.ask_host(observation, node.id).await;
-            node.diagnosis = diagnose(observation, node.id, clue);
+            let mut clue = self.ask_host(observation, node.id).await;
             if node.class == NodeClass::Dead {
                 node.is_cut_off = shows_process(clue);
             }
+            if clue == Some(Clue::ProcessEnded)
+                && let Some(host) = &node.host
+            {
+                clue = self.inspect_disks(host).await.or(clue);
+            }
+            node.diagnosis = diagnose(observation, node.id, clue);
         });
         join_all(probes).await;
+    }
+
+    /// Looks on a host for the reason why its node has ended. KWDB's own figures are older than that.
+    async fn inspect_disks(&self, host: &HostName) -> Option<Clue> {
+        // A simulation may have a mock that expects no inspection here.
+        self.0.access.real()?;
+
+        let facts = tokio::time::timeout(HOST_DEADLINE, self.ports().lifecycle.inspect(host)).await;
+        Some(Clue::of_ended_process(&facts.ok()?.ok()?))
     }
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.

@@ -272,9 +272,14 @@ fn fit_node_table(nodes: &[&NodeStatus], max_width: Option<usize>) -> (String, S
 
 /// Returns a node's cell for each of the [`COLUMNS`].
 fn node_row(node: &NodeStatus) -> Vec<String> {
-    // A removed node reports nothing.
+    // A removed node reports nothing, and the last report of one that is down is out of date.
+    let is_current = node.down_since.is_none();
     let reported = |figure: Option<String>| {
-        if node.class == NodeClass::Removed { "-".to_owned() } else { or_unknown(figure) }
+        if node.class == NodeClass::Removed {
+            "-".to_owned()
+        } else {
+            or_unknown(figure.filter(|_| is_current))
+        }
     };
 
     vec![

@@ -51,6 +51,8 @@ pub(crate) struct Setup {
     pub(crate) reserved_bytes: BTreeMap<String, u64>,
     /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not mounted.
     pub(crate) unmounted: BTreeSet<String>,
+    /// The mount points of read-only file systems.
+    pub(crate) read_only: BTreeSet<String>,
     /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
     /// The further facts about each running node, by process id.

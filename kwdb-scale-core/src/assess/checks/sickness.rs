@@ -20,7 +20,7 @@ fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
         Fact::Unknown(why) => cx.details?.is_transient(why).then_some(Clue::HostSilent),
         Fact::Known(_) if !running_process_evidence(cx, node).is_empty() => Some(Clue::ProcessRuns),
         Fact::Known(facts) => {
-            facts.listening.known().is_some_and(Vec::is_empty).then_some(Clue::ProcessEnded)
+            facts.listening.known().is_some_and(Vec::is_empty).then(|| Clue::of_ended_process(facts))
         }
     }
 }

@@ -166,6 +166,11 @@ for dir do
 }"
 done
 unmounted /etc/fstab "$@"
+# After an error, ext4 on a recent kernel shows emergency_ro instead of ro.
+sed -n -E 's/^[^ ]* ([^ ]*) [^ ]* (ro[, ]|[^ ]*,emergency_ro).*/\1/p' /proc/self/mounts 2>/dev/null | while read -r point; do
+  unescape "$point"
+  emit "Kread-only $plain"
+done
 case $path in
 */bin/*) may_write "${path%/bin/*}" '' ;;
 esac

@@ -168,6 +168,7 @@ fn read_items(
             is_simulated: is_simulator(&inner),
             reserved_bytes: reserved_bytes_by_mount(&inner),
             unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),
+            read_only: inner.all("read-only").iter().map(|point| text(point)).collect(),
             processes: surroundings,
             exports: Some(export_directories(question, &inner, missing)),
             ..launch::setup(&outer, &unit_command)
