@@ -83,6 +83,8 @@ pub enum WarningKind {
     NodeRestarted = 24,
     /// A time-series replica lacks rows, or did during the operation. Its copies may lack them too.
     ShortReplica = 25,
+    /// A disk of a node that the operation has added is almost full.
+    DiskFull = 26,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

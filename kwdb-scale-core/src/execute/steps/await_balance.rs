@@ -10,6 +10,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::support::full_disks;
 use super::support::names::name;
 use super::support::sickness;
 use super::support::spread;
@@ -240,6 +241,9 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
     }
 
+    for warning in full_disks::warnings(ctx) {
+        ctx.warn(warning);
+    }
     if let Some(copies) = &work.stalled {
         stall::warn_of_failing_copies(ctx, copies);
     }

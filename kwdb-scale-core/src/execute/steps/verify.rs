@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use super::support::full_disks;
 use super::support::names::{name, names, short_name, verb};
 use super::support::shares;
 use super::support::verdict::{self, Ctx, Verdict};
@@ -95,6 +96,10 @@ pub(super) fn decide(
         return Verdict::Again;
     }
 
+    for warning in full_disks::warnings(ctx) {
+        ctx.state.notes.say_at_end([warning.to_string()]);
+        ctx.warn_without_note(warning);
+    }
     super::support::streams::record_gaps(ctx);
     Verdict::Done(describe_end_state(ctx, &views, left, finish))
 }

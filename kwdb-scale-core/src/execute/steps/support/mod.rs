@@ -4,6 +4,7 @@ pub(in crate::execute) mod arrivals;
 pub(in crate::execute) mod boot;
 pub(in crate::execute) mod down;
 pub(in crate::execute) mod emptiness;
+pub(in crate::execute) mod full_disks;
 pub(in crate::execute) mod guarding;
 pub(in crate::execute) mod inbound;
 pub(in crate::execute) mod interrupted;
