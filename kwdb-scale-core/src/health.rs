@@ -71,6 +71,17 @@ pub struct RangeHealth {
 }
 
 impl RangeHealth {
+    /// Returns the users' tables that have a range without a quorum, each as `database.table`.
+    #[doc(hidden)]
+    pub fn unavailable_tables(&self, obs: &Observation) -> BTreeSet<String> {
+        let unavailable = BTreeSet::from_iter(&self.unavailable);
+        let ranges = obs.ranges.known().into_iter().flatten();
+        ranges
+            .filter(|range| range.is_of_user() && unavailable.contains(&range.range_id))
+            .map(|range| range.label())
+            .collect()
+    }
+
     /// Returns `true` if no range is unavailable, under-replicated or unmapped.
     pub fn is_good(&self) -> bool {
         self.unavailable.is_empty() && self.under_replicated.is_empty() && self.unmapped.is_empty()

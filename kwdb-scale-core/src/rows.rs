@@ -340,6 +340,12 @@ impl RangeRow {
         self.kind == RangeKind::TimeSeries
     }
 
+    /// Returns `true` if the range belongs to a table that a user has created, and has not dropped.
+    pub(crate) fn is_of_user(&self) -> bool {
+        self.table.is_some()
+            && self.database.as_deref().is_some_and(|database| !matches!(database, "" | "system"))
+    }
+
     /// Returns `database.table`, or the start key if the range has no table.
     pub(crate) fn label(&self) -> String {
         match (&self.database, &self.table) {

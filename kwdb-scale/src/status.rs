@@ -173,6 +173,8 @@ pub struct RangeStatus {
     pub examples: Vec<RangeId>,
     /// `true` if some ranges hold time-series data.
     pub has_time_series: bool,
+    /// The users' tables that have a range without a live quorum, each as `database.table`.
+    pub unavailable_tables: BTreeSet<String>,
 }
 
 /// A decommission that no operation guards. If a member goes down now, KWDB drops live replicas.
@@ -512,5 +514,6 @@ fn range_status(health: &RangeHealth, obs: &Observation) -> RangeStatus {
         good: health.is_good(),
         examples: bad.take(10).collect(),
         has_time_series: obs.has_series(),
+        unavailable_tables: health.unavailable_tables(obs),
     }
 }

@@ -336,10 +336,16 @@ fn describe_ranges(ranges: &RangeStatus) -> String {
         0 => String::new(),
         count => format!(", {count} with a replica on an unknown store"),
     };
-    format!(
+    let mut text = format!(
         "ranges: {} in all, {} unavailable, {} under-replicated, {} being moved{unmapped}\n",
         ranges.total, ranges.unavailable, ranges.under_replicated, ranges.with_learners
-    )
+    );
+
+    if !ranges.unavailable_tables.is_empty() {
+        let tables = Vec::from_iter(ranges.unavailable_tables.iter().map(String::as_str));
+        text.push_str(&format!("tables with unavailable ranges: {}\n", tables.join(", ")));
+    }
+    text
 }
 
 fn node_name(node: &NodeStatus) -> String {

@@ -24,6 +24,10 @@ impl<'a> RangeIndex<'a> {
         self.0.get(&id).map_or(&[], |r| r.replicas.as_slice())
     }
 
+    fn is_of_user(&self, id: RangeId) -> bool {
+        self.0.get(&id).is_some_and(|range| range.is_of_user())
+    }
+
     /// Formats a range as `r58 (app.kv) on s1, s2, s3`.
     fn describe(&self, id: RangeId) -> String {
         let Some(row) = self.0.get(&id) else { return id.to_string() };
@@ -53,8 +57,8 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
         .collect();
     let cure = if cx.is_repair() {
         format!(
-            "bring back enough of {} with their existing stores; a range that does not regain its quorum \
-             must be restored from a backup",
+            "bring back enough of {} with their existing stores; if you cannot, first save the tables that still \
+             answer, as \"A range has lost its quorum\" in docs/operations.md describes",
             comma_separated(down)
         )
     } else {
@@ -62,8 +66,16 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     };
 
     let message = format!("ranges without a live quorum: {} of {}", health.unavailable.len(), health.total);
-    let evidence =
-        truncated_list(health.unavailable.iter().map(|id| names.describe(*id)), cx.policy.list_ranges);
+    let mut evidence = Vec::new();
+    let tables = truncated_list(health.unavailable_tables(cx.obs), cx.policy.list_ranges);
+    if !tables.is_empty() {
+        evidence.push(format!("tables: {}", tables.join(", ")));
+    }
+
+    let mut ranges = health.unavailable.clone();
+    ranges.sort_by_key(|id| !names.is_of_user(*id));
+    evidence.extend(truncated_list(ranges.iter().map(|id| names.describe(*id)), cx.policy.list_ranges));
+
     let retry = Retry::WhenFactChanges("unavailable ranges".to_owned());
     vec![Problem::new(message).evidence(evidence).cure(cure).retry(retry)]
 }
