@@ -109,6 +109,8 @@ if [ "$joined" = yes ]; then
     else $root sed -i "s|^ExecStart=.*|& --join $more|" "$service"; fi
   done
   [ $# = 0 ] || $root systemctl daemon-reload
+  # After a power cut, the old unit would start the node without these members. An old sync lacks -f.
+  $root sync -f -- "$service" "$mode" 2>/dev/null || sync
 elif [ -n "$dead" ]; then
   if started; then echo 'kwdb-scale died'; fi
   $root journalctl -u kaiwudb -n 12 -o cat 2>/dev/null | sed 's/^/kwdb-scale log /'

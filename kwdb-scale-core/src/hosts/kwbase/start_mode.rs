@@ -5,9 +5,10 @@ use crate::hosts::command::{CommandLine, KwbaseHost};
 use crate::topology::StartMode;
 
 /// Arguments: the file and its content. An existing file is never overwritten. If root runs the script, the
-/// file is given to the owner of the store.
+/// file is given to the owner of the store. It is synced, because the node does not start without it.
 const SCRIPT: &str = r#"[ -e "$1" ] || (set -C; printf %s "$2" > "$1") || [ -e "$1" ] || exit
-[ "$(id -u)" != 0 ] || chown -h "$(stat -L -c %u:%g "${1%/*}")" "$1""#;
+[ "$(id -u)" != 0 ] || chown -h "$(stat -L -c %u:%g "${1%/*}")" "$1" || exit
+sync -- "$1" "${1%/*}" 2>/dev/null || sync"#;
 
 /// Returns the command that writes the file. It runs behind the host's prefix, where the store is.
 pub(super) fn command(host: &KwbaseHost, mode: &StartMode) -> CommandLine {

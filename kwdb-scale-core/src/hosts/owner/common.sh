@@ -9,6 +9,9 @@ root= stores=
 say() { printf 'kwdb-scale %s\n' "$(printf '%s' "$*" | tr '\n\r\t' '   ' | cut -c 1-4000)"; }
 end() { say end; exit 0; }
 
+# Makes the links of enabled units survive a power cut. An old sync lacks -f.
+sync_units() { sync -f /etc/systemd/system 2>/dev/null || sync; }
+
 # Prints a property of the unit.
 unit() { systemctl show -p "$1" "$name" 2>/dev/null | sed -n "s/^$1=//p"; }
 

@@ -13,6 +13,7 @@ output() {
 if [ "$act" = enable ]; then
   said=$($root systemctl enable "$name" 2>&1 </dev/null)
   [ "$(systemctl is-enabled "$name" 2>/dev/null)" = enabled ] || say failed "it could not be enabled: $said"
+  sync_units
   end
 fi
 

@@ -91,6 +91,7 @@ disable() {
       say failed "it is stopped, and could not be disabled: a reboot would bring it back; run systemctl disable $name"
       end
     }
+    sync_units
     ;;
   esac
 }
