@@ -327,7 +327,7 @@ impl Cluster {
 impl Status {
     /// Creates a status from an observation alone, such as a saved one. It has no operations and no findings.
     pub fn new(label: &str, inventory: &Inventory, obs: &Observation, policy: &Policy) -> Self {
-        let mut unknown = Unknowns(Vec::new());
+        let mut unknown = Unknowns::default();
         unknown.value_or_note("membership", obs.membership.clone());
 
         let hosts = HostMap::new(obs, inventory);
@@ -358,7 +358,7 @@ impl Status {
             jobs_running: unknown
                 .value_or_note("jobs", obs.jobs.clone())
                 .map(|jobs| jobs.iter().filter(|j| j.hinders()).count()),
-            unknown: unknown.0,
+            unknown: unknown.into_lines(),
             running: None,
             last: None,
             unfinished: Vec::new(),
@@ -391,25 +391,46 @@ fn low_dead_time_finding(saved: &SavedSetting) -> Finding {
         saved.ours
     );
     Finding::new("gone-known", Severity::Warn, message)
-        .cure("restart no member until that repair has ended or is undone")
+        .cure("stop no live member until that repair has ended or is undone")
 }
 
 /// The facts that could not be read, each with the reason.
-struct Unknowns(Vec<String>);
+#[derive(Default)]
+struct Unknowns(Vec<Unknown>);
+
+/// Facts of one subject that are unknown for one reason.
+struct Unknown {
+    node: Option<NodeId>,
+    facts: Vec<&'static str>,
+    why: String,
+}
 
 impl Unknowns {
-    /// Returns the value of a fact, or notes why it is unknown.
-    fn value_or_note<T>(&mut self, what: &str, fact: Fact<T>) -> Option<T> {
-        match fact {
-            Fact::Known(value) => Some(value),
-            Fact::Unknown(why) => {
-                let line = format!("{what}: {why}");
-                if !self.0.contains(&line) {
-                    self.0.push(line);
-                }
-                None
-            }
+    /// Returns the value of a fact of the cluster, or notes why it is unknown.
+    fn value_or_note<T>(&mut self, what: &'static str, fact: Fact<T>) -> Option<T> {
+        self.value_of(None, what, fact)
+    }
+
+    fn value_of<T>(&mut self, node: Option<NodeId>, what: &'static str, fact: Fact<T>) -> Option<T> {
+        let why = match fact {
+            Fact::Known(value) => return Some(value),
+            Fact::Unknown(why) => why,
+        };
+
+        match self.0.iter_mut().find(|other| node.is_some() && other.node == node && other.why == why) {
+            Some(other) if other.facts.contains(&what) => {}
+            Some(other) => other.facts.push(what),
+            None => self.0.push(Unknown { node, facts: vec![what], why }),
         }
+        None
+    }
+
+    fn into_lines(self) -> Vec<String> {
+        let line = |Unknown { node, facts, why }| match node {
+            Some(node) => format!("{node}: {}: {why}", facts.join(", ")),
+            None => format!("{}: {why}", facts.join(", ")),
+        };
+        self.0.into_iter().map(line).collect()
     }
 }
 
@@ -443,11 +464,11 @@ fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> O
 fn node_status(node: &Node, obs: &Observation, hosts: &HostMap<'_>, unknown: &mut Unknowns) -> NodeStatus {
     // Facts about a removed node are expected to be unknown, so they are not reported.
     let removed = node.class == NodeClass::Removed;
-    let mut silent = Unknowns(Vec::new());
+    let mut silent = Unknowns::default();
     let unknown = if removed { &mut silent } else { unknown };
-    let name = |what: &str| format!("node {}: {what}", node.id.0);
+    let id = Some(node.id);
 
-    let address = unknown.value_or_note(&name("address"), node.address.clone());
+    let address = unknown.value_of(id, "address", node.address.clone());
     let expiration = node.expiration.known().copied();
     let mut status = NodeStatus {
         id: node.id,
@@ -457,17 +478,17 @@ fn node_status(node: &Node, obs: &Observation, hosts: &HostMap<'_>, unknown: &mu
         down_since: expiration.filter(|end| obs.server_time.known().is_some_and(|now| end <= now)),
         is_cut_off: None,
         diagnosis: diagnose(obs, node.id, None),
-        live: unknown.value_or_note(&name("live"), node.is_live.clone()),
-        available: unknown.value_or_note(&name("available"), node.is_available.clone()),
-        decommissioning: unknown.value_or_note(&name("decommissioning"), node.decommissioning.clone()),
-        draining: unknown.value_or_note(&name("draining"), node.draining.clone()),
-        replicas: unknown.value_or_note(&name("replicas"), node.replicas.clone()),
-        leases: unknown.value_or_note(&name("leases"), sum_over_stores(node, |row| row.lease_count)),
-        build: unknown.value_or_note(&name("build"), node.build.clone()),
-        locality: unknown.value_or_note(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
+        live: unknown.value_of(id, "live", node.is_live.clone()),
+        available: unknown.value_of(id, "available", node.is_available.clone()),
+        decommissioning: unknown.value_of(id, "decommissioning", node.decommissioning.clone()),
+        draining: unknown.value_of(id, "draining", node.draining.clone()),
+        replicas: unknown.value_of(id, "replicas", node.replicas.clone()),
+        leases: unknown.value_of(id, "leases", sum_over_stores(node, |row| row.lease_count)),
+        build: unknown.value_of(id, "build", node.build.clone()),
+        locality: unknown.value_of(id, "locality", node.locality.clone()).map(|l| l.to_string()),
         stores: node.stores.keys().copied().collect(),
-        capacity_bytes: unknown.value_or_note(&name("disk"), sum_over_stores(node, |row| row.capacity)),
-        free_bytes: unknown.value_or_note(&name("disk"), sum_over_stores(node, |row| row.available)),
+        capacity_bytes: unknown.value_of(id, "disk", sum_over_stores(node, |row| row.capacity)),
+        free_bytes: unknown.value_of(id, "disk", sum_over_stores(node, |row| row.available)),
         fullest_store: usage_of_fullest_store(node),
     };
 

@@ -205,6 +205,9 @@ pub(super) fn used_bytes(plan: &Plan, node: &Node) -> Fact<u64> {
         _ if is_never_measured(&store.status) => {
             Fact::unknown(format!("{} reports 0 bytes, as it does if its store is a symbolic link", name()))
         }
+        (Some(0), _) if node.is_available == Fact::Known(false) => {
+            Fact::unknown(format!("{} went down before it had measured its size", name()))
+        }
         (Some(0), _) => Fact::unknown(format!("{} started less than a minute ago", name())),
         (Some(used), _) => Fact::Known(used),
         (None, _) => Fact::unknown(format!("{} does not report its size", name())),
