@@ -10,6 +10,7 @@ use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::warning::WarningKind;
 
 use super::{Answer, Untested};
 use crate::cluster::Cluster;
@@ -49,8 +50,23 @@ impl Cluster {
             if answer.is_yes() {
                 answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
             }
+            answer.objections.extend(self.find_best_copies(&nodes, &observation).await);
             Ok(Answer::new(answer, untested, observation))
         })
+    }
+
+    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows.
+    async fn find_best_copies(&self, nodes: &[NodeId], observation: &Observation) -> Vec<Finding> {
+        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
+        let history = self.history_of(cluster).await.unwrap_or_default();
+
+        let mut lost = BTreeSet::new();
+        for past in history.operations() {
+            if past.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica) {
+                lost.extend(past.ledger().plan.gone());
+            }
+        }
+        nodes.iter().copied().filter(|node| lost.contains(node)).map(best_copy).collect()
     }
 
     /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
@@ -143,4 +159,12 @@ fn no_member_address() -> Finding {
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
         .cure("try again when the addresses can be read")
         .retry(Retry::WhenFactChanges("addresses of members".to_owned()))
+}
+
+fn best_copy(node: NodeId) -> Finding {
+    let message =
+        format!("{node} may have the best copy of time-series rows, because its repair found short replicas");
+    Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
+        .cure("check that the cluster has those rows, or copy the store; then wipe it by hand")
+        .retry(Retry::NeedsPerson)
 }
