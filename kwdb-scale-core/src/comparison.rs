@@ -6,6 +6,9 @@
 //!
 //! Counts show neither wrong values, nor a loss that all replicas share, nor a gap that is smaller than the writes
 //! during a count.
+//!
+//! A count can crash a node whose files are torn, as a client's query can. So no node is asked that a quorum
+//! depends on. While a member is down and still has replicas, that is usually every node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -152,7 +155,20 @@ pub(crate) fn series_ranges(obs: &Observation) -> impl Iterator<Item = &RangeRow
 /// Returns the nodes whose replica of a range can be counted. A learner would count 0 until its copy ends.
 pub(crate) fn live_voters(obs: &Observation, range: &RangeRow) -> Vec<NodeId> {
     let nodes = range.replicas.iter().filter_map(|store| obs.node_of_store(*store));
-    nodes.filter(|node| node.is_available == Fact::Known(true)).map(|node| node.id).collect()
+    nodes.filter(|node| node.is_healthy() == Fact::Known(true)).map(|node| node.id).collect()
+}
+
+/// Returns the live nodes without which some range, of any kind, would have no quorum.
+pub(crate) fn needed_for_quorum(obs: &Observation) -> BTreeSet<NodeId> {
+    let mut needed = BTreeSet::new();
+    for range in obs.ranges.known().into_iter().flatten() {
+        let live = live_voters(obs, range);
+        let quorum = range.replicas.len() / 2 + 1;
+        if live.len() <= quorum {
+            needed.extend(live);
+        }
+    }
+    needed
 }
 
 /// Returns the time-series ranges in an order whose beginning covers every node, and as many tables as possible.

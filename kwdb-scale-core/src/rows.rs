@@ -110,7 +110,7 @@ pub enum Query {
     /// The unexpired rows that each of these nodes has in a time-series range, from `get_range_count` (from V3.0.1).
     ///
     /// The query fails if a node is down or has no replica, and hangs if one is frozen. A learner counts 0. Each
-    /// count scans the meta ranges.
+    /// count scans the meta ranges. **It can crash a node whose time-series files are torn.**
     RowCounts {
         /// The range.
         range: RangeId,

@@ -42,6 +42,10 @@ impl Cluster {
     /// Touches the ranges that a query contacts. A list of lease holders gets no further than the first range
     /// without a leader.
     pub(crate) fn touch_for(&mut self, query: &Query) {
+        if let Query::RowCounts { nodes, .. } = query {
+            self.crash_first_torn(nodes);
+        }
+
         let most = if matches!(query, Query::Touch { .. }) { usize::MAX } else { 1 };
         let leaderless = self.contacted_ranges(query).into_iter().filter(|range| range.is_leaderless());
         let ids: Vec<u64> = leaderless.take(most).map(|range| range.id).collect();

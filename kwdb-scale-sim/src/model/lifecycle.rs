@@ -442,6 +442,7 @@ impl Cluster {
             busy: None,
             purgatory: BTreeSet::new(),
             refuses_series: false,
+            has_torn_files: false,
             throttled_until: 0,
             receives_until: 0,
             catches_up_at: Default::default(),

@@ -24,6 +24,22 @@ impl Cluster {
         }
     }
 
+    /// Damages the time-series files of a node. It keeps running, but each count of its rows crashes it.
+    pub fn tear_files(&mut self, node: NodeId) {
+        for store in self.stores.iter_mut().filter(|store| store.node == node) {
+            store.has_torn_files = true;
+        }
+    }
+
+    /// A statement counts on one node after another, and ends at the first error.
+    pub(super) fn crash_first_torn(&mut self, nodes: &[NodeId]) {
+        let is_torn =
+            |node: &&NodeId| self.stores.iter().any(|store| store.node == **node && store.has_torn_files);
+        if let Some(member) = nodes.iter().find(is_torn).and_then(|node| self.member(*node)) {
+            self.kill_node(&member.address.clone());
+        }
+    }
+
     /// Returns each voter that has [lost its rows](Self::lose_rows), or is a copy of one that had.
     pub fn short_replicas(&self) -> Vec<(RangeId, NodeId)> {
         let mut replicas = Vec::new();

@@ -127,6 +127,8 @@ pub(crate) struct Store {
     pub(crate) purgatory: BTreeSet<usize>,
     /// True if copies of time-series ranges to this store fail.
     pub(crate) refuses_series: bool,
+    /// True if a count of its time-series rows crashes its node.
+    pub(crate) has_torn_files: bool,
     /// Time until which it is not a target, after a failed copy (`server.failed_reservation_timeout`).
     pub(crate) throttled_until: Nanos,
     /// Time at which the last of its queued incoming snapshots finishes.

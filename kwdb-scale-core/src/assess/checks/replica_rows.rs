@@ -34,7 +34,13 @@ pub(crate) fn comparison_budget(is_urgent: bool) -> SignedDuration {
 }
 
 pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
-    Vec::from_iter(cx.comparison().map(|rows| Problem::new(rows.to_string())))
+    let Some(rows) = cx.comparison() else { return Vec::new() };
+
+    let mut text = rows.to_string();
+    if cx.is_repair() && rows.short.is_empty() && rows.ranges != Some(rows.compared) {
+        text.push_str(&format!("; if another member has lost power, {}", cure_before_repair(cx)));
+    }
+    vec![Problem::new(text)]
 }
 
 pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
@@ -144,7 +150,7 @@ fn cure_for_several() -> String {
 
 fn cure_before_repair(cx: &Context<'_>) -> String {
     format!(
-        "the repair can copy the short replicas, and {} may have the best copy, so start it instead if you can; once \
+        "the repair can copy replicas that lack rows, and {} may have the best copy, so start it instead if you can; once \
          it is marked, leave it off and keep its disks",
         format_node_ids(&cx.change.remove)
     )

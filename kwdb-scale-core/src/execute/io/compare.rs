@@ -2,6 +2,9 @@
 //!
 //! A healthy replica can trail its range for a moment, for seconds after a restart, and for longer while it waits for
 //! a snapshot. So a suspect must fail three more rounds, and its leader must not see it behind.
+//!
+//! On V3.2.1, a count crashes a node whose stored counts are zeroed and whose block headers are cut short. Its liveness
+//! shows that only seconds later, so after an error the pass continues only if each node that was asked still answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -13,11 +16,12 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::observe::fetch_reply;
 use crate::comparison::{
-    Comparison, Counts, ShortReplica, find_short, live_voters, sample_first, series_ranges, take_turns,
+    Comparison, Counts, ShortReplica, find_short, live_voters, needed_for_quorum, sample_first,
+    series_ranges, take_turns,
 };
 use crate::fact::Fact;
 use crate::observation::Observation;
-use crate::ports::{DecommissionControl, PortErrorKind, Ports, RaftProgress};
+use crate::ports::{DecommissionControl, PortError, PortErrorKind, Ports, RaftProgress};
 use crate::rows::{Query, RangeRow, Rows};
 use crate::topology::{Address, NodeId, RangeId, format_node_ids};
 use crate::util::time::later;
@@ -28,8 +32,6 @@ const ROUND: SignedDuration = SignedDuration::from_secs(5);
 const LEADERS_DEADLINE: SignedDuration = SignedDuration::from_secs(1);
 /// The deadline of one read, even in a comparison without a budget.
 const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
-/// The number of counts in a row that may go unanswered. A frozen node makes each of its ranges time out.
-const MOST_SILENCES: usize = 2;
 
 /// The arguments of a comparison.
 #[doc(hidden)]
@@ -58,6 +60,7 @@ enum Skip {
     Unconfirmed,
     Behind,
     Failed,
+    Quorum,
     Unsupported,
     TooFewReplicas,
     NoTime,
@@ -70,10 +73,13 @@ struct Counter<'a> {
     /// The end of the current pass or round, if there is a budget.
     until: Option<Timestamp>,
     standings: BTreeMap<RangeId, Standing>,
-    /// The nodes that have replicas, but were not live when those were counted.
-    absent: BTreeSet<NodeId>,
+    /// The nodes that must not be asked, according to `obs`.
+    needed: BTreeSet<NodeId>,
+    /// The nodes that were left out of a range that was compared.
+    left_out: BTreeSet<NodeId>,
     last_error: String,
-    silences: usize,
+    /// A node may have crashed or be frozen, so this pass or round counts no more.
+    is_halted: bool,
 }
 
 impl<'a> Compare<'a> {
@@ -113,9 +119,10 @@ impl<'a> Counter<'a> {
             standings: series_ranges(obs)
                 .map(|range| (range.range_id, Standing::Skipped(Skip::NoTime)))
                 .collect(),
-            absent: BTreeSet::new(),
+            needed: needed_for_quorum(obs),
+            left_out: BTreeSet::new(),
             last_error: String::new(),
-            silences: 0,
+            is_halted: false,
         }
     }
 
@@ -124,13 +131,15 @@ impl<'a> Counter<'a> {
         for (index, range) in order.iter().enumerate() {
             let mut standing = self.judge(*range).await;
 
-            // A replica may have moved, or a node may have died, since the ranges were listed.
-            if matches!(standing, Standing::Skipped(Skip::Failed)) && self.has_other_voters_now(*range).await
+            // A replica may have moved since the ranges were listed.
+            if matches!(standing, Standing::Skipped(Skip::Failed))
+                && !self.is_halted
+                && self.has_other_voters_now(*range).await
             {
                 standing = self.judge(*range).await;
             }
 
-            if matches!(standing, Standing::Skipped(Skip::Unsupported | Skip::NoTime)) || self.is_silent() {
+            if matches!(standing, Standing::Skipped(Skip::Unsupported | Skip::NoTime)) || self.is_halted {
                 self.standings.extend(order.iter().skip(index).map(|range| (*range, standing.clone())));
                 return;
             }
@@ -159,7 +168,9 @@ impl<'a> Counter<'a> {
             self.ports.clock.sleep_until(next_round).await;
             next_round = later(self.ports.clock.now(), ROUND);
             self.until = self.until.map(|_| next_round);
-            self.silences = 0;
+
+            // The nodes have survived a count of these ranges.
+            self.is_halted = false;
 
             if round > 0 {
                 let reports = self.ask_leaders(control.clone()).await;
@@ -180,7 +191,7 @@ impl<'a> Counter<'a> {
     }
 
     async fn count_again(&mut self, range: RangeId) {
-        let now = if self.is_silent() { Standing::Skipped(Skip::Failed) } else { self.judge(range).await };
+        let now = if self.is_halted { Standing::Skipped(Skip::Failed) } else { self.judge(range).await };
         if let Some(standing) = self.standings.get_mut(&range) {
             *standing = standing.followed_by(now);
         }
@@ -244,12 +255,17 @@ impl<'a> Counter<'a> {
     }
 
     async fn find_short_replicas(&mut self, range: &RangeRow) -> Result<Vec<ShortReplica>, Skip> {
-        let nodes = live_voters(&self.obs, range);
-        let holders = range.replicas.iter().filter_map(|store| self.obs.node_of_store(*store));
-        self.absent.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
+        let mut nodes = live_voters(&self.obs, range);
         if nodes.len() < 2 {
             return Err(Skip::TooFewReplicas);
         }
+        nodes.retain(|node| !self.needed.contains(node));
+        if nodes.len() < 2 {
+            return Err(Skip::Quorum);
+        }
+
+        let holders = range.replicas.iter().filter_map(|store| self.obs.node_of_store(*store));
+        self.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
 
         let first = self.count(range.range_id, &nodes).await?;
         if first.values().min() == first.values().max() {
@@ -266,20 +282,38 @@ impl<'a> Counter<'a> {
             Ok(answer) => answer,
             Err(error) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
             Err(error) => {
-                self.silences += usize::from(error.kind().is_transient());
-                self.last_error = error.chain();
+                self.note_failure(&error, nodes).await;
                 return Err(Skip::Failed);
             }
         };
-        self.silences = 0;
 
         let Rows::RowCounts(rows) = answer.rows else { return Err(Skip::Unsupported) };
         let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
         nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
     }
 
-    fn is_silent(&self) -> bool {
-        self.silences >= MOST_SILENCES
+    async fn note_failure(&mut self, error: &PortError, asked: &[NodeId]) {
+        self.last_error = error.chain();
+        self.is_halted = error.kind().is_transient();
+
+        for node in asked {
+            let answers = self.answers(*node).await;
+            self.is_halted |= answers != Some(true);
+            if answers == Some(false) {
+                self.last_error = format!(
+                    "{node} does not answer; if the count has crashed it, its time-series files are damaged ({})",
+                    self.last_error
+                );
+                return;
+            }
+        }
+    }
+
+    /// Returns `None` if no time is left to ask.
+    async fn answers(&self, node: NodeId) -> Option<bool> {
+        let address = self.obs.nodes.get(&node).and_then(|node| node.sql_address.known());
+        let Some(address) = address else { return Some(false) };
+        Some(self.in_time(fetch_reply(&*self.ports.facts, address, Query::Cluster)).await?.result.is_ok())
     }
 
     /// Keeps the earlier view if no new one can be read.
@@ -288,6 +322,7 @@ impl<'a> Counter<'a> {
             && obs.ranges.known().is_some()
             && obs.membership.known().is_some()
         {
+            self.needed = needed_for_quorum(&obs);
             self.obs = obs;
         }
     }
@@ -311,9 +346,11 @@ impl<'a> Counter<'a> {
         for (skip, ranges) in skipped {
             comparison.not_compared.push(format!("{ranges} not compared: {}", self.explain(skip)));
         }
-        if !self.absent.is_empty() {
-            let nodes = format_node_ids(&Vec::from_iter(self.absent));
-            comparison.not_compared.push(format!("down, and so not counted: {nodes}"));
+        if !self.left_out.is_empty() {
+            let nodes = format_node_ids(&Vec::from_iter(self.left_out));
+            comparison
+                .not_compared
+                .push(format!("not counted, because down or needed for a quorum: {nodes}"));
         }
         comparison
     }
@@ -323,6 +360,7 @@ impl<'a> Counter<'a> {
             Skip::Unconfirmed => "their counts differed, and could not be repeated",
             Skip::Behind => "a replica is still catching up",
             Skip::Failed => &self.last_error,
+            Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
             Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
             Skip::TooFewReplicas => "they have fewer than two live replicas",
             Skip::NoTime => "the time did not allow it",
