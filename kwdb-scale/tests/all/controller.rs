@@ -19,7 +19,7 @@ use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Faulty, Link, MemStore, SimHost, World};
 use kwdb_scale::{
     Address, Change, Cluster, ClusterBuilder, ErrorReason, HookNode, HookResult, Hooks, HostName, NodeId,
-    OldData, Why, async_trait,
+    OldData, ShortReplicas, Why, async_trait,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -76,7 +76,9 @@ impl Platform for Site {
             .spares(state.spares.clone())
             .maintenance(state.maintenance.clone())
             .released(&state.released);
-        Ok(desired.options(|change| change.await_balance(false).old_data(OldData::Delete)))
+        Ok(desired.options(|change| {
+            change.await_balance(false).old_data(OldData::Delete).short_replicas(ShortReplicas::Ignore)
+        }))
     }
 
     fn report(&self, report: &Report) {

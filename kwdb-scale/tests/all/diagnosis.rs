@@ -14,7 +14,7 @@ use kwdb_scale::{
     Address, Change, Cluster, ClusterBuilder, Diagnosis, Event, Finish, NodeId, Progress, WarningKind,
     async_trait,
 };
-use kwdb_scale_sim::model::Cluster as Model;
+use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::PATIENCE;
 
@@ -279,12 +279,12 @@ async fn operation_blames_no_healthy_member_for_a_split() {
     }
 }
 
-/// Restarts n5 every 20 s for 80 minutes, once it has joined.
-fn keep_restarting(world: &World) {
+/// Restarts n5 every 20 s for 80 minutes, while `is_due` holds.
+fn keep_restarting(world: &World, is_due: fn(&Model) -> bool) {
     let begin = world.now() + Duration::from_secs(5);
     for time in 0..240 {
-        world.at(begin + time * Duration::from_secs(20), |model| {
-            if model.process(&address(5)).is_some_and(|process| process.node.is_some()) {
+        world.at(begin + time * Duration::from_secs(20), move |model| {
+            if is_due(model) {
                 restart(model, 5);
             }
         });
@@ -297,7 +297,7 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(Change::replace(["n4"], ["n5"])).await.unwrap();
-    keep_restarting(&world);
+    keep_restarting(&world, |model| model.process(&address(5)).is_some_and(|process| process.node.is_some()));
 
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert!(stopped.to_string().contains("n5 (node 5) keeps restarting"), "{stopped}");
@@ -311,6 +311,39 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
 
     world.advance(60 * MINUTE);
     cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark() {
+    for drains in [false, true] {
+        let world = settled(3);
+        world.add_host(SimHost::numbered(5));
+        let cluster = Cluster::simulated(&world);
+        let change = Change::replace(["n2"], ["n5"]).drain(drains).pace(kwdb_scale::Pace::Server);
+        let plan = cluster.plan(change).await.unwrap();
+        keep_restarting(&world, |model| model.membership_status(NodeId(2)) != Some(MembershipStatus::Live));
+
+        let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+        assert!(stopped.to_string().contains("n5 (node 4) keeps restarting"), "{stopped}");
+        assert!(stopped.cures().iter().any(|cure| matches!(cure, kwdb_scale::Cure::Undo(_))));
+        assert_eq!(world.cluster().gateway(&address(2)), Ok(NodeId(2)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tables_without_a_quorum_are_named_first() {
+    let world = settled(5);
+    let cluster = Cluster::simulated(&world);
+    world.kill("n4");
+    world.kill("n5");
+    world.advance(MINUTE);
+
+    let ranges = cluster.status().await.unwrap().ranges.unwrap();
+    assert_eq!(ranges.unavailable_tables, ["app.rows".to_owned()].into());
+
+    let review = cluster.review(Change::remove(["n4", "n5"]).gone()).await.unwrap();
+    let finding = review.findings().iter().find(|finding| finding.check == "ranges-available").unwrap();
+    assert!(finding.evidence.iter().take(2).all(|line| line.contains("app.rows")), "{finding}");
 }
 
 #[tokio::test(start_paused = true)]

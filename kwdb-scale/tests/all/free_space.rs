@@ -6,7 +6,7 @@ use std::time::Duration;
 use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::rows::Rows;
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Finding, Severity};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Finding, NodeId, Severity, WarningKind};
 
 fn severity(findings: &[Finding]) -> Option<Severity> {
     findings.iter().filter(|finding| finding.check == "disk-free").map(|finding| finding.severity).max()
@@ -46,5 +46,22 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
         world.kill("n4");
         world.advance(Duration::from_secs(60));
         assert_eq!(check(Change::remove(["n4"]).gone()).await, otherwise);
+    }
+}
+
+#[tokio::test]
+async fn scale_out_names_a_new_disk_that_is_full() {
+    for (free, named) in [(10 << 30, None), (2 << 30, Some(NodeId(4)))] {
+        let world = World::started(3);
+        world.add_host(SimHost::numbered(4));
+        world.advance(Duration::from_secs(120));
+        let cluster = with_free_space(&world, free).await;
+
+        let plan = cluster.plan(Change::add(["n4"])).await.unwrap();
+        let proof = cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+        let warning = proof.warnings().iter().find(|warning| warning.kind == WarningKind::DiskFull);
+        assert_eq!(warning.and_then(|warning| warning.node), named);
+        assert_eq!(proof.to_string().contains("% full"), named.is_some(), "{proof}");
     }
 }

@@ -33,6 +33,7 @@ mod series;
 mod series_bytes;
 mod service;
 mod settings;
+mod short_replicas;
 mod spread;
 mod streams;
 mod suspend;

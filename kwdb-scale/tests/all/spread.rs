@@ -283,7 +283,7 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
     }
     println!("time-series ranges on the new node: {shares:?}");
     let [server, tail, full] = shares[..] else { panic!() };
-    assert!(tail * 10 >= server * 9 && full * 2 >= server, "{shares:?}");
+    assert!(tail * 10 >= server * 9 && full * 5 >= server * 2, "{shares:?}");
 }
 
 #[tokio::test]

@@ -5,7 +5,9 @@
 
 use std::num::NonZeroU32;
 
-use kwdb_scale::{Change, Finish, Hook, HostName, NodeId, OldData, Pace, Rate, Redistribution, Streams};
+use kwdb_scale::{
+    Change, Finish, Hook, HostName, NodeId, OldData, Pace, Rate, Redistribution, ShortReplicas, Streams,
+};
 
 /// A cluster, and what happens to it before it must come to rest.
 #[derive(Clone, Debug)]
@@ -132,6 +134,8 @@ pub(crate) enum Fault {
     /// A new machine stops answering for good, with its node if it has one.
     HostIsLost(Host),
     Returns(NodeId),
+    /// The time-series replicas of the node lose their rows.
+    LosesRows(NodeId),
     HookFails(Hook),
     HooksWork,
     DecommissionByHand(NodeId),
@@ -269,6 +273,7 @@ pub(crate) enum Flag {
     FullPace,
     BatchOfOne,
     IgnoreStreams,
+    IgnoreShort,
     RateMiB(u64),
 }
 
@@ -289,6 +294,7 @@ impl Flag {
             Self::FullPace => change.pace(Pace::Full),
             Self::BatchOfOne => change.batch(NonZeroU32::MIN),
             Self::IgnoreStreams => change.streams(Streams::Ignore),
+            Self::IgnoreShort => change.short_replicas(ShortReplicas::Ignore),
             Self::RateMiB(rate) => change.rate(Rate::new(rate << 20).unwrap()),
         }
     }

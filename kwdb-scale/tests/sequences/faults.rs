@@ -32,6 +32,7 @@ impl Scene {
             {
                 false
             }
+            Fault::LosesRows(id) => self.setup.has(Feature::TimeSeries) && members.contains(&id),
             Fault::Returns(id) => dead.contains(&id) && !self.lost.contains(&id),
             Fault::DecommissionByHand(id) => {
                 is_whole && members.len() > FEWEST_MEMBERS && members.contains(&id)
@@ -56,6 +57,7 @@ impl Scene {
                 self.lose(id);
             }
             Fault::HostIsLost(host) => self.lose_host(host),
+            Fault::LosesRows(id) => self.probe.lose_rows(id),
             Fault::Returns(id) => self.restart(id),
             Fault::HookFails(hook) => self.probe.record().failing_hook = Some(hook),
             Fault::HooksWork => self.probe.record().failing_hook = None,

@@ -19,6 +19,8 @@ pub(crate) struct Generator {
     network: Random,
     /// Likewise chooses lost machines, and marks between two steps.
     fate: Random,
+    /// Likewise chooses the losses of rows.
+    power: Random,
     turns_left: usize,
 }
 
@@ -31,6 +33,7 @@ impl Generator {
             random,
             network: Random::new(!seed),
             fate: Random::new(seed.rotate_left(32) ^ 1),
+            power: Random::new(seed.rotate_left(16) ^ 2),
             turns_left,
         }
     }
@@ -65,7 +68,8 @@ impl Generator {
             None | Some(Action::Wait(_)) => {
                 self.turns_left = self.turns_left.checked_sub(1)?;
                 let operator = if self.random.one_in(4) { Operator::Bob } else { Operator::Alice };
-                Some(vec![Action::Turn(operator)])
+                let loss = self.choose_loss_of_rows(scene).map(Action::Inject);
+                Some(loss.into_iter().chain([Action::Turn(operator)]).collect())
             }
             Some(Action::Turn(_)) => {
                 let mut actions = self.choose_turn(scene);
@@ -123,6 +127,9 @@ impl Generator {
 
     fn choose_plan(&mut self, scene: &Scene) -> Vec<Action> {
         let mut flags = self.choose_flags();
+        if self.power.one_in(3) {
+            flags.push(Flag::IgnoreShort);
+        }
 
         if let Some(dead) = scene.nodes(Node::is_dead).pop()
             && !self.random.one_in(4)
@@ -232,6 +239,8 @@ impl Generator {
             _ => None,
         };
 
+        let fault = fault.or_else(|| self.choose_loss_of_rows(scene));
+
         let mut actions = Vec::from_iter(fault.map(Action::Inject));
         actions.push(Action::Wait(5));
         if self.network.one_in(2) {
@@ -253,10 +262,22 @@ impl Generator {
                 let staying = scene.ids(|node| node.is_member() && !plan.change.remove.contains(&node.id));
                 Fault::DecommissionByHand(self.fate.pick(&staying)?)
             }
-            _ => return None,
+            _ => return self.choose_loss_of_rows_during(scene, plan),
         };
 
         let steps = self.fate.below(plan.steps.len().max(1)) as u32;
+        Some(Course::Interrupted(Moment::AfterSteps(steps), Interruption::By(fault)))
+    }
+
+    fn choose_loss_of_rows(&mut self, scene: &Scene) -> Option<Fault> {
+        let victims = scene.ids(|node| scene.is_possible(Fault::LosesRows(node.id)));
+        let victim = self.power.pick(&victims)?;
+        self.power.one_in(20).then_some(Fault::LosesRows(victim))
+    }
+
+    fn choose_loss_of_rows_during(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
+        let fault = self.choose_loss_of_rows(scene)?;
+        let steps = self.power.below(plan.steps.len().max(1)) as u32;
         Some(Course::Interrupted(Moment::AfterSteps(steps), Interruption::By(fault)))
     }
 

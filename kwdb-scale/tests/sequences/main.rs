@@ -21,6 +21,7 @@
 //! 14. A recommission that comes too late does not turn a removed node into a dead member.
 //! 15. A mark, a drain, a stop and the clearing of data rest on fresh liveness from two members (`timing.rs`).
 //! 16. If a member goes down while ranges drop replicas, the guard's recommission is sent in time (`timing.rs`).
+//! 17. No node joins beside a short replica, and no such change ends, without a refusal or a warning (`rows.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -58,6 +59,7 @@ mod regressions;
 mod repairs;
 mod rest;
 mod restarts;
+mod rows;
 mod runner;
 mod scene;
 mod settings;

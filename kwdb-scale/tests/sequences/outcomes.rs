@@ -44,6 +44,7 @@ outcomes![
     MoveRequested,
     RestartedInTurn,
     NewNodeRestarted,
+    ShortReplicaReported,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

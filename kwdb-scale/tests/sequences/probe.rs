@@ -89,6 +89,8 @@ pub(crate) struct Record {
     repairs: Repairs,
     pub(crate) network: Network,
     pub(crate) timing: Timing,
+    /// The last time at which a node lost rows.
+    pub(crate) rows_lost_at: Option<Timestamp>,
     pub(crate) outcomes: Vec<Outcome>,
     /// The rules of the controllers, while they run.
     pub(crate) controller: Option<Rules>,
@@ -397,6 +399,7 @@ impl Probe {
         self.count_step();
 
         let operation = self.record().running().clone();
+        self.check_rows_at_admission(&operation);
         if operation.promise.has(Flag::TakeOver) {
             self.record().excuses.end_for_marks(&operation.ledger.plan.change.remove);
         }
@@ -405,6 +408,7 @@ impl Probe {
     fn after_ending(&self, end: &End) {
         let operation = self.record().running().clone();
         self.record().outcomes.extend(outcomes::reached_by(&operation, end, &self.setup));
+        self.check_rows_at_end(&operation, end);
 
         if matches!(end, End::Done(_))
             && let Err(broken) = operation.promise.check(&self.nodes())

@@ -23,6 +23,7 @@ pub(crate) fn all() -> Vec<Case> {
         new_machine_is_lost_before_its_start,
         someone_else_marks_a_node_before_our_mark,
         new_nodes_crash_during_replacements,
+        rows_are_lost_before_and_during_changes,
     ]
 }
 
@@ -184,4 +185,22 @@ fn new_nodes_crash_during_replacements() -> Sequence {
     }
 
     Sequence { setup: Setup { seed: 0, members: 3, features: vec![] }, actions }
+}
+
+fn rows_are_lost_before_and_during_changes() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 3, features: vec![TimeSeries] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Add(vec![Host(4)]), vec![]),
+            Inject(LosesRows(NodeId(3))),
+            Wait(5),
+            Start(Undisturbed),
+            Plan(Replace(vec![NodeId(3)], vec![Host(4)]), vec![OffDuring]),
+            Start(Interrupted(AfterSteps(4), By(LosesRows(NodeId(2))))),
+            Plan(Add(vec![Host(5)]), vec![IgnoreShort]),
+            Start(Undisturbed),
+            Inject(IsLost(NodeId(1))),
+        ],
+    }
 }

@@ -1,4 +1,4 @@
-//! Checks of time-series disks before a scale-in: mounted, linked, or set with `--ts-store`.
+//! Disks that are full or read-only, and time-series disks that are mounted, linked, or set with `--ts-store`.
 
 use crate::netns::{on, possible, up};
 use crate::support::Case;
@@ -37,6 +37,16 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
         on(&lab, host, &["rm", &format!("{directory}/rows")]);
     }
     lab.plan(&["scale-in", "n4"]);
+
+    // This shares the lab, which is slow to start.
+    lab.lab("kill", &["n1"]);
+    on(&lab, "n1", &["sh", "-c", &format!("head -c 1M /dev/zero >{default}/backup; true")]);
+    let is_diagnosed = |cause: &str| {
+        lab.try_status().is_some_and(|status| status.node(1).unwrap()["diagnosis"]["cause"] == cause)
+    };
+    case.until("the full disk is named", 60, || is_diagnosed("disk_full"));
+    on(&lab, "n1", &["mount", "-o", "remount,ro", default]);
+    case.until("the read-only disk is named", 20, || is_diagnosed("disk_read_only"));
 }
 
 pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case: &Case) {

@@ -185,6 +185,8 @@ const SYSTEMD: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both("short_replicas_are_cured_among_three", rows::short_replicas_are_cured_among_three),
+    both("short_replicas_are_cured_among_four", rows::short_replicas_are_cured_among_four),
     sim_only(
         "compat_old_journals_resume_after_any_record",
         |_| run(compat::resume::old_journals_resume_after_any_record()),

@@ -1,4 +1,8 @@
-//! Changes of a cluster that has time-series rows. They use only SQL that every accepted release has.
+//! Changes of a cluster that has time-series rows. Their tables need only SQL that every accepted release has.
+
+use std::fs;
+
+use serde_json::Value;
 
 use crate::support::{Case, TestLab};
 
@@ -11,6 +15,7 @@ const FIRST_READING: u64 = 1_760_000_000_000;
 pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     let lab = case.lab(4, 1, &[]);
     create_tables(&lab);
+    insert_rows(&lab);
 
     let on_node_2 = "SELECT count(*) FROM kwdb_internal.ranges_no_leases \
         WHERE database_name = 'plant' AND 2 = ANY (replicas)";
@@ -31,17 +36,108 @@ pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     }
 }
 
+pub(crate) fn short_replicas_are_cured_among_three(case: &Case) {
+    short_replicas_are_cured(case, 3);
+}
+
+pub(crate) fn short_replicas_are_cured_among_four(case: &Case) {
+    short_replicas_are_cured(case, 4);
+}
+
+fn short_replicas_are_cured(case: &Case, members: u32) {
+    let lab = case.lab(members, 20, &["--ranges", "4"]);
+    lab.lab("add", &[]);
+    create_tables(&lab);
+    if case.real.is_some() {
+        insert_rows(&lab);
+        await_flush(case, &lab, "n3");
+    }
+    case.until("all replicas are equal", 60, || compare(&lab).0 == 0);
+
+    lab.lab("kill", &["n3"]);
+    assert_eq!(compare(&lab).0, 3);
+    empty_version_files(case, &lab, "n3");
+    lab.lab("restart", &["n3"]);
+    case.until("n3 is short", 120, || {
+        let (exit, rows) = compare(&lab);
+        exit == 5 && rows["short"][0]["node"] == 3
+    });
+
+    let plan = lab.path("plan.json");
+    let spare = format!("n{}", members + 1);
+    let refusal = lab.kwscale(&["plan", "scale-out", &spare, "-o", &plan, "--wait-healthy", "2m"]);
+    let refusal = refusal.exit(3).says(&["[replica-rows]", "node 3", "plant.t"]);
+
+    let mut lines = refusal.stdout.lines().chain(refusal.stderr.lines()).map(str::trim);
+    let cure = lines.find(|line| line.starts_with("kwscale plan")).unwrap_or_else(|| panic!("{refusal}"));
+    case.paste(cure).exit(0).says(&["this change is the cure"]);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["their replicas agree"]);
+
+    assert_eq!(compare(&lab).0, 0);
+    if case.real.is_some() {
+        assert_every_replica_has_all_rows(case, &lab);
+    }
+}
+
+/// Returns the exit code of `status --rows`, and its comparison.
+fn compare(lab: &TestLab<'_>) -> (i32, Value) {
+    let out = lab.kwscale(&["status", "--rows", "--format", "json"]);
+    (out.code.unwrap(), out.json()["rows"].take())
+}
+
+/// Once a minute, a real node writes its rows from memory to files.
+fn await_flush(case: &Case, lab: &TestLab<'_>, host: &str) {
+    let log = lab.inside(&format!("nodes/{host}/store/logs/TsEngine.log"));
+    case.until("the rows are in files", 120, || {
+        String::from_utf8_lossy(&fs::read(&log).unwrap()).contains("flush success")
+    });
+}
+
+/// Does to a store what a power cut has done to a real one.
+fn empty_version_files(case: &Case, lab: &TestLab<'_>, host: &str) {
+    let engine = lab.inside(&format!("nodes/{host}/store/tsdb"));
+    if case.real.is_none() {
+        fs::create_dir_all(engine.join("vg_001")).unwrap();
+        fs::write(engine.join("vg_001/TSVERSION-000000000001"), "").unwrap();
+    }
+    case.paste(&format!("truncate -c -s 0 {}/vg_*/TSVERSION-*", engine.display())).exit(0);
+}
+
+/// Counts the rows on each of three members. Then reads them without each member in turn, so that the leases move.
+fn assert_every_replica_has_all_rows(case: &Case, lab: &TestLab<'_>) {
+    let members = lab.status().members();
+    for node in &members {
+        let on_node = format!(
+            "SELECT sum(get_range_count(range_id, {node})) FROM kwdb_internal.ranges_no_leases \
+             WHERE range_type = 'TS_RANGE'"
+        );
+        assert_eq!(count(case, lab, "n1", &on_node), Some(TABLES * ROWS), "node {node}");
+    }
+
+    for (stopped, gateway) in [("n1", "n2"), ("n2", "n4"), ("n4", "n1")] {
+        lab.kwscale(&["ok-to-stop", stopped, "--wait", "5m"]).exit(0);
+        lab.lab("kill", &[stopped]);
+        assert_all_rows(case, lab, gateway);
+        lab.lab("restart", &[stopped]);
+    }
+}
+
 fn create_tables(lab: &TestLab<'_>) {
+    lab.sql(&["CREATE TS DATABASE plant"]);
+    for table in 0..TABLES {
+        lab.sql(&[&format!(
+            "CREATE TABLE plant.t{table} (ts TIMESTAMP NOT NULL, rpm INT) \
+             TAGS (device INT NOT NULL) PRIMARY TAGS (device)"
+        )]);
+    }
+}
+
+fn insert_rows(lab: &TestLab<'_>) {
     let reading = |row| format!("({}, {row}, {})", FIRST_READING + row, row % DEVICES);
     let readings = Vec::from_iter((0..ROWS).map(reading)).join(", ");
 
-    lab.sql(&["CREATE TS DATABASE plant"]);
     for table in 0..TABLES {
-        let create = format!(
-            "CREATE TABLE plant.t{table} (ts TIMESTAMP NOT NULL, rpm INT) \
-             TAGS (device INT NOT NULL) PRIMARY TAGS (device)"
-        );
-        lab.sql(&[&create, &format!("INSERT INTO plant.t{table} VALUES {readings}")]);
+        lab.sql(&[&format!("INSERT INTO plant.t{table} VALUES {readings}")]);
     }
 }
 

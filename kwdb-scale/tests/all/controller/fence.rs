@@ -3,6 +3,7 @@
 use kwdb_scale::controller::Objection;
 
 use super::*;
+use crate::short_replicas::{Source, create_meters};
 
 impl Scene {
     fn objection(&self) -> &Objection {
@@ -123,4 +124,36 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     assert_eq!(scene.fenced(), "");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!((scene.fenced(), scene.alerts()), ("n4".into(), String::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_one_comparison() {
+    let mut scene = Scene::new().await;
+    create_meters(&scene.world);
+    let source = Source::new(&scene.world);
+    let facts = source.clone();
+    scene.wrap_ports(move |ports| Ports { facts: facts.clone(), ..ports }).await;
+
+    scene.world.cut_off("n3");
+    scene.run_for(50 * MINUTE).await;
+    assert_eq!(source.take_counts().len(), 0);
+
+    scene.world.cluster().lose_rows(NodeId(2));
+    assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceRefused));
+    assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
+
+    let for_two_spares = source.take_counts().len();
+    assert!(scene.cluster.compare_rows(|_, _| {}).await.unwrap().finding.is_some());
+    assert_eq!(for_two_spares, source.take_counts().len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn controller_cannot_ignore_short_replicas() {
+    let mut scene = Scene::new().await;
+    create_meters(&scene.world);
+    scene.world.cluster().lose_rows(NodeId(2));
+
+    scene.site.state().members.push("n7");
+    scene.next_failure().await;
+    assert_eq!(scene.count_operations().await, 0);
 }

@@ -1,0 +1,454 @@
+//! Time-series replicas that lack rows.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::ports::{FactSource, PortError, PortErrorKind, Ports};
+use kwdb_scale::core::rows::{Answer, Query, RangeKind};
+use kwdb_scale::core::shrinking::shrinking;
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
+use kwdb_scale::{
+    Address, Change, Cluster, ClusterBuilder, Cure, Finding, NodeId, Operation, Redistribution, Severity,
+    ShortReplicas, StopReason, Warning, WarningKind, async_trait,
+};
+use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus, ZoneTarget};
+use tokio::sync::Notify;
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// The time after which KWDB has replaced the replicas of a dead node.
+const UNTIL_REPLICATED_AGAIN: Duration = Duration::from_secs(3000);
+const RANGES: usize = 12;
+
+#[derive(Clone, Copy, Debug)]
+enum Counting {
+    Works,
+    Takes(Duration),
+    Fails,
+    Hangs,
+}
+
+/// A source that records the counts of rows, and can disturb them.
+#[derive(Debug)]
+pub(crate) struct Source {
+    world: World,
+    counting: Mutex<Counting>,
+    counts: Mutex<Vec<Vec<NodeId>>>,
+    hangs: Notify,
+}
+
+impl Source {
+    pub(crate) fn new(world: &World) -> Arc<Self> {
+        let counting = Mutex::new(Counting::Works);
+        Arc::new(Self { world: world.clone(), counting, counts: Mutex::default(), hangs: Notify::new() })
+    }
+
+    fn set(&self, counting: Counting) {
+        *self.counting.lock().unwrap() = counting;
+    }
+
+    /// Returns the nodes of each count since the last call.
+    pub(crate) fn take_counts(&self) -> Vec<Vec<NodeId>> {
+        std::mem::take(&mut self.counts.lock().unwrap())
+    }
+}
+
+#[async_trait]
+impl FactSource for Source {
+    fn seeds(&self) -> Vec<Address> {
+        self.world.facts().seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        if let Query::RowCounts { nodes, .. } = query {
+            self.counts.lock().unwrap().push(nodes.clone());
+
+            let counting = *self.counting.lock().unwrap();
+            match counting {
+                Counting::Works => {}
+                Counting::Takes(time) => self.world.advance(time),
+                Counting::Fails => return Err(PortError::new(PortErrorKind::Other, "the engine has failed")),
+                Counting::Hangs => {
+                    self.hangs.notify_one();
+                    std::future::pending().await
+                }
+            }
+        }
+        self.world.facts().fetch(gateway, query).await
+    }
+}
+
+pub(crate) fn create_meters(world: &World) {
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
+    world.cluster().create_table(table).unwrap();
+    world.advance(15 * MINUTE);
+}
+
+struct Plant {
+    world: World,
+    source: Arc<Source>,
+    cluster: Cluster,
+}
+
+impl Plant {
+    /// Starts members with the table `plant.meters`. The host n9 is free.
+    async fn new(members: u16) -> Self {
+        Self::on(World::started(members)).await
+    }
+
+    async fn on(world: World) -> Self {
+        world.add_host(SimHost::numbered(9));
+        create_meters(&world);
+
+        let source = Source::new(&world);
+        let facts = source.clone();
+        let builder =
+            ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+        Self { cluster: builder.build().await.unwrap(), world, source }
+    }
+
+    fn lose_rows(&self, node: u32) {
+        self.world.cluster().lose_rows(NodeId(node));
+    }
+
+    async fn finding(&self, change: Change, check: &str) -> Finding {
+        let review = self.cluster.review(change).await.unwrap();
+        let finding = review.findings().iter().find(|finding| finding.check == check);
+        finding.unwrap_or_else(|| panic!("{:#?}", review.findings())).clone()
+    }
+
+    async fn severity(&self, change: Change) -> Severity {
+        self.finding(change, "replica-rows").await.severity
+    }
+
+    async fn start(&self, change: Change) -> Operation {
+        self.cluster.start(self.cluster.plan(change).await.unwrap()).await.unwrap()
+    }
+
+    /// Begins a scale-in of n4, and crashes once that is marked.
+    async fn crash_during_scale_in(&self) {
+        let marked = Arc::new(Notify::new());
+        let notify = marked.clone();
+        let is_marked =
+            |model: &Model| model.membership_status(NodeId(4)) == Some(MembershipStatus::Decommissioning);
+        self.world.when(is_marked, move |_| notify.notify_one());
+
+        self.start(Change::remove(["n4"])).await;
+        marked.notified().await;
+        self.cluster.simulate_crash().await;
+    }
+
+    async fn resume(&self) -> Operation {
+        self.cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap()
+    }
+
+    async fn warned_in_history(&self) -> BTreeSet<Option<NodeId>> {
+        short_nodes(&self.cluster.history().await.unwrap().last().unwrap().warnings())
+    }
+}
+
+fn short_nodes(warnings: &[Warning]) -> BTreeSet<Option<NodeId>> {
+    warnings
+        .iter()
+        .filter(|warning| warning.kind == WarningKind::ShortReplica)
+        .map(|warning| warning.node)
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
+    for members in [3, 4] {
+        let plant = Plant::new(members).await;
+        plant.lose_rows(3);
+
+        let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
+        let text = refusal.to_string();
+        assert!(text.contains("node 3 lacks") && text.contains("plant.meters"), "{text}");
+        assert!(!refusal.is_transient());
+
+        let Cure::Plan(cure) = refusal.cures().remove(0) else { panic!("{:?}", refusal.cures()) };
+        let proof = plant.start(cure).await.wait().await.unwrap();
+        assert_eq!(plant.world.cluster().short_replicas(), []);
+        assert_eq!(short_nodes(proof.warnings()), [].into());
+        assert!(proof.to_string().contains("in 12 of 12 time-series ranges"), "{proof}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_cure_passes_and_no_advice_contradicts_it() {
+    let plant = Plant::new(5).await;
+    plant.lose_rows(3);
+    let replace = |old| Change::replace([old], ["n9"]);
+    let safely = |change: Change| change.redistribution(Redistribution::OffDuring);
+
+    for change in [Change::remove(["n1"]), Change::remove(["n1", "n3"]), replace("n3"), safely(replace("n1"))]
+    {
+        assert_eq!(plant.severity(change.clone()).await, Severity::Refuse, "{change:?}");
+    }
+    for change in [Change::remove(["n3"]), safely(replace("n3"))] {
+        assert_eq!(plant.severity(change.clone()).await, Severity::Warn, "{change:?}");
+    }
+
+    plant.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
+    let plan = plant.cluster.plan(replace("n3")).await.unwrap();
+    assert!(!format!("{:?}", plan.findings).contains("= true"), "{:#?}", plan.findings);
+}
+
+#[tokio::test(start_paused = true)]
+async fn join_that_adds_replicas_is_no_cure() {
+    let plant = Plant::new(4).await;
+    plant.world.cluster().configure_zone(ZoneTarget::Database("plant".into()), Some(5), None).unwrap();
+    plant.lose_rows(3);
+
+    let change = Change::replace(["n3"], ["n9"]).redistribution(Redistribution::OffDuring);
+    let finding = plant.finding(change, "replica-rows").await;
+    assert_eq!(finding.severity, Severity::Refuse);
+    assert!(finding.cure.unwrap().contains("--gone"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
+    let plant = Plant::new(3).await;
+    plant.lose_rows(2);
+    plant.lose_rows(3);
+    let change = || Change::replace(["n1"], ["n9"]).await_balance(false);
+
+    let refusal = plant.cluster.plan(change()).await.unwrap_err();
+    assert!(
+        matches!(&*refusal.cures(), [Cure::Person(text)] if text.contains("no cure is known")),
+        "{refusal}"
+    );
+
+    let proof = plant.start(change().short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
+    assert!(plant.world.cluster().short_replicas().len() > 2 * RANGES);
+    assert!(short_nodes(proof.warnings()).is_superset(&[Some(NodeId(2)), Some(NodeId(3))].into()));
+}
+
+#[test]
+fn repair_drops_the_override() {
+    let repair = Change::remove(["n3"]).gone();
+    assert_eq!(repair.clone().short_replicas(ShortReplicas::Ignore), repair);
+    assert_eq!(Change::remove(["n3"]).short_replicas(ShortReplicas::Ignore).gone(), repair);
+}
+
+#[tokio::test(start_paused = true)]
+async fn doubled_rows_and_a_take_over_only_cause_a_warning() {
+    let plant = Plant::new(4).await;
+    plant.lose_rows(3);
+
+    plant.world.cluster().set_setting("ts.dedup.rule", "keep.experimental").unwrap();
+    assert_eq!(plant.severity(Change::add(["n9"])).await, Severity::Warn);
+    plant.world.cluster().reset_setting("ts.dedup.rule").unwrap();
+
+    plant.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
+    plant.world.advance(Duration::from_secs(2));
+    assert_eq!(plant.severity(Change::remove(["n4"]).take_over()).await, Severity::Warn);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_after_the_plan_refuses_the_start() {
+    let plant = Plant::new(3).await;
+    let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
+    plant.lose_rows(2);
+
+    let stopped = plant.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::Refused));
+    assert!(stopped.to_string().contains("node 2 lacks"), "{stopped}");
+    assert_eq!(plant.world.node_on("n9"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
+    let plant = Plant::new(3).await;
+    plant.world.when(|model| model.replica_count(NodeId(4)) > 0, |model| model.lose_rows(NodeId(2)));
+
+    let proof = plant.start(Change::add(["n9"]).await_balance(true)).await.wait().await.unwrap();
+    assert!(proof.lines().last().unwrap().contains("time-series rows that other replicas have"), "{proof}");
+    assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(2))));
+    assert_eq!(plant.warned_in_history().await, short_nodes(proof.warnings()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
+    let plant = Plant::new(4).await;
+    plant.crash_during_scale_in().await;
+    plant.lose_rows(2);
+
+    let mut events = plant.resume().await.events();
+    while events
+        .next()
+        .await
+        .unwrap()
+        .warning()
+        .is_none_or(|warning| warning.kind != WarningKind::ShortReplica)
+    {}
+    plant.cluster.simulate_crash().await;
+
+    plant.source.set(Counting::Hangs);
+    let proof = plant.resume().await.wait().await.unwrap();
+    assert!(proof.to_string().contains("in 0 of 12 time-series ranges"), "{proof}");
+    assert!(plant.warned_in_history().await.contains(&Some(NodeId(2))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn count_that_crashes_a_node_costs_no_quorum() {
+    let plant = Plant::new(5).await;
+    for node in 2..=5 {
+        plant.world.cluster().tear_files(NodeId(node));
+    }
+
+    let first = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
+    assert!(first.to_string().contains("files are damaged"), "{first}");
+    for _ in 0..4 {
+        assert!(!plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
+        plant.world.advance(Duration::from_secs(5));
+    }
+    assert_eq!(plant.world.cluster().ranges_without_quorum(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_that_needs_every_member_compares_only_at_its_end() {
+    let plant = Plant::new(3).await;
+    plant.lose_rows(2);
+    plant.world.kill("n3");
+    plant.world.advance(MINUTE);
+    let repair = || Change::replace(["n3"], ["n9"]).gone().await_balance(false);
+
+    let note = plant.finding(repair(), "rows-compared").await;
+    assert!(note.message.contains("start it instead if you can"), "{note}");
+    assert_eq!(plant.source.take_counts().len(), 0);
+
+    let proof = plant.start(repair()).await.wait().await.unwrap();
+    assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
+    let plant = Plant::new(4).await;
+    plant.world.kill("n3");
+    plant.world.advance(UNTIL_REPLICATED_AGAIN);
+    plant.lose_rows(2);
+
+    let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await.unwrap();
+    assert!(format!("{:?}", plan.findings).contains("start it instead if you can"), "{:#?}", plan.findings);
+
+    plant.lose_rows(1);
+    plant.lose_rows(4);
+    plant.source.take_counts();
+    let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert_eq!(plant.source.take_counts().len(), RANGES, "only its end compares");
+    assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
+    assert_eq!(plant.warned_in_history().await, [None].into());
+
+    let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
+    assert!(!answer.is_yes() && answer.to_string().contains("best copy"), "{answer}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_stage_compares_once_and_a_status_does_not() {
+    let plant = Plant::new(4).await;
+    plant.cluster.status().await.unwrap();
+    assert_eq!(plant.source.take_counts().len(), 0);
+
+    let drained = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
+    plant.start(drained).await.wait().await.unwrap();
+    assert_eq!(plant.source.take_counts().len(), 3 * RANGES);
+
+    plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
+    assert_eq!(plant.source.take_counts().len(), 0, "the stop of an empty node copies nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_pass_covers_every_node_and_claims_no_more() {
+    let plant = Plant::new(5).await;
+    plant.source.set(Counting::Takes(Duration::from_secs(2)));
+
+    let note = plant.finding(Change::add(["n9"]), "rows-compared").await;
+    assert!(note.message.contains("in 5 of 12"), "{note}");
+    let counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
+    assert_eq!(counted.len(), 5);
+
+    assert!(plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
+
+    plant.world.kill("n5");
+    plant.world.advance(UNTIL_REPLICATED_AGAIN);
+    let note = plant.finding(Change::replace(["n5"], ["n9"]).gone(), "rows-compared").await;
+    assert!(note.message.contains("in 1 of 12"), "{note}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
+    for (release, counting) in
+        [("V3.0.0", Counting::Works), ("V3.2.1", Counting::Fails), ("V3.2.1", Counting::Hangs)]
+    {
+        let plant =
+            Plant::on(World::started_with(Config::release(release), StartMode::MultiReplica, 3)).await;
+        plant.lose_rows(3);
+        plant.source.set(counting);
+
+        let rows = plant.cluster.compare_rows(|_, _| {}).await.unwrap();
+        assert_eq!((rows.comparison.compared, rows.comparison.are_all_equal()), (0, false));
+        plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
+    let world = World::started(3);
+    world
+        .cluster()
+        .create_table(TableSpec { bytes_per_range: 512 << 20, ..TableSpec::new("app", "large", 8) })
+        .unwrap();
+    let plant = Plant::on(world).await;
+    plant.world.kill("n3");
+    plant.world.advance(MINUTE);
+
+    let while_down = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
+    assert!(!while_down.are_all_equal());
+    let refusal = plant.cluster.plan(Change::replace(["n3"], ["n9"])).await.unwrap_err();
+    assert!(refusal.to_string().contains("TsEngine.log"), "{refusal}");
+
+    plant.world.restart("n3");
+    plant.world.advance(Duration::from_secs(10));
+    let while_behind = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
+    assert_eq!(while_behind.short, []);
+    assert!(while_behind.to_string().contains("catching up"), "{while_behind}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_and_undo_abandon_a_comparison() {
+    for is_undo in [false, true] {
+        let plant = Plant::new(4).await;
+        plant.crash_during_scale_in().await;
+        plant.source.set(Counting::Hangs);
+        let operation = plant.resume().await;
+        let mut events = operation.events();
+        plant.source.hangs.notified().await;
+
+        if is_undo {
+            operation.undo().await.unwrap();
+        } else {
+            operation.suspend().unwrap();
+            assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+        }
+        while let Some(event) = events.next().await {
+            assert!(!format!("{event:?}").contains("not compared"), "the comparison ran until its deadline");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_compares_only_once_no_range_drops_replicas() {
+    let plant = Plant::new(5).await;
+    plant.crash_during_scale_in().await;
+    plant.world.advance(Duration::from_secs(1));
+    let count_shrinking =
+        async || shrinking(&plant.cluster.observe().await.unwrap()).known().unwrap().ranges.len();
+    assert!(count_shrinking().await > 0);
+
+    plant.source.set(Counting::Hangs);
+    plant.resume().await;
+    plant.source.hangs.notified().await;
+    assert_eq!(count_shrinking().await, 0);
+}

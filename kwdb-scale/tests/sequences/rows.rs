@@ -1,0 +1,64 @@
+//! Invariant 17: no node joins beside a short replica, and no such change ends, without a refusal or a warning.
+
+use std::collections::BTreeSet;
+
+use jiff::SignedDuration;
+use kwdb_scale::{End, NodeId, WarningKind};
+
+use crate::action::Flag;
+use crate::outcomes::Outcome;
+use crate::probe::{Probe, Tracked};
+
+/// A loss that is younger may have come after the counts.
+const TIME_TO_NOTICE: SignedDuration = SignedDuration::from_secs(4);
+const REPLICAS: usize = 3;
+
+impl Probe {
+    pub(crate) fn lose_rows(&self, node: NodeId) {
+        self.world.cluster().lose_rows(node);
+        self.record().rows_lost_at = Some(self.world.now());
+    }
+
+    pub(crate) fn check_rows_at_admission(&self, operation: &Tracked) {
+        let Tracked { promise, ledger } = operation;
+        let short = self.noticeable_short_nodes(operation);
+        let is_cure = short.len() == 1 && short == ledger.plan.change.remove;
+
+        if !short.is_empty() && !is_cure && !promise.has(Flag::Gone) && !promise.has(Flag::IgnoreShort) {
+            self.fail(format!("17: a change was admitted although {short:?} lack rows"));
+        }
+    }
+
+    pub(crate) fn check_rows_at_end(&self, operation: &Tracked, end: &End) {
+        let has_warned =
+            operation.ledger.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica);
+        if has_warned {
+            self.record().outcomes.push(Outcome::ShortReplicaReported);
+        }
+        if has_warned && self.record().rows_lost_at.is_none() {
+            self.fail("17: a whole replica was reported as short".to_owned());
+        }
+
+        let short = self.noticeable_short_nodes(operation);
+        if matches!(end, End::Done(_)) && !short.is_empty() && !has_warned {
+            self.fail(format!("17: a change is done without a word, although {short:?} lack rows"));
+        }
+    }
+
+    /// Returns the nodes that a comparison for this operation must have found short.
+    fn noticeable_short_nodes(&self, operation: &Tracked) -> Vec<NodeId> {
+        let lost_at = self.record().rows_lost_at;
+        let is_old = lost_at.is_some_and(|at| at + TIME_TO_NOTICE < self.world.now());
+        let is_calm = !self.is_network_disturbed()
+            && self.nodes().iter().all(|node| !node.has_fresh_fault && !node.is_dead());
+        let ledger = &operation.ledger;
+        if !is_old || !is_calm || ledger.is_suspending() || ledger.plan.change.add.is_empty() {
+            return Vec::new();
+        }
+
+        let short = self.world.cluster().short_replicas();
+        let has_whole_replica = |range| short.iter().filter(|(other, _)| *other == range).count() < REPLICAS;
+        let nodes = short.iter().filter(|(range, _)| has_whole_replica(*range)).map(|(_, node)| *node);
+        Vec::from_iter(BTreeSet::from_iter(nodes))
+    }
+}
