@@ -145,17 +145,27 @@ fn assert_all_rows(case: &Case, lab: &TestLab<'_>, gateway: &str) {
     for table in 0..TABLES {
         let mut rows = None;
         case.until("the table can be read", 60, || {
-            rows = count(case, lab, gateway, &format!("SELECT count(*) FROM plant.t{table} WHERE rpm >= 0"));
+            rows = read_numbers(case, lab, gateway, &format!("SELECT rpm FROM plant.t{table}"));
             rows.is_some()
         });
-        assert_eq!(rows, Some(ROWS), "t{table} through {gateway}");
+
+        let mut rows = rows.unwrap();
+        rows.sort_unstable();
+        assert_eq!(rows, Vec::from_iter(0..ROWS), "t{table} through {gateway}");
     }
 }
 
-/// Runs a query with KWDB's own client. Returns `None` if it fails.
 fn count(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<u64> {
+    read_numbers(case, lab, gateway, query)?.pop()
+}
+
+/// Runs a query with KWDB's own client. Returns `None` if it fails.
+fn read_numbers(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<Vec<u64>> {
     let address = lab.listen_addr(gateway);
     let out =
         case.run(&lab.kwbase(), &["sql", "--insecure", "--host", &address, "--format=csv", "-e", query]);
-    out.stdout.lines().last()?.parse().ok()
+    if out.code != Some(0) {
+        return None;
+    }
+    out.stdout.lines().skip(1).map(|line| line.parse().ok()).collect()
 }
