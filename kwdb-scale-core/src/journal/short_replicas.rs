@@ -16,13 +16,17 @@ use crate::warning::{Warning, WarningKind};
 impl Ledger {
     /// Returns a record for each node that a comparison has found short.
     pub(crate) fn short_replica_records(&self, comparison: &Comparison) -> Vec<Record> {
+        let is_cure = matches!(*self.plan.change.remove, [node] if comparison.short_nodes() == [node].into());
+
         let mut records = Vec::new();
         for node in comparison.short_nodes() {
             let mut replicas = comparison.short.clone();
             replicas.retain(|replica| replica.node == node);
 
-            let warning = self.short_replica_warning(&describe_loss(&replicas)).with_node(node);
-            let stored = serde_json::to_string(&warning).ok();
+            let loss = format!("a comparison has found that {}", describe_loss(&replicas));
+            let warning =
+                if is_cure { warning_during_cure(&loss) } else { self.short_replica_warning(&loss) };
+            let stored = serde_json::to_string(&warning.with_node(node)).ok();
             records.push(Record::SettingFound { name: SHORT_REPLICA.to_owned(), stored });
         }
         records
@@ -68,7 +72,7 @@ impl Ledger {
 
     fn short_replica_warning(&self, loss: &str) -> Warning {
         let mut text = format!(
-            "{loss}; copies of its replicas lack them too, so run status --rows when the operation has ended"
+            "{loss}; copies of its replicas lack them too, so run status --rows after this operation"
         );
 
         let gone = self.plan.gone();
@@ -77,4 +81,11 @@ impl Ledger {
         }
         Warning::new(WarningKind::ShortReplica, text)
     }
+}
+
+fn warning_during_cure(loss: &str) -> Warning {
+    let text = format!(
+        "{loss}; its removal cures that, so finish it: after an undo, KWDB can copy its replicas over good ones"
+    );
+    Warning::new(WarningKind::ShortReplica, text)
 }

@@ -440,6 +440,12 @@ fn warn_of_obstacles(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArg
         let stopped: Vec<String> = ledger.stopped.iter().map(|node| ledger.plan.name_of(*node)).collect();
         ui.say(format_args!("already told to stop, which cannot be undone: {}", stopped.join(", ")));
     }
+
+    for warning in ledger.warnings() {
+        if args.undo && warning.kind == WarningKind::ShortReplica {
+            ui.say(&warning);
+        }
+    }
 }
 
 /// Says what resuming or undoing the operation will do, and asks for confirmation.

@@ -67,15 +67,19 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
             );
             return vec![problem.cure(cure).warn_if(true)];
         }
-        [node] => with_cure_for_one(problem, cx, rows, node),
+        _ if is_overridden(&cx.request.operation) => problem.cure(
+ "the refusal is overridden, so this change can delete the last copy of these rows; copy the stores first"),
+[node] => with_cure_for_one(problem, cx, rows, node),
         _ => problem.cure(cure_for_several()),
     };
-    vec![problem.warn_if(goes_ahead(&cx.request.operation))]
+
+    // In a take-over the replicas move anyway, and a refusal would only leave them without the guard.
+    let goal = &cx.request.operation;
+    vec![problem.warn_if(goal.takes_over() || is_overridden(goal))]
 }
 
-/// In a take-over the replicas move anyway, and a refusal would only leave them without the guard.
-fn goes_ahead(goal: &Goal) -> bool {
-    goal.takes_over() || goal.extra_options().short_replicas == ShortReplicas::Ignore
+fn is_overridden(goal: &Goal) -> bool {
+    goal.extra_options().short_replicas == ShortReplicas::Ignore
 }
 
 fn doubts(rows: &Comparison) -> Vec<String> {
