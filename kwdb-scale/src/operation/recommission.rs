@@ -195,10 +195,12 @@ impl Recommission {
 fn find_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
     let node = observation.nodes.get(&id)?;
     let expiration = node.expiration.known().zip(observation.server_time.known());
-    if node.draining == Fact::Known(true) {
-        return Some(drained_warning(id));
+
+    // A node that has drained before its end keeps that flag.
+    if expiration.is_some_and(|(end, now)| end <= now) {
+        return Some(ended_repair_warning(id));
     }
-    expiration.is_some_and(|(end, now)| end <= now).then(|| ended_repair_warning(id))
+    (node.draining == Fact::Known(true)).then(|| drained_warning(id))
 }
 
 fn ended_repair_warning(id: NodeId) -> Warning {

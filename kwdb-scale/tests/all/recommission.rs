@@ -56,7 +56,14 @@ async fn emptied_node_that_has_just_died_is_not_recommissioned() {
 
 #[tokio::test]
 async fn repair_of_another_operator_is_not_ended_without_a_warning() {
-    let world = World::started(4);
+    assert_warning_for_dead_node(World::started(4)).await;
+
+    let drained = World::started(4);
+    drained.cluster().drain(&SimHost::numbered(4).address).unwrap();
+    assert_warning_for_dead_node(drained).await;
+}
+
+async fn assert_warning_for_dead_node(world: World) {
     world.add_host(SimHost::numbered(5));
     world.kill("n4");
     world.advance(Duration::from_secs(30));
