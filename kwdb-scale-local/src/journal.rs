@@ -1,5 +1,6 @@
 //! The journal of an operation as a file of JSON lines.
 
+use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -74,7 +75,7 @@ impl FileJournal {
         .await
     }
 
-    /// Opens an existing journal for reading and appending.
+    /// Opens an existing journal for reading and appending. If the file is not writable, only the appends fail.
     ///
     /// A partial last line left by a crash stays in the file until the next append replaces it. Fails with
     /// `NotFound` if the file does not exist, `Malformed` if it is damaged before its last line, and
@@ -83,9 +84,7 @@ impl FileJournal {
         let path = path.into();
         blocking(move || {
             let failed = |e| file_error(format!("the journal '{}' cannot be opened", path.display()), e);
-            let mut file = OpenOptions::new().read(true).append(true).open(&path).map_err(failed)?;
-            // A crashed writer's records may not be on disk yet. Sync them before relying on them.
-            file.sync_all().map_err(failed)?;
+            let (mut file, broken) = open_file(&path).map_err(failed)?;
             let content = read_all(&mut file).map_err(failed)?;
             let records = decode_bytes(&path, &content)?;
 
@@ -94,7 +93,7 @@ impl FileJournal {
                 length: content.len() as u64,
                 complete_length: length_of_complete_lines(&content) as u64,
                 next_seq: records.last().map_or(1, |last| last.seq.saturating_add(1)),
-                broken: None,
+                broken,
             };
             Ok(Self { path, state: Arc::new(Mutex::new(state)) })
         })
@@ -185,7 +184,7 @@ impl State {
 
         // Mark the journal as broken until every step below has succeeded.
         self.broken = Some("an append failed");
-        let failed = |e| file_error(format!("the journal '{path}' cannot be written"), e);
+        let failed = |e| append_error(&path, e);
         let found = self.file.metadata().map_err(failed)?;
         if found.len() != self.length || found.nlink() == 0 {
             self.broken = Some("another process changed or removed the file");
@@ -206,6 +205,24 @@ impl State {
         self.broken = None;
         Ok(())
     }
+}
+
+/// Returns the file, and the reason if it can only be read.
+fn open_file(path: &Path) -> io::Result<(File, Option<&'static str>)> {
+    // A crashed writer's records may not be on disk yet. Sync them before relying on them.
+    let writable = OpenOptions::new().read(true).append(true).open(path);
+    let reason = match writable.and_then(|file| file.sync_all().map(|()| file)) {
+        Ok(file) => return Ok((file, None)),
+        Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => "its file system is read-only",
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied => "only the user who owns it may write it",
+        Err(e) => return Err(e),
+    };
+    Ok((File::open(path)?, Some(reason)))
+}
+
+/// The kind is never `Denied`: from an append, that means a rival, and keeps the guard from acting.
+fn append_error(path: impl fmt::Display, error: io::Error) -> PortError {
+    PortError::new(PortErrorKind::Other, format!("the journal '{path}' cannot be written")).with_source(error)
 }
 
 fn creation_error(path: &Path, error: io::Error) -> PortError {
@@ -268,6 +285,12 @@ mod tests {
             at: Timestamp::UNIX_EPOCH,
             record: Record::StepDone { step: 0, note: "x".into() },
         }
+    }
+
+    #[test]
+    fn read_only_disk_is_not_reported_as_a_rival() {
+        let error = append_error("x", io::ErrorKind::ReadOnlyFilesystem.into());
+        assert_eq!(error.kind(), PortErrorKind::Other);
     }
 
     #[tokio::test]
