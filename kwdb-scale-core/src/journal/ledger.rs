@@ -68,7 +68,7 @@ pub struct Ledger {
     /// Nodes that we may have marked as decommissioning.
     pub marked: BTreeSet<NodeId>,
     /// The nodes in `marked` that are temporarily recommissioned, for a suspension or because a member is
-    /// down.
+    /// down. A node is listed from the request on; [`left_marked`](Self::left_marked) waits for its success.
     pub withdrawn: BTreeSet<NodeId>,
     /// Nodes of another operation, to which this one yields.
     pub yielded_to: BTreeSet<NodeId>,
@@ -115,6 +115,10 @@ pub struct Ledger {
     /// Nodes that are known to have had our mark since we last recommissioned them. If one has none, someone else has
     /// cleared it.
     pub(crate) confirmed_marks: BTreeSet<NodeId>,
+    /// Nodes whose recommission has succeeded, and that we have not tried to mark since.
+    pub(crate) cleared_marks: BTreeSet<NodeId>,
+    /// The settings whose last write is not known to have succeeded.
+    pub(crate) unconfirmed_settings: BTreeSet<String>,
     /// A mark has had no answer, so it may still arrive.
     pub(crate) has_unanswered_mark: bool,
     /// A recommission since the last mark may have had no answer.
@@ -172,6 +176,8 @@ impl Ledger {
             adopted: BTreeSet::new(),
             lost: BTreeSet::new(),
             confirmed_marks: BTreeSet::new(),
+            cleared_marks: BTreeSet::new(),
+            unconfirmed_settings: BTreeSet::new(),
             has_unanswered_mark: false,
             has_unanswered_recommission: false,
             retreats: Retreats::default(),
@@ -313,7 +319,12 @@ impl Ledger {
     pub fn has_guard_given_up(&self) -> bool {
         let has_stopped =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::GateClosed);
-        has_stopped && self.retreats.are_too_many() && !self.withdrawn.is_empty() && self.purpose().is_none()
+        let has_failed = matches!(self.last, Some((Act::Recommission { .. }, ActResult::Failed { .. })));
+        has_stopped
+            && !has_failed
+            && self.retreats.are_too_many()
+            && !self.withdrawn.is_empty()
+            && self.purpose().is_none()
     }
 
     /// Returns `true` if the last attempt to mark this node failed. It may be marked anyway.
@@ -324,11 +335,13 @@ impl Ledger {
         )
     }
 
-    /// Returns the nodes that the operation has marked, except those that it has recommissioned temporarily or to yield.
+    /// Returns the nodes that the operation may have marked, except those that it is known to have recommissioned,
+    /// temporarily or to yield.
     pub fn left_marked(&self) -> Vec<NodeId> {
         let has_yielded =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::Yielded);
-        let marked = self.marked.difference(&self.withdrawn);
+        let returned = &self.withdrawn & &self.cleared_marks;
+        let marked = self.marked.difference(&returned);
         marked.filter(|node| !has_yielded || self.stopped.contains(node)).copied().collect()
     }
 
@@ -493,6 +506,7 @@ impl Ledger {
         self.pending = None;
         self.begun.clear();
         self.withdrawn.clear();
+        self.cleared_marks.clear();
         self.last = None;
         self.attempted = false;
         self.notes.push(note.to_owned());
@@ -518,6 +532,9 @@ impl Ledger {
         }
 
         match (&act, result) {
+            (Act::SetSetting { name, .. }, ActResult::Done(_)) => {
+                self.unconfirmed_settings.remove(name);
+            }
             (Act::RestoreSetting { name, .. }, ActResult::Done(_)) => {
                 self.restored.insert(name.clone());
             }
@@ -535,6 +552,7 @@ impl Ledger {
             (Act::MarkGone { .. }, ActResult::Counted(counts)) => self.held.extend(counts),
             (Act::Recommission { nodes }, ActResult::Done(_)) => {
                 self.begun.retain(|begun| !begun.marks());
+                self.cleared_marks.extend(nodes);
                 self.adopted.retain(|node| !nodes.contains(node));
             }
             _ => {}
@@ -545,6 +563,8 @@ impl Ledger {
 
     /// Remembers how to restore a setting that is about to be set to `value`.
     fn save_setting(&mut self, name: &str, value: &str, old: Option<&String>) {
+        self.unconfirmed_settings.insert(name.to_owned());
+
         // A setting that was restored starts afresh, with its current value as the original.
         if self.restored.remove(name) {
             self.saved.remove(name);
@@ -582,6 +602,7 @@ impl Ledger {
             Act::MarkGone { nodes } if !self.plan.request.operation.is_repair() => self.lost.extend(nodes),
             Act::Mark { nodes } | Act::MarkGone { nodes } => {
                 self.marked.extend(nodes);
+                self.cleared_marks.retain(|node| !nodes.contains(node));
                 self.has_unanswered_recommission = false;
                 self.adopted.retain(|node| !nodes.contains(node));
             }
@@ -602,6 +623,8 @@ impl Ledger {
             }
             Act::Recommission { nodes } => {
                 self.confirmed_marks.retain(|node| !nodes.contains(node));
+                self.cleared_marks.retain(|node| !nodes.contains(node));
+
                 // A recommission is temporary, except in an undo.
                 if self.cancel != Some(Cancel::Undo) {
                     if self.withdrawn.is_empty() && self.suspended.is_none() {

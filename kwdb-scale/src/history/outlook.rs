@@ -86,7 +86,8 @@ impl History {
     ) -> Outlook {
         let removed = nodes_of_class(observation, NodeClass::Removed);
         let recommissionable = &ledger.recommissionable() - &removed;
-        let marked = recommissionable.difference(&ledger.withdrawn).copied().collect();
+        let marked =
+            recommissionable.into_iter().filter(|node| may_be_marked(ledger, observation, *node)).collect();
 
         let mut obstacles = self.undo_obstacles(id, ledger);
         let is_undo_safe = obstacles.is_empty();
@@ -128,6 +129,15 @@ impl History {
         let mut newer = self.operations().take_while(|past| past.id() != id);
         newer.any(|past| has_removed_node_added_by(past.ledger(), ledger, removed))
             || self.unfinished().iter().all(|past| past.id() != id)
+    }
+}
+
+/// A node that the operation has asked to recommission counts as marked until the members or the journal show otherwise.
+fn may_be_marked(ledger: &Ledger, observation: Option<&Observation>, node: NodeId) -> bool {
+    let seen = observation.and_then(|observation| observation.nodes.get(&node)?.decommissioning.known());
+    match seen {
+        Some(is_marked) if ledger.withdrawn.contains(&node) => *is_marked,
+        _ => ledger.left_marked().contains(&node),
     }
 }
 

@@ -10,7 +10,7 @@ use super::{HookState, Machine, Turn, outage, sight};
 use crate::execute::event::{Effect, Event, Looked, Progress};
 use crate::execute::members::late_calls::Call;
 use crate::execute::state::Stage;
-use crate::journal::{ActResult, Cancel, StopReason, Stopped};
+use crate::journal::{Act, ActResult, Cancel, StopReason, Stopped};
 
 impl Machine {
     pub(in crate::execute) fn handle(&mut self, at: Timestamp, input: Input) {
@@ -85,6 +85,9 @@ impl Machine {
 
         // Only the guard's recommission can run before its record is durable.
         self.has_acted_unrecorded = true;
+        if let Some(Act::Recommission { nodes }) = &self.state.ledger.pending {
+            self.state.ledger.cleared_marks.extend(nodes);
+        }
     }
 
     fn begin_repair(&mut self, at: Timestamp, report: Vec<Progress>) {

@@ -4,7 +4,7 @@ use crate::execute::state::State;
 use crate::execute::state::work::Work;
 use crate::execute::steps::support::names::name;
 use crate::hook::Hook;
-use crate::journal::{Certification, End, Ledger, StopReason, Stopped};
+use crate::journal::{Act, Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::NodeId;
@@ -34,7 +34,8 @@ impl Ledger {
             } else {
                 ""
             };
-            lines.push(format!("{name} was changed from {old} to {}{price}", saved.ours));
+            let was = if self.unconfirmed_settings.contains(name) { "may have been" } else { "was" };
+            lines.push(format!("{name} {was} changed from {old} to {}{price}", saved.ours));
         }
         lines
     }
@@ -69,17 +70,23 @@ impl Ledger {
         let name = name(self, node);
         let step = self.plan.steps.get(self.cursor);
         let is_withdrawn = self.withdrawn.contains(&node);
+        let is_cleared = self.cleared_marks.contains(&node);
 
         if self.stopped.contains(&node) {
-            format!("{name} was told to stop")
+            let is_in_doubt = step == Some(&Step::Stop { node }) && !self.ended_there.contains(&node);
+            format!("{name} was told to stop{}", if is_in_doubt { ", but may still run" } else { "" })
         } else if reason == StopReason::Recommissioned {
             format!("{name} had been marked by this operation")
         } else if self.mark_failed(node) {
             format!("marking {name} failed, but it may be marked anyway")
+        } else if !is_cleared && self.is_mark_in_doubt(node) {
+            format!(
+                "{name} may be marked as decommissioning: the last request about its mark is not confirmed"
+            )
         } else if is_withdrawn && self.suspended.is_some() {
             format!("{name} is recommissioned for the pause")
-        } else if is_withdrawn {
-            format!("{name} was recommissioned while a member was down")
+        } else if is_cleared {
+            format!("{name} was recommissioned")
         } else if reason == StopReason::Suspended && !matches!(step, Some(Step::AwaitEmpty { .. })) {
             format!("{name} is empty, and stays marked")
         } else if self.plan.gone().contains(&node) {
@@ -92,6 +99,13 @@ impl Ledger {
         } else {
             format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas")
         }
+    }
+
+    fn is_mark_in_doubt(&self, node: NodeId) -> bool {
+        let is_being_cleared =
+            |act: &Act| matches!(act, Act::Recommission { nodes } if nodes.contains(&node));
+        let is_being_set = self.unanswered_marks().contains(&node) && !self.confirmed_marks.contains(&node);
+        self.withdrawn.contains(&node) || self.begun.iter().any(is_being_cleared) || is_being_set
     }
 
     /// Describes the `leaving` hooks of the nodes that were not told to stop.
@@ -110,11 +124,33 @@ impl Ledger {
 /// someone else may have changed them.
 pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> End {
     if !stopped.reason.is_final() && !state.ledger.is_outdated {
-        stopped.evidence.extend(state.ledger.standing(stopped.reason));
+        let mut ledger = state.ledger.clone();
+        ledger.cleared_marks.extend(seen_cleared(state, stopped.reason));
+
+        stopped.evidence.extend(ledger.standing(stopped.reason));
         stopped.evidence.extend(describe_certificates(state));
         stopped.evidence.extend(state.ledger.short_replica_warnings().iter().map(ToString::to_string));
     }
     End::Stopped(stopped)
+}
+
+/// Returns the recommissioned nodes whose marks the witnesses of the last poll have seen cleared. No record says that.
+fn seen_cleared(state: &State, reason: StopReason) -> Vec<NodeId> {
+    let ledger = &state.ledger;
+    let may_mark_arrive =
+        ledger.pending.as_ref().or(ledger.last.as_ref().map(|(act, _)| act)).is_some_and(Act::marks);
+    let nodes = match reason {
+        StopReason::Recommissioned => &ledger.marked,
+        _ if may_mark_arrive => return Vec::new(),
+        _ => &ledger.withdrawn,
+    };
+
+    let is_cleared = |node: &NodeId| {
+        let sightings = state.witnesses.roll_call().sightings().filter(|(id, _)| id == node);
+        let marks = Vec::from_iter(sightings.map(|(_, seen)| seen.is_marked));
+        marks.len() >= state.views_needed() && marks.iter().all(|mark| *mark == Some(false))
+    };
+    nodes.iter().copied().filter(is_cleared).collect()
 }
 
 /// Describes the certificates that an undo would restore.

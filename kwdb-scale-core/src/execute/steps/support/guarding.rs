@@ -84,7 +84,7 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
 
     for node in &nodes {
         let text = format!(
-            "{why}; ranges are dropping replicas, and KWDB would drop live ones, so {} is recommissioned until \
+            "{why}; ranges are dropping replicas, and KWDB would drop live ones, so {} is being recommissioned until \
              all members are up",
             name(&ctx.state.ledger, *node)
         );
