@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kwdb_scale::{Cluster, RowStatus, Status};
 use kwdb_scale_core::kwbase::parse::StatusRow;
-use kwdb_scale_core::topology::{HostName, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -58,6 +58,14 @@ pub(crate) async fn status(
             if !ui.json() && record.running.is_none() {
                 print_last(ui, &record);
             }
+            for past in record.survey.history.unfinished() {
+                if record.running.is_none()
+                    && let Some(warning) = unwatched::warning_from_journal(past.ledger())
+                {
+                    ui.say(warning);
+                }
+            }
+
             let removed =
                 Record::read_all(global, journal, &cluster).await.unwrap_or(record).removed_node_names();
             if !ui.json() && !removed.is_empty() {
@@ -147,7 +155,9 @@ fn warn_of_unguarded_decommission(
     };
 
     if let Some(found) = &status.unwatched {
-        ui.say(unwatched::warning(&found.nodes, found.ranges) + &advice(&found.nodes));
+        let dead = status.nodes.iter().filter(|node| node.class == NodeClass::Dead);
+        let dead = Vec::from_iter(dead.map(|node| node.id));
+        ui.say(unwatched::warning(&found.nodes, found.ranges, &dead) + &advice(&found.nodes));
         return;
     }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kwdb_scale::{Cure, Past, Status};
+use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::NodeId;
 
@@ -41,12 +42,32 @@ pub(crate) fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeI
     }
 }
 
-pub(crate) fn warning(nodes: &[NodeId], ranges: usize) -> String {
+pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> String {
+    let danger = match down {
+        [] => "If a member goes down now, KWDB removes live replicas".to_owned(),
+        _ => {
+            format!("KWDB is removing live replicas now, because node {} is down, so act at once", ids(down))
+        }
+    };
     format!(
         "warning: no operation is guarding the decommission of node {}: {ranges} ranges still have more \
-         replicas than they will need. If a member goes down now, KWDB removes live replicas",
+         replicas than they will need. {danger}",
         ids(nodes)
     )
+}
+
+/// Returns the warning for an unfinished operation whose cluster cannot be read.
+pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
+    let nodes = ledger.guarded_marks();
+    if nodes.is_empty() || !ledger.plan.drops_replicas() {
+        return None;
+    }
+
+    Some(format!(
+        "warning: node {} may be marked, and ranges may still be shrinking. KWDB then removes live replicas while any \
+         member is down. If the nodes are off, start all members together, and resume at once",
+        ids(&nodes)
+    ))
 }
 
 /// Returns the possible commands on new, indented lines.
@@ -71,11 +92,28 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{global, keep};
+    use crate::screen::tests::{a_ledger, global, keep};
+
+    #[test]
+    fn dead_member_is_not_called_a_possibility() {
+        let text = warning(&[NodeId(5)], 38, &[NodeId(3)]);
+        assert!(text.contains("now, because node 3 is down") && !text.contains("If a member"), "{text}");
+    }
+
+    #[test]
+    fn journal_warns_only_if_its_mark_shrinks_ranges() {
+        let mut ledger = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", usize::MAX);
+        for (check, warns) in [("factor-shrinks", true), ("another", false)] {
+            for finding in &mut std::sync::Arc::make_mut(&mut ledger.plan).findings {
+                finding.check = check.to_owned();
+            }
+            assert_eq!(warning_from_journal(&ledger).is_some(), warns);
+        }
+    }
 
     #[test]
     fn advice_to_resume_or_take_over_matches_snapshots() {
-        let text = |way| warning(&[NodeId(5)], 38) + &advice(&global(), None, &[NodeId(5)], way);
+        let text = |way| warning(&[NodeId(5)], 38, &[]) + &advice(&global(), None, &[NodeId(5)], way);
         keep("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
     }
 }

@@ -12,8 +12,8 @@ use crate::topology::{NodeClass, NodeId};
 impl Plan {
     /// Returns a warning if suspending this plan's operation can make ranges grow again.
     pub fn regrowth(&self) -> Option<&'static str> {
-        let has = |check: &str| self.findings.iter().any(|finding| finding.check == check);
-        match (has("factor-shrinks"), has("locality-moves")) {
+        let spreads_zones = self.findings.iter().any(|finding| finding.check == "locality-moves");
+        match (self.drops_replicas(), spreads_zones) {
             (true, false) => {
                 Some("ranges that dropped replicas for the smaller cluster copy them back during the pause")
             }

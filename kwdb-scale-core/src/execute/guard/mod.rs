@@ -36,11 +36,13 @@
 //! |---|---|
 //! | `phase.rs` | the transitions within a step, in [`Phase::advance`], and the phase of a new or resumed step, in [`Phase::from_ledger`] |
 //! | `sighting.rs` | which members are in trouble, and which leaving nodes can return |
+//! | `exposure.rs` | which marks may need the guard, by the journal alone |
 //! | `recovery.rs` | when a recommissioned node is marked again |
 //!
 //! This folder has the rules, and neither polls nor acts. `steps/support/guarding.rs` passes it the facts of each
 //! poll, and turns its responses into requests, actions and messages. `io/watch.rs` takes roll calls beside a slow call.
 
+mod exposure;
 mod phase;
 mod recovery;
 mod sighting;
@@ -49,4 +51,4 @@ mod tests;
 
 pub(super) use phase::{Input, Phase, Response};
 pub(super) use recovery::{Health, Marks, Recovery};
-pub(super) use sighting::{Sighting, Timing, Trouble, find_troubles};
+pub(super) use sighting::{Sighting, Timing, Trouble, find_troubles, may_be_live};

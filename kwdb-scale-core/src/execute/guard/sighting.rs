@@ -103,7 +103,7 @@ fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing)
 }
 
 /// A miss in gossip is enough to act for a member, but not to give a leaving node up: its only peer may be the lost member.
-fn may_be_live(roster: &Roster, call: &RollCall, node: NodeId) -> bool {
+pub(in crate::execute) fn may_be_live(roster: &Roster, call: &RollCall, node: NodeId) -> bool {
     if call.count_witnesses() == 0 {
         return roster.is_leaving(node) || !roster.is_marked(node);
     }

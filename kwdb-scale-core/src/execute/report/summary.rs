@@ -1,8 +1,9 @@
 //! Describes what an unfinished operation has changed so far.
 
+use crate::execute::guard::may_be_live;
 use crate::execute::state::State;
 use crate::execute::state::work::Work;
-use crate::execute::steps::support::names::name;
+use crate::execute::steps::support::names::{name, names};
 use crate::hook::Hook;
 use crate::journal::{Act, Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;
@@ -128,10 +129,35 @@ pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> 
         ledger.cleared_marks.extend(seen_cleared(state, stopped.reason));
 
         stopped.evidence.extend(ledger.standing(stopped.reason));
+        if state.may_drop_replicas() {
+            stopped.evidence.extend(describe_danger(state, &ledger));
+        }
         stopped.evidence.extend(describe_certificates(state));
         stopped.evidence.extend(state.ledger.short_replica_warnings().iter().map(ToString::to_string));
     }
     End::Stopped(stopped)
+}
+
+/// Describes what can happen to the ranges now that the guard has ended.
+fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
+    let marked = ledger.guarded_marks();
+    if marked.is_empty() {
+        return None;
+    }
+
+    let mut text = format!(
+        "nothing guards the mark of {} now, and ranges may still be shrinking: while any member is down, KWDB drops live replicas; keep every member up, and resume at once",
+        names(ledger, &marked)
+    );
+
+    // A recommission of a dead node would end the repair of its ranges.
+    let call = state.witnesses.roll_call();
+    let live = marked.iter().filter(|node| may_be_live(&state.roster, call, **node));
+    let ids = Vec::from_iter(live.map(|node| node.0.to_string()));
+    if !ids.is_empty() {
+        text.push_str(&format!(", or end the danger with `kwscale recommission {}`", ids.join(" ")));
+    }
+    Some(text)
 }
 
 /// Returns the recommissioned nodes whose marks the witnesses of the last poll have seen cleared. No record says that.

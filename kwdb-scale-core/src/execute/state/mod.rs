@@ -189,6 +189,16 @@ impl State {
             && self.guard.is_needed(&self.ledger)
     }
 
+    /// Returns `true` if ranges drop replicas, or are expected to and have not been counted since. Unlike
+    /// [`is_guarding`](Self::is_guarding), this holds in any stage.
+    pub(super) fn may_drop_replicas(&self) -> bool {
+        match self.guard {
+            Phase::Dropping { .. } => true,
+            Phase::Over => false,
+            _ => self.ledger.plan.drops_replicas(),
+        }
+    }
+
     /// Returns `true` if rows are to be compared before the next poll.
     ///
     /// That never delays the guard, a request of the caller, or the mark of a repair, whose plan has compared them.

@@ -127,7 +127,7 @@ pub(in crate::execute) fn decide(
     None
 }
 
-/// Keeps the step from finishing before the guard has, and adds a warning to a stop that abandons ranges.
+/// Keeps the step from finishing before the guard has.
 pub(in crate::execute) fn hold_until_over(ctx: &Ctx<'_>, errands: &Errands, mut verdict: Verdict) -> Verdict {
     if ctx.state.guard == Phase::Over {
         return verdict;
@@ -147,14 +147,7 @@ pub(in crate::execute) fn hold_until_over(ctx: &Ctx<'_>, errands: &Errands, mut 
             Verdict::Wait(format!("{left} ranges to drop the replicas that a smaller cluster does not need"))
         }
         Verdict::Done(_) => Verdict::Wait("the next heartbeat of every remaining member".into()),
-        Verdict::Stop(mut stopped) if left > 0 => {
-            stopped.evidence.push(format!(
-                "{left} ranges still have more replicas than they will need. Until KWDB has dropped these, \
-                 keep every member up: if one goes down, KWDB drops live replicas and keeps the unavailable \
-                 one"
-            ));
-            Verdict::Stop(stopped)
-        }
+
         verdict => verdict,
     }
 }
