@@ -85,6 +85,8 @@ pub enum WarningKind {
     ShortReplica = 25,
     /// A disk of a node that the operation has added is almost full.
     DiskFull = 26,
+    /// A leaving node could not be recommissioned, so KWDB may be dropping live replicas. The guard keeps trying.
+    RecommissionFailed = 27,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

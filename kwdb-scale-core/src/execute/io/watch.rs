@@ -15,7 +15,7 @@ use crate::execute::machine::Machine;
 use crate::execute::members::roll_call;
 use crate::journal::ActResult;
 use crate::observation::Reply;
-use crate::ports::{Gateway, PortError, Ports};
+use crate::ports::{Gateway, PortError, PortErrorKind, Ports};
 use crate::topology::NodeId;
 use crate::util::time::later;
 
@@ -108,7 +108,7 @@ pub(super) async fn recommission_through_any(
 
     let mut calls = vec![send(&order.via)];
     let mut unanswered = vec![order.via.node];
-    let mut transient_error = None;
+    let mut worst: Option<PortError> = None;
     loop {
         let has_others = others.peek().is_some();
         let next_is_due =
@@ -124,21 +124,32 @@ pub(super) async fn recommission_through_any(
                 unanswered.retain(|other| *other != member);
             }
 
-            // A transient error takes precedence, because the step then tries again.
-            match result {
+            let error = match result {
                 Ok(done) => return (Ok(done), unanswered),
-                Err(error) if calls.is_empty() && !has_others => {
-                    return (Err(transient_error.unwrap_or(error)), unanswered);
+                Err(error) => {
+                    worst.take().filter(|earlier| weight(earlier) > weight(&error)).unwrap_or(error)
                 }
-                Err(error) if error.kind().is_transient() => transient_error = Some(error),
-                Err(_) => {}
+            };
+            if calls.is_empty() && !has_others {
+                return (Err(error), unanswered);
             }
+            worst = Some(error);
         }
 
         if let Some(member) = others.next() {
             calls.push(send(member));
             unanswered.push(member.node);
         }
+    }
+}
+
+/// Ranks the errors of one round. The member that is down always gives a transient one, which says the least.
+/// Rejected credentials count only if no member has given another answer, because they end the attempts.
+fn weight(error: &PortError) -> u8 {
+    match error.kind() {
+        kind if kind.is_transient() => 0,
+        PortErrorKind::Authentication => 1,
+        _ => 2,
     }
 }
 

@@ -407,6 +407,16 @@ impl Transition<'_> {
             return self.stop(Stopped::new(StopReason::GateClosed, message));
         };
 
+        // Marks and recommissions take turns within one step, and each has its own patience.
+        let last = self.state.ledger.last.as_ref().map(|(last, _)| last);
+        if matches!(
+            (last, &act),
+            (Some(Act::Mark { .. }), Act::Recommission { .. })
+                | (Some(Act::Recommission { .. }), Act::Mark { .. })
+        ) {
+            self.state.timers.turn_to_next_action();
+        }
+
         self.state.interrupted.note_running(&act);
         self.record(Record::Intent { step: self.state.ledger.cursor, act: act.clone() });
         if self.state.has_ended() {
@@ -457,7 +467,7 @@ impl Transition<'_> {
 
         // The step reports any other failure itself.
         let Some(act) = state.ledger.pending.clone() else { return };
-        if !kind.is_transient() {
+        if !kind.is_transient() && !matches!(act, Act::Recommission { .. }) {
             return;
         }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::event::Look;
+use crate::execute::guard::find_troubles;
 use crate::execute::members::late_calls::Call;
 use crate::execute::state::State;
 use crate::execute::state::work::{Undoing, Work};
@@ -16,6 +17,7 @@ use crate::execute::steps::stop;
 use crate::execute::steps::support::arrivals;
 use crate::execute::steps::support::emptiness::planned_stores;
 use crate::execute::steps::support::names::{name, names, verb};
+use crate::execute::steps::support::retreat;
 use crate::execute::steps::support::sickness;
 use crate::execute::steps::support::started::find_new_node;
 use crate::execute::steps::support::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
@@ -163,6 +165,12 @@ pub(in crate::execute) fn clear_marks(ctx: &mut Ctx<'_>, nodes: Vec<NodeId>) -> 
         }
         let are = verb(&nodes, "is", "are");
         return Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked"));
+    }
+
+    // An undo or a pause stands in for the guard. One that gives way must not keep the repair waiting.
+    let has_trouble = !find_troubles(&ctx.state.ledger, ctx.state.witnesses.roll_call()).is_empty();
+    if has_trouble && ctx.state.may_drop_replicas() && !ctx.state.ending.gives_way() {
+        return retreat::keep_trying(ctx, nodes);
     }
     verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}"))
 }

@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::arrivals;
 use super::names::{name, names, verb};
 use super::restarts;
+use super::retreat;
 use super::rivals;
 use super::sickness;
 use super::verdict::{self, Ctx, Verdict};
@@ -62,8 +63,7 @@ pub(in crate::execute) fn add_queries(state: &State, errands: &Errands, at: Time
 /// Passes the count and the roll call to the guard. This comes before any other decision on a poll.
 pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work) -> Option<Verdict> {
     if let Work::Empty(work) = work {
-        if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. }))
-        {
+        if has_last_action_worked(ctx.state) {
             ctx.state.timers.turn_to_next_action();
         }
         pass_count(ctx, &mut work.errands);
@@ -94,7 +94,16 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
     work.errands = Errands { failed_member: Some(trouble.member), ..Errands::default() };
     work.rivals = Rivals::default();
     ctx.state.timers.note_progress();
-    Some(verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}")))
+    Some(retreat::keep_trying(ctx, nodes))
+}
+
+fn has_last_action_worked(state: &State) -> bool {
+    match &state.ledger.last {
+        // Only its answer was lost, if the witnesses have seen the marks cleared.
+        Some((Act::Recommission { .. }, ActResult::Failed { .. })) => !state.is_guarding(),
+        Some((_, ActResult::Failed { .. })) | None => false,
+        Some(_) => true,
+    }
 }
 
 /// Passes the rest of a poll to the guard. Returns `None` if the nodes are marked, so that the step can go on.

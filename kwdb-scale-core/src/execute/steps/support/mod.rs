@@ -12,6 +12,7 @@ pub(in crate::execute) mod jobs;
 pub(in crate::execute) mod limits;
 pub(in crate::execute) mod names;
 pub(in crate::execute) mod restarts;
+pub(in crate::execute) mod retreat;
 pub(in crate::execute) mod rivals;
 pub(in crate::execute) mod setting;
 pub(in crate::execute) mod shares;

@@ -208,13 +208,9 @@ pub(in crate::execute) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdic
 
     // After a resume the retries start from scratch.
     let Some(since) = timers.failing_since() else { return Verdict::Act(act) };
-    let Some(last) = timers.acted_at() else { return Verdict::Act(act) };
-    if timers.failures() < TRIES {
-        return Verdict::Act(act);
-    }
 
-    let patience = ctx.state.policy().act_deadline.saturating_mul(4);
-    if ctx.at.duration_since(since) >= patience {
+    let patience = usual_patience(ctx);
+    if timers.failures() >= TRIES && ctx.at.duration_since(since) >= patience {
         // The error is transient, so use a stop reason that allows a plain resume. `ActFailed` would call for
         // a person.
         return Verdict::stop(
@@ -223,9 +219,19 @@ pub(in crate::execute) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdic
         );
     }
 
-    let doublings = (timers.failures() - TRIES).min(DOUBLINGS);
-    let pause = FIRST_PAUSE.saturating_mul(1 << doublings);
-    if ctx.at.duration_since(last) >= pause {
+    retry_after_pause(ctx, act, what, message)
+}
+
+/// Returns the time for which an action is retried.
+pub(super) fn usual_patience(ctx: &Ctx<'_>) -> SignedDuration {
+    ctx.state.policy().act_deadline.saturating_mul(4)
+}
+
+/// Returns the verdict to repeat a failed action, or to wait until that is due.
+pub(super) fn retry_after_pause(ctx: &Ctx<'_>, act: Act, what: &str, message: &str) -> Verdict {
+    let Some(doublings) = ctx.state.timers.failures().checked_sub(TRIES) else { return Verdict::Act(act) };
+    let pause = FIRST_PAUSE.saturating_mul(1 << doublings.min(DOUBLINGS));
+    if !ctx.has_acted_within(pause) {
         return Verdict::Act(act);
     }
     Verdict::Wait(format!("the next try: {what} failed: {message}"))
