@@ -62,7 +62,7 @@ impl Sighting {
     }
 
     /// A dead node stays marked, because otherwise nothing would repair its ranges.
-    pub(super) fn returnable_nodes(&self) -> Vec<NodeId> {
+    pub(in crate::execute) fn returnable_nodes(&self) -> Vec<NodeId> {
         self.leaving
             .iter()
             .filter(|node| node.may_be_marked && node.may_be_live)

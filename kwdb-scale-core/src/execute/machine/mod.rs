@@ -5,6 +5,7 @@
 //! them one by one, as far as the [`Fence`] allows.
 
 mod adapter;
+mod exit;
 mod fence;
 mod freshness;
 mod inputs;

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use jiff::Timestamp;
 
 use super::sight::{self, Sight};
-use super::{silent_hosts, waits};
+use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
 use crate::comparison::Comparison;
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
@@ -79,7 +79,7 @@ impl Transition<'_> {
     /// Ends the run. The first request waits while ranges drop replicas.
     fn halt(&mut self, halt: Halt) {
         let is_first = self.state.ending.halt.replace(halt).is_none();
-        if is_first && self.state.is_guarding() {
+        if is_first && !exit::may_leave(self.state, &Verdict::Again, self.at) {
             return self.poll();
         }
 
@@ -238,19 +238,24 @@ impl Transition<'_> {
             self.state.requests.withdraw();
         }
 
+        let may_leave = exit::may_leave(self.state, &verdict, self.at);
+        let is_stop = matches!(verdict, Verdict::Stop(_));
+
+        // An undo begins with a recommission, so it takes the place of the guard.
         if self.state.is_undo_pending()
-            && (matches!(verdict, Verdict::Stop(_) | Verdict::Yield(_)) || self.may_halt_instead_of(&verdict))
+            && (may_leave || is_stop || matches!(verdict, Verdict::Yield(_) | Verdict::Act(Act::Mark { .. })))
         {
             self.state.requests.withdraw();
             return self.begin(Stage::Undo);
         }
         if let Some(halt) = self.state.ending.halt
-            && self.may_halt_instead_of(&verdict)
+            && may_leave
+            && !is_stop
         {
             return self.halt(halt);
         }
         if self.state.ending.is_pausing() {
-            if steps::stages::suspend::is_possible(self.state, &verdict, self.at) {
+            if (may_leave || is_stop) && steps::stages::suspend::is_possible(self.state, &verdict, self.at) {
                 return self.pause_instead_of(verdict);
             }
             self.explain_late_pause(&verdict);
@@ -285,6 +290,7 @@ impl Transition<'_> {
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
             .or_else(|| steps::support::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
+        let verdict = exit::clear_the_way(&mut ctx, verdict);
 
         self.state.work = work;
         self.effects.extend(events.into_iter().map(Effect::Notify));
@@ -292,15 +298,6 @@ impl Transition<'_> {
             self.record(record);
         }
         verdict
-    }
-
-    /// Returns `true` if no quorum needs guarding, or if an action other than a recommission is next.
-    fn may_halt_instead_of(&self, verdict: &Verdict) -> bool {
-        match verdict {
-            Verdict::Stop(_) => false,
-            Verdict::Act(act) => !matches!(act, Act::Recommission { .. }),
-            _ => !self.state.is_guarding(),
-        }
     }
 
     fn pause_instead_of(&mut self, verdict: Verdict) {

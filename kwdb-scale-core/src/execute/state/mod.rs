@@ -82,7 +82,9 @@ pub struct State {
     pub(super) schedule: Schedule,
     pub(super) notes: Notes,
 
-    // Only the machine uses these two.
+    // Only the machine uses these three.
+    /// The stop for a failed mark, which waits until that mark is taken back.
+    pub(super) deferred_stop: Option<Stopped>,
     /// The action that waits for a new roll call, because its facts are old.
     pub(super) held_order: Option<Box<Order>>,
     /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for it.
@@ -163,6 +165,7 @@ impl State {
             timers: Timers::default(),
             schedule: Schedule::default(),
             notes: Notes::default(),
+            deferred_stop: None,
             held_order: None,
             checked: None,
             ledger,
@@ -313,6 +316,7 @@ impl State {
         self.stage = stage;
         self.work = stage.initial_work(&self.ledger);
         self.guard = Phase::from_ledger(&self.ledger);
+        self.deferred_stop = None;
 
         self.timers = Timers::default();
         self.timers.enter(at);

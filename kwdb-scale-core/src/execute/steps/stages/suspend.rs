@@ -27,7 +27,7 @@ use crate::rows::Query;
 use crate::topology::NodeId;
 use crate::util::time::later;
 
-/// Returns `true` if the operation can be suspended instead of following `verdict`.
+/// Returns `true` if the operation can be suspended instead of following `verdict`, if the guard allows it.
 pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
     if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend)
         || state.hooks.current().is_some()
@@ -36,11 +36,11 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
     }
 
     match verdict {
-        Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }) => return false,
+        Verdict::Done(_) | Verdict::Yield(_) => return false,
         // An operation whose node was recommissioned can only be undone.
         Verdict::Stop(stopped) => return stopped.reason != StopReason::Recommissioned,
         Verdict::Act(Act::Mark { .. }) => return true,
-        _ if state.is_guarding() || is_proving_empty(state, at) => return false,
+        _ if is_proving_empty(state, at) => return false,
         _ if state.stage != Stage::Step => return true,
         _ => {}
     }
