@@ -165,7 +165,11 @@ impl Phase {
     /// Returns `true` while the operation must keep running, because a node may be marked and ranges may drop replicas.
     pub(in crate::execute) fn is_needed(&self, ledger: &Ledger) -> bool {
         match self {
-            Self::Marking => ledger.has_just_marked() || ledger.begun.iter().any(Act::marks),
+            Self::Marking => {
+                let has_marked =
+                    ledger.guarded_marks().iter().any(|node| ledger.confirmed_marks.contains(node));
+                has_marked || ledger.has_just_marked() || ledger.begun.iter().any(Act::marks)
+            }
             Self::Counting | Self::Dropping { .. } | Self::Proving(_) => true,
             Self::Withdrawn(withdrawal) => !withdrawal.is_confirmed(),
             Self::Over => false,
