@@ -1,5 +1,6 @@
 //! Each call of each port fails, is delayed, runs twice, or loses its answer.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ pub(crate) async fn run_with_fault(scene: &Scene, call: Call, which: Which, faul
         assert!(!acts, "{what}: {end:?}");
         return;
     }
-    if matches!(end, End::Stopped(_)) {
+    if let End::Stopped(stopped) = &end {
+        stage.prove_marks_listed(&book, stopped, &what).await;
         end = stage.resume(&book).await;
     }
     stage.prove_done(&end, &what);
@@ -43,23 +45,41 @@ pub(crate) async fn run_with_fault(scene: &Scene, call: Call, which: Which, faul
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn replace_finishes_despite_one_fault_in_any_action() {
-    let scene = Scene::replace_with_everything().await;
+async fn operations_finish_despite_one_fault_in_any_action() {
+    let mut untried = Vec::from(CALLS);
+    for scene in scenes().await {
+        let calls = count_calls(&scene).await;
+        fail_each_action_once(&scene, &calls).await;
+        untried.retain(|call| calls[call] == 0);
+    }
+    assert_eq!(untried, []);
+}
+
+/// Returns scenes that make every call between them.
+async fn scenes() -> [Scene; 3] {
+    [
+        Scene::replace_with_everything().await,
+        Scene::come_back().await,
+        Scene::guarded(Duration::from_secs(40)).await,
+    ]
+}
+
+async fn count_calls(scene: &Scene) -> BTreeMap<Call, u32> {
     let mut clean = scene.stage();
     let end = clean.run(&Book::default(), &[]).await.unwrap();
     clean.prove_done(&end, "without faults");
-    for call in CALLS
-        .into_iter()
-        .filter(|c| !matches!(c, Call::Fetch | Call::Inspect | Call::ClearData | Call::Recommission))
-    {
-        let count = clean.calls[&call];
-        assert!(count > 0, "{call:?} was never called");
-        for n in 1..=count {
+    clean.calls
+}
+
+/// The reads are too many for this, so other tests take samples of them.
+async fn fail_each_action_once(scene: &Scene, calls: &BTreeMap<Call, u32>) {
+    for call in CALLS.into_iter().filter(|call| !matches!(call, Call::Fetch | Call::Inspect)) {
+        for n in 1..=calls[&call] {
             for fault in faults() {
                 // Skip a duplicated start: the executor cannot prevent the port itself from starting a node
                 // twice.
                 if (call, matches!(fault, Fault::Twice)) != (Call::Start, true) {
-                    run_with_fault(&scene, call, Which::Nth(n), fault).await;
+                    run_with_fault(scene, call, Which::Nth(n), fault).await;
                 }
             }
         }
@@ -104,15 +124,17 @@ async fn replace_survives_a_failed_or_delayed_read() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn operation_stops_when_a_port_keeps_failing_and_can_be_resumed() {
-    let scene = Scene::replace_with_everything().await;
-    let mut clean = scene.stage();
-    clean.run(&Book::default(), &[]).await.unwrap();
-    for call in CALLS.into_iter().filter(|c| *c != Call::Recommission) {
-        let count = clean.calls[&call];
+    for scene in scenes().await {
+        keep_failing_each_call(&scene).await;
+    }
+}
+
+async fn keep_failing_each_call(scene: &Scene) {
+    for (call, count) in count_calls(scene).await {
         let step = (count / 5).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
             let kind = [PortErrorKind::Unreachable, PortErrorKind::Denied][i % 2];
-            run_with_fault(&scene, call, Which::From(n), Fault::Fail(kind)).await;
+            run_with_fault(scene, call, Which::From(n), Fault::Fail(kind)).await;
         }
     }
 }

@@ -6,6 +6,7 @@ mod cancels;
 mod certificates;
 mod crashes;
 mod events;
+mod failing_guard;
 mod one_by_one;
 mod operations;
 mod quorum;

@@ -1,13 +1,13 @@
 //! Test harness: a cluster, an operation on it, and the checks of its safety rules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{
-    Cancel, Canceller, End, ExecuteError, JournalRecord, Operation, Ports, Record,
+    Cancel, Canceller, End, ExecuteError, JournalRecord, Ledger, Operation, Ports, Record, Stopped,
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::{Plan, Refusal, Step};
@@ -390,6 +390,8 @@ pub(crate) struct Scene {
     cluster: Cluster,
     hosts: Vec<SimHost>,
     pub(crate) plan: Plan,
+    /// The time for which node 3 is down from the first mark of node 5 on.
+    outage: Option<Duration>,
 }
 
 /// One run of a scene, on its own copy of the cluster.
@@ -466,7 +468,7 @@ impl Scene {
             Ok(plan) => plan,
             Err(refusal) => panic!("{refusal}"),
         };
-        Self { cluster: world.cluster().clone(), hosts: world.hosts(), plan }
+        Self { cluster: world.cluster().clone(), hosts: world.hosts(), plan, outage: None }
     }
 
     pub(crate) async fn out() -> Self {
@@ -490,6 +492,11 @@ impl Scene {
 
     pub(crate) async fn leave_one() -> Self {
         Self::new(&cluster_of(5), scale_in(&[5]), Options::default()).await
+    }
+
+    /// Five members become four, and one of those is down for a while, so that the guard acts.
+    pub(crate) async fn guarded(outage: Duration) -> Self {
+        Self { outage: Some(outage), ..Self::leave_one().await }
     }
 
     pub(crate) async fn leave_two() -> Self {
@@ -522,7 +529,7 @@ impl Scene {
     pub(crate) fn stage(&self) -> Stage {
         let world = World::over(Arc::new(Mutex::new(self.cluster.clone())));
         self.hosts.iter().for_each(|h| world.add_host(h.clone()));
-        Stage {
+        let stage = Stage {
             world,
             plan: self.plan.clone(),
             hosts: self.hosts.clone(),
@@ -530,7 +537,12 @@ impl Scene {
             calls: BTreeMap::new(),
             stop_hangs: false,
             gone: Vec::new(),
+        };
+
+        if let Some(outage) = self.outage {
+            stage.kill_member_at_mark(outage);
         }
+        stage
     }
 }
 
@@ -553,6 +565,19 @@ pub(crate) const CERTIFICATE_CALLS: [Call; 3] =
     [Call::Authority, Call::LookAtCertificates, Call::InstallCertificates];
 
 impl Stage {
+    fn kill_member_at_mark(&self, outage: Duration) {
+        let back_at = Arc::new(OnceLock::new());
+        let due = back_at.clone();
+        self.world.when(
+            |cluster| is_marked(cluster, NodeId(5)),
+            move |cluster| {
+                cluster.kill_node(&SimHost::numbered(3).address);
+                back_at.set(cluster.now() + outage).unwrap();
+            },
+        );
+        self.world.when(move |cluster| due.get().is_some_and(|due| *due <= cluster.now()), self.restart(3));
+    }
+
     fn guard(&self) -> Arc<Guard> {
         let ports = self.world.ports();
         Arc::new(Guard {
@@ -641,6 +666,17 @@ impl Stage {
             }
         }
         last.unwrap()
+    }
+
+    /// Asserts that the journal and the ending list each leaving node that the model has marked.
+    pub(crate) async fn prove_marks_listed(&self, book: &Book, stopped: &Stopped, which: &str) {
+        let listed = Ledger::replay(&book.all().await).unwrap().left_marked();
+        for node in &self.plan.change.remove {
+            let claim = format!("({node}) was recommissioned");
+            let is_denied =
+                !listed.contains(node) || stopped.evidence.iter().any(|line| line.contains(&claim));
+            assert!(!(is_denied && is_marked(&self.world.cluster(), *node)), "{which}: {stopped:?}");
+        }
     }
 
     /// Asserts that no action broke a safety rule.

@@ -1,0 +1,174 @@
+//! A member is down while ranges drop replicas, and the guard's own calls fail.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use kwdb_scale_core::execute::{Cancel, End, StopReason, Stopped};
+use kwdb_scale_core::ports::PortErrorKind::{
+    self, Authentication, CommandFailed, Deadline, Denied, Unreachable,
+};
+use kwdb_scale_core::request::Options;
+use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
+
+use super::scene::{Book, Crash, Moment, Scene, Stage, cluster_of, is_marked, scale_in};
+
+const FOR_GOOD: Duration = Duration::from_secs(3600);
+const STALL_MINUTES: i64 = 4;
+/// The record of the outcome of the guard's first recommission.
+const FIRST_FAILURE: Moment = Moment::Record(7);
+
+async fn guarded(outage: Duration) -> Stage {
+    let mut stage = Scene::guarded(outage).await.stage();
+    stage.plan.policy.stall_after = SignedDuration::from_mins(STALL_MINUTES);
+    stage
+}
+
+fn failing(kind: PortErrorKind) -> (Call, Which, Fault) {
+    (Call::Recommission, Which::All, Fault::Fail(kind))
+}
+
+/// Returns the stop, and the whole minutes until it came.
+async fn run_to_stop(stage: &mut Stage, book: &Book, faults: &[(Call, Which, Fault)]) -> (Stopped, i64) {
+    let began = stage.world.now();
+    let end = stage.run(book, faults).await.unwrap();
+    let End::Stopped(stopped) = end else { panic!("{end:?}") };
+
+    stage.prove_marks_listed(book, &stopped, "at the stop").await;
+    (stopped, stage.world.now().duration_since(began).as_mins())
+}
+
+fn says(stopped: &Stopped, words: &str) -> bool {
+    stopped.evidence.iter().any(|line| line.contains(words))
+}
+
+fn names_danger(stopped: &Stopped) -> bool {
+    says(stopped, "drops live replicas") && says(stopped, "kwscale recommission 5")
+}
+
+fn is_shrinking(stage: &Stage) -> bool {
+    let cluster = stage.world.cluster();
+    let answer = cluster.rows(SimHost::numbered(1).sql(), &Query::Ranges).unwrap();
+    let Rows::Ranges(ranges) = answer.rows else { panic!("no ranges") };
+    is_marked(&cluster, NodeId(5)) && ranges.iter().any(|range| range.replicas.len() == 5)
+}
+
+#[tokio::test]
+async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() {
+    for (kind, reason, minutes) in [
+        (Unreachable, StopReason::GateClosed, STALL_MINUTES),
+        (Denied, StopReason::ActFailed, STALL_MINUTES),
+        (Authentication, StopReason::ActFailed, 0),
+    ] {
+        let mut stage = guarded(FOR_GOOD).await;
+        let (stopped, took) = run_to_stop(&mut stage, &Book::default(), &[failing(kind)]).await;
+
+        assert_eq!((stopped.reason, took), (reason, minutes), "{stopped:?}");
+        assert!(names_danger(&stopped), "{stopped:?}");
+        assert!(stage.calls[&Call::Recommission] < 4 * 15, "the pauses grow");
+    }
+}
+
+#[tokio::test]
+async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() {
+    for (other, rounds) in [(Unreachable, 1), (CommandFailed, 2)] {
+        let mut stage = guarded(FOR_GOOD).await;
+        let faults = [
+            (Call::Recommission, Which::Nth(1), Fault::Fail(other)),
+            (Call::Recommission, Which::From(2), Fault::Fail(Authentication)),
+        ];
+        run_to_stop(&mut stage, &Book::default(), &faults).await;
+        assert_eq!(stage.calls[&Call::Recommission], 4 * rounds);
+    }
+}
+
+#[tokio::test]
+async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
+    let faults =
+        Vec::from_iter((1..=9).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))));
+
+    let mut stage = guarded(Duration::from_secs(90)).await;
+    let end = stage.run(&Book::default(), &faults).await.unwrap();
+    stage.prove_done(&end, "the guard");
+
+    let mut stage = guarded(FOR_GOOD).await;
+    let end = stage.run(&Book::cancelling(&[(FIRST_FAILURE, Cancel::Undo)]), &faults).await.unwrap();
+    stage.prove_undone(&end, "the undo");
+}
+
+#[tokio::test]
+async fn pending_stop_bounds_the_attempts_to_two_minutes() {
+    let mut stage = guarded(FOR_GOOD).await;
+    let book = Book::cancelling(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let (stopped, took) = run_to_stop(&mut stage, &book, &[failing(Denied)]).await;
+
+    assert_eq!(took, 2);
+    assert!(names_danger(&stopped), "{stopped:?}");
+}
+
+#[tokio::test]
+async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommission() {
+    let mut stage = guarded(Duration::from_secs(15)).await;
+    let book = Book::cancelling(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let (stopped, _) = run_to_stop(&mut stage, &book, &[failing(Unreachable)]).await;
+
+    assert_eq!(stopped.reason, StopReason::Cancelled);
+    assert!(!is_shrinking(&stage) && !names_danger(&stopped), "{stopped:?}");
+}
+
+#[tokio::test]
+async fn second_stop_names_the_danger() {
+    let mut stage = Scene::leave_one().await.stage();
+    let book = Book::cancelling(&[(Moment::Record(4), Cancel::Leave), (Moment::Record(5), Cancel::Leave)]);
+    let (stopped, _) = run_to_stop(&mut stage, &book, &[]).await;
+
+    assert!(is_shrinking(&stage) && names_danger(&stopped), "{stopped:?}");
+}
+
+#[tokio::test]
+async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
+    let mut stage = guarded(FOR_GOOD).await;
+    let fault = (Call::Recommission, Which::All, Fault::LoseAnswer(Deadline));
+    let book = Book::cancelling(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let (stopped, _) = run_to_stop(&mut stage, &book, &[fault]).await;
+
+    assert!(says(&stopped, "was recommissioned") && !names_danger(&stopped), "{stopped:?}");
+}
+
+#[tokio::test]
+async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
+    let mut stage = guarded(Duration::from_secs(15)).await;
+    let fault = (Call::Mark, Which::From(2), Fault::LoseAnswer(CommandFailed));
+    let (stopped, _) = run_to_stop(&mut stage, &Book::default(), &[fault]).await;
+
+    assert_eq!(stopped.reason, StopReason::ActFailed);
+    assert!(!is_marked(&stage.world.cluster(), NodeId(5)), "{stopped:?}");
+}
+
+#[tokio::test]
+async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
+    let mut stage = Scene::new(&cluster_of(5), scale_in(&[4, 5]), Options::default()).await.stage();
+    let book = Book::crashing(3, Crash::After);
+    stage.run(&book, &[]).await.unwrap();
+    stage.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
+    stage.world.advance(Duration::from_secs(2));
+
+    let end = stage.run(&book.reopened(), &[]).await.unwrap();
+    stage.prove_done(&end, "resumed");
+    assert_eq!(stage.calls[&Call::Recommission], 1);
+}
+
+#[tokio::test]
+async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
+    let scene = Scene::replace_with_everything().await;
+    for (call, words) in [
+        (Call::SetSetting, "may have been changed from"),
+        (Call::Mark, "was changed from"),
+        (Call::Stop, "but may still run"),
+    ] {
+        let fault = (call, Which::All, Fault::Fail(Denied));
+        let (stopped, _) = run_to_stop(&mut scene.stage(), &Book::default(), &[fault]).await;
+        assert!(says(&stopped, words), "{stopped:?}");
+    }
+}
