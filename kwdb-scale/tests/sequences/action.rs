@@ -106,6 +106,8 @@ pub(crate) enum Action {
     Inject(Fault),
     /// Cuts a link for this many seconds, at a moment that counts from now. It is skipped if it is not possible then.
     CutAt(Moment, Cut, u64),
+    /// In the next run, calls of one kind fail for this many seconds, from the first of them on.
+    FailCalls(Call, Flaw, u64),
     /// Puts an empty machine at the address of a lost one.
     Reinstall(Host),
     /// Asks for a plan, which may be refused.
@@ -298,4 +300,26 @@ impl Flag {
             Self::RateMiB(rate) => change.rate(Rate::new(rate << 20).unwrap()),
         }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Call {
+    /// The reads that follow the first act of the run.
+    Reads,
+    Inspections,
+    Starts,
+    Clearings,
+    Drains,
+    Stops,
+    Marks,
+    Recommissions,
+    SettingWrites,
+    MoveRequests,
+}
+
+/// The way in which a call fails.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Flaw {
+    pub(crate) has_effect: bool,
+    pub(crate) is_transient: bool,
 }

@@ -6,7 +6,8 @@ use kwdb_scale::core::plan::Plan;
 use kwdb_scale::{Cure, Hook, NodeId};
 
 use crate::action::{
-    Action, Command, Course, Cut, Fault, Feature, Flag, Goal, Host, Interruption, Moment, Operator, Setup,
+    Action, Call, Command, Course, Cut, Fault, Feature, Flag, Flaw, Goal, Host, Interruption, Moment,
+    Operator, Setup,
 };
 use crate::nodes::{FEWEST_MEMBERS, Node};
 use crate::random::Random;
@@ -21,6 +22,8 @@ pub(crate) struct Generator {
     fate: Random,
     /// Likewise chooses the losses of rows.
     power: Random,
+    /// Likewise chooses the calls that fail.
+    calls: Random,
     turns_left: usize,
 }
 
@@ -34,6 +37,7 @@ impl Generator {
             network: Random::new(!seed),
             fate: Random::new(seed.rotate_left(32) ^ 1),
             power: Random::new(seed.rotate_left(16) ^ 2),
+            calls: Random::new(seed.rotate_left(48) ^ 3),
             turns_left,
         }
     }
@@ -94,7 +98,11 @@ impl Generator {
                 let node = self.random.pick(&scene.ids(|node| is_mistaken || node.is_leaving()));
                 Vec::from_iter(node.map(Action::Keep))
             }
-            2..6 if !scene.listed.is_empty() => vec![self.choose_command(scene)],
+            2..6 if !scene.listed.is_empty() => {
+                let mut actions = self.choose_failing_calls(scene);
+                actions.push(self.choose_command(scene));
+                actions
+            }
             2 => {
                 // For a removed node, the call comes too late.
                 let node = self.random.pick(&scene.ids(|node| node.is_leaving() || node.is_removed()));
@@ -246,6 +254,8 @@ impl Generator {
         if self.network.one_in(2) {
             actions.extend(self.choose_cut(scene));
         }
+        actions.extend(self.choose_failing_calls(scene));
+
         let course = self.choose_course(scene, plan);
         actions.push(Action::Start(self.choose_fate(scene, plan).unwrap_or(course)));
         actions
@@ -408,6 +418,39 @@ impl Generator {
             _ => Moment::AfterActs(self.network.below(5) as u32),
         };
         Some(Action::CutAt(moment, cut, self.network.one_of([5, 20, 45, 120, 280, 900])))
+    }
+
+    fn choose_failing_calls(&mut self, scene: &Scene) -> Vec<Action> {
+        if !self.calls.one_in(3) {
+            return Vec::new();
+        }
+
+        let any = self.calls.one_of([
+            Call::Reads,
+            Call::Inspections,
+            Call::Starts,
+            Call::Clearings,
+            Call::Drains,
+            Call::Stops,
+            Call::Marks,
+            Call::SettingWrites,
+            Call::MoveRequests,
+        ]);
+        let call = self.calls.one_of([any, any, Call::Recommissions]);
+        let flaw = Flaw { has_effect: self.calls.one_in(3), is_transient: self.calls.one_in(2) };
+        let mut actions = vec![Action::FailCalls(call, flaw, self.calls.one_of([5, 45, 200, 2000]))];
+
+        // Give the guard a reason for its call.
+        if call == Call::Recommissions
+            && let Some(member) = self.calls.pick(&scene.ids(Node::is_member))
+        {
+            actions.push(Action::CutAt(
+                Moment::AtOnce,
+                Cut::CrashAtMarks(member),
+                self.calls.one_of([20, 280]),
+            ));
+        }
+        actions
     }
 
     fn choose_failing_hook(&mut self) -> Fault {

@@ -22,6 +22,7 @@
 //! 15. A mark, a drain, a stop and the clearing of data rest on fresh liveness from two members (`timing.rs`).
 //! 16. If a member goes down while ranges drop replicas, the guard's recommission is sent in time (`timing.rs`).
 //! 17. No node joins beside a short replica, and no such change ends, without a refusal or a warning (`rows.rs`).
+//! 18. An ending lists our marks and settings, and only a forced one leaves ranges without the guard (`endings.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -41,7 +42,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod action;
+mod calls;
 mod controller;
+mod endings;
 mod excuses;
 mod faults;
 mod generator;

@@ -187,6 +187,7 @@ impl Scene {
         self.probe.record().hold = None;
         self.probe.record().timing.guarded_from = None;
         self.probe.record().journal_fails = false;
+        self.probe.record().failing_calls = None;
         self.probe.record().is_lock_lost = false;
 
         let is_refused = matches!(started, Some(Err(_))) || end.as_ref().is_some_and(is_refusal);

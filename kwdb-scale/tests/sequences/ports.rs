@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
 use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
@@ -18,7 +19,7 @@ use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::MemJournals;
 use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
 
-use crate::action::{Feature, Moment, Operator};
+use crate::action::{Call, Feature, Moment, Operator};
 use crate::probe::{OperationId, Probe};
 
 pub(crate) fn watch_ports(probe: &Arc<Probe>, ports: Ports) -> Ports {
@@ -96,7 +97,7 @@ impl FactSource for Watched {
         self.probe.cut_if_due();
         self.probe.check_guard();
 
-        let answer = self.inner.facts.fetch(gateway, query).await?;
+        let answer = self.probe.call(Call::Reads, self.inner.facts.fetch(gateway, query)).await?;
         self.probe.after_answer(&answer);
         Ok(answer)
     }
@@ -109,7 +110,7 @@ impl NodeLifecycle for Watched {
     }
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
-        self.inner.lifecycle.inspect(host).await
+        self.probe.call(Call::Inspections, self.inner.lifecycle.inspect(host)).await
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
@@ -117,26 +118,26 @@ impl NodeLifecycle for Watched {
         if self.probe.record().failing_starts.contains(&node.host) {
             return Ok(StartOutcome::Failed("input/output error".to_owned()));
         }
-        self.inner.lifecycle.start(node).await
+        self.probe.call(Call::Starts, self.inner.lifecycle.start(node)).await
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         self.probe.before_clear(&job.host);
-        self.inner.lifecycle.clear_data(job).await
+        self.probe.call(Call::Clearings, self.inner.lifecycle.clear_data(job)).await
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
         self.probe.before_drain_or_stop("drain", node);
-        self.inner.lifecycle.drain(node).await
+        self.probe.call(Call::Drains, self.inner.lifecycle.drain(node)).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.probe.before_drain_or_stop("stop", node);
-        self.inner.lifecycle.stop(node).await
+        self.probe.call(Call::Stops, self.inner.lifecycle.stop(node)).await
     }
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
-        self.inner.lifecycle.process(node).await
+        self.probe.call(Call::Inspections, self.inner.lifecycle.process(node)).await
     }
 }
 
@@ -199,19 +200,24 @@ impl DecommissionControl for Watched {
 
     async fn mark_gone(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_mark(nodes);
-        self.inner.control.mark_gone(via, nodes, deadline).await
+        self.probe.call(Call::Marks, self.inner.control.mark_gone(via, nodes, deadline)).await
     }
 
     async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_mark(nodes);
-        let statuses = self.inner.control.mark(via, nodes, deadline).await?;
-        self.probe.crash_if_planned();
-        Ok(statuses)
+        let marking =
+            self.inner.control.mark(via, nodes, deadline).inspect_ok(|_| self.probe.after_mark(nodes));
+        self.probe.call(Call::Marks, marking).await
     }
 
     async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_recommission(nodes, via.node);
-        self.inner.control.recommission(via, nodes, deadline).await
+        let clearing = self
+            .inner
+            .control
+            .recommission(via, nodes, deadline)
+            .inspect_ok(|_| self.probe.record().marked_by.retain(|node, _| !nodes.contains(node)));
+        self.probe.call(Call::Recommissions, clearing).await
     }
 }
 
@@ -227,16 +233,16 @@ impl SettingsControl for Watched {
             return Err(PortError::new(PortErrorKind::Denied, "this setting is fixed"));
         }
 
-        self.inner.settings.set(gateway, name, value).await?;
-        self.probe.after_setting(name);
-        Ok(())
+        let writing =
+            self.inner.settings.set(gateway, name, value).inspect_ok(|()| self.probe.after_setting(name));
+        self.probe.call(Call::SettingWrites, writing).await
     }
 
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
         self.probe.before_act(format!("reset {name}"));
-        self.inner.settings.reset(gateway, name).await?;
-        self.probe.after_setting(name);
-        Ok(())
+        let writing =
+            self.inner.settings.reset(gateway, name).inspect_ok(|()| self.probe.after_setting(name));
+        self.probe.call(Call::SettingWrites, writing).await
     }
 }
 
@@ -250,7 +256,9 @@ impl ReplicateQueue for Watched {
         deadline: Duration,
     ) -> Result<Enqueued, PortError> {
         self.probe.before_request(range);
-        self.inner.queue.as_ref().unwrap().enqueue(via, node, range, deadline).await
+        self.probe
+            .call(Call::MoveRequests, self.inner.queue.as_ref().unwrap().enqueue(via, node, range, deadline))
+            .await
     }
 }
 

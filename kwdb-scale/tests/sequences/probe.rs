@@ -18,6 +18,7 @@ use kwdb_scale::{
 use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
+use crate::calls::FailingCalls;
 use crate::controller::rules::Rules;
 use crate::excuses::Excuses;
 use crate::network::Network;
@@ -68,6 +69,9 @@ pub(crate) struct Record {
     pub(crate) failing_hook: Option<Hook>,
     /// The hosts on which no node starts.
     pub(crate) failing_starts: BTreeSet<HostName>,
+    pub(crate) failing_calls: Option<FailingCalls>,
+    /// The operation that has last marked each node, unless a recommission has followed.
+    pub(crate) marked_by: BTreeMap<NodeId, OperationId>,
     pub(crate) journal_fails: bool,
     pub(crate) is_lock_lost: bool,
     /// Someone else has the lock of the shared store.
@@ -286,6 +290,12 @@ impl Probe {
         }
     }
 
+    pub(crate) fn after_mark(&self, ids: &[NodeId]) {
+        let operation = self.record().running.clone().unwrap();
+        self.record().marked_by.extend(ids.iter().map(|id| (*id, operation.clone())));
+        self.crash_if_planned();
+    }
+
     pub(crate) fn before_recommission(&self, ids: &[NodeId], via: NodeId) {
         self.check_guard();
         let nodes = self.nodes();
@@ -375,7 +385,7 @@ impl Probe {
             journal::Record::Admitted => self.after_admission(),
             journal::Record::Joined { .. } => self.after_join(),
             journal::Record::StepDone { .. } => self.count_step(),
-            journal::Record::Ended { end } => self.after_ending(end),
+            journal::Record::Ended { end } => self.after_ending(id, end),
             _ => {}
         }
     }
@@ -405,10 +415,15 @@ impl Probe {
         }
     }
 
-    fn after_ending(&self, end: &End) {
+    fn after_ending(&self, id: &OperationId, end: &End) {
         let operation = self.record().running().clone();
         self.record().outcomes.extend(outcomes::reached_by(&operation, end, &self.setup));
         self.check_rows_at_end(&operation, end);
+        if let End::Stopped(stopped) = end
+            && !stopped.reason.is_final()
+        {
+            self.check_stop(id, &operation, stopped);
+        }
 
         if matches!(end, End::Done(_))
             && let Err(broken) = operation.promise.check(&self.nodes())

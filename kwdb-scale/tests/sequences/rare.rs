@@ -3,8 +3,8 @@
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
-    Moment::*, Operator::*, Sequence, Setup,
+    Action::*, Call::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Flaw, Goal::*, Host,
+    Interruption::*, Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
 
@@ -24,6 +24,8 @@ pub(crate) fn all() -> Vec<Case> {
         someone_else_marks_a_node_before_our_mark,
         new_nodes_crash_during_replacements,
         rows_are_lost_before_and_during_changes,
+        recommission_fails_during_a_shutdown,
+        member_returns_after_a_failed_recommission,
     ]
 }
 
@@ -201,6 +203,27 @@ fn rows_are_lost_before_and_during_changes() -> Sequence {
             Plan(Add(vec![Host(5)]), vec![IgnoreShort]),
             Start(Undisturbed),
             Inject(IsLost(NodeId(1))),
+        ],
+    }
+}
+
+fn recommission_fails_during_a_shutdown() -> Sequence {
+    shutdown_with_failing_guard(280)
+}
+
+fn member_returns_after_a_failed_recommission() -> Sequence {
+    shutdown_with_failing_guard(15)
+}
+
+fn shutdown_with_failing_guard(down_for: u64) -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 5, features: vec![] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(5)]), vec![]),
+            FailCalls(Recommissions, Flaw { has_effect: false, is_transient: true }, 2000),
+            CutAt(AtOnce, CrashAtMarks(NodeId(3)), down_for),
+            Start(Interrupted(AfterActs(1), Shutdown)),
         ],
     }
 }

@@ -81,6 +81,7 @@ impl Scene {
             Action::Inject(fault) if self.is_possible(fault) => self.inject(fault),
             Action::Inject(fault) => return Err(format!("{fault:?} is not possible")),
             Action::CutAt(moment, cut, seconds) => self.probe.plan_cut(moment, cut, seconds),
+            Action::FailCalls(call, flaw, seconds) => self.probe.plan_failures(call, flaw, seconds),
             Action::Reinstall(host) => self.reinstall(host),
             Action::Plan(goal, flags) => self.planned = self.plan(self.operator, &goal, &flags).await.ok(),
             Action::Start(course) => {

@@ -17,6 +17,7 @@ struct Setting {
     now: Value,
     /// The value that each operation has overwritten and not restored.
     overwritten: BTreeMap<OperationId, Value>,
+    last_writer: Option<OperationId>,
 }
 
 #[derive(Clone, Debug)]
@@ -32,7 +33,7 @@ impl Settings {
         for name in SETTINGS.into_iter().chain([TIME_BUDGET, LOAD_BASED]) {
             let at_start = stored_value(world, name);
             let now = Value { stored: at_start.clone(), is_excused: false };
-            settings.insert(name, Setting { at_start, now, overwritten: BTreeMap::new() });
+            settings.insert(name, Setting { at_start, now, overwritten: BTreeMap::new(), last_writer: None });
         }
         Self(settings)
     }
@@ -43,6 +44,7 @@ impl Settings {
         let setting = self.0.get_mut(name).expect("the test watches every setting that operations change");
         let found = setting.overwritten.remove(by).unwrap_or_else(|| setting.now.clone());
         let stored = stored_value(world, name);
+        setting.last_writer = Some(by.clone());
 
         if stored == found.stored {
             setting.now = found;
@@ -56,6 +58,7 @@ impl Settings {
     pub(crate) fn note_foreign_write(&mut self, world: &World, name: &str) {
         let setting = self.0.get_mut(name).unwrap();
         setting.at_start = stored_value(world, name);
+        setting.last_writer = None;
         setting.now = Value { stored: setting.at_start.clone(), is_excused: false };
     }
 
@@ -68,6 +71,15 @@ impl Settings {
         for value in setting.overwritten.values_mut() {
             value.is_excused = true;
         }
+    }
+
+    /// Returns the settings that still have a value which this operation has set.
+    pub(crate) fn left_changed_by(&self, id: &OperationId) -> Vec<&'static str> {
+        let written = self.0.iter().filter(|(_, setting)| setting.last_writer.as_ref() == Some(id));
+        let changed = written.filter(|(_, setting)| {
+            setting.overwritten.contains_key(id) && setting.now.stored != setting.at_start
+        });
+        changed.map(|(name, _)| *name).collect()
     }
 
     pub(crate) fn check(&self, world: &World) -> Checked {

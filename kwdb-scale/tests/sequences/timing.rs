@@ -93,7 +93,7 @@ impl Probe {
     }
 
     /// The system's ranges have five replicas, and need three with fewer than five members.
-    fn has_shrinking_range(&self, gateway: &Node, nodes: &[Node]) -> bool {
+    pub(crate) fn has_shrinking_range(&self, gateway: &Node, nodes: &[Node]) -> bool {
         let Ok(answer) = self.world.cluster().rows(&gateway.host.address, &Query::Ranges) else {
             return false;
         };

@@ -1,0 +1,57 @@
+//! Invariant 18: what an ending and the journal say is true of the model.
+
+use kwdb_scale::core::execute::Stopped;
+use kwdb_scale::core::plan::Step;
+use kwdb_scale::{NodeId, StopReason};
+
+use crate::nodes::is_marked;
+use crate::probe::{OperationId, Probe, Tracked};
+
+impl Probe {
+    pub(crate) fn check_stop(&self, id: &OperationId, operation: &Tracked, stopped: &Stopped) {
+        let says = |words: &str| stopped.evidence.iter().any(|line| line.contains(words));
+
+        let marked = self.still_marked_by(id);
+        for node in &marked {
+            if !operation.ledger.left_marked().contains(node) || says(&format!("({node}) was recommissioned"))
+            {
+                self.fail(format!("18: {node} is still marked, which the ending denies"));
+            }
+        }
+
+        let changed = self.record().settings.left_changed_by(id);
+        if let Some(name) = changed.into_iter().find(|name| !says(name)) {
+            self.fail(format!("18: {name} is still changed, which the ending omits"));
+        }
+
+        // The sequences never ask twice for a stop.
+        let is_voluntary =
+            matches!(stopped.reason, StopReason::Cancelled | StopReason::Shutdown | StopReason::Suspended);
+        if self.needs_guard(operation, &marked) && (is_voluntary || !says("kwscale recommission")) {
+            self.fail(format!("18: {marked:?} has quietly lost its guard"));
+        }
+    }
+
+    fn still_marked_by(&self, id: &OperationId) -> Vec<NodeId> {
+        let marks = self.record().marked_by.clone();
+        let ours = marks.into_iter().filter(|(_, by)| by == id).map(|(node, _)| node);
+        ours.filter(|node| is_marked(&self.world, *node)).collect()
+    }
+
+    fn needs_guard(&self, operation: &Tracked, marked: &[NodeId]) -> bool {
+        let Some(Step::Mark { nodes: leaving } | Step::AwaitEmpty { nodes: leaving }) = operation.step()
+        else {
+            return false;
+        };
+        let nodes = self.nodes();
+        let Some(gateway) = nodes.iter().find(|node| node.is_member()) else { return false };
+
+        // The guard does not answer for the marks of others.
+        let is_planned =
+            operation.ledger.plan.findings.iter().any(|finding| finding.check == "factor-shrinks");
+        let mut live = nodes.iter().filter(|node| node.is_leaving() && !node.is_cut_off);
+        is_planned
+            && live.any(|node| leaving.contains(&node.id) && marked.contains(&node.id))
+            && self.has_shrinking_range(gateway, &nodes)
+    }
+}
