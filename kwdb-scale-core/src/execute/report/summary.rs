@@ -129,7 +129,7 @@ pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> 
         ledger.cleared_marks.extend(seen_cleared(state, stopped.reason));
 
         stopped.evidence.extend(ledger.standing(stopped.reason));
-        if state.may_drop_replicas() {
+        if state.may_drop_replicas() && stopped.reason != StopReason::Suspended {
             stopped.evidence.extend(describe_danger(state, &ledger));
         }
         stopped.evidence.extend(describe_certificates(state));
@@ -160,16 +160,17 @@ fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
     Some(text)
 }
 
-/// Returns the recommissioned nodes whose marks the witnesses of the last poll have seen cleared. No record says that.
+/// Returns the nodes in doubt that the last poll has shown without a mark. No record says that.
 fn seen_cleared(state: &State, reason: StopReason) -> Vec<NodeId> {
     let ledger = &state.ledger;
-    let may_mark_arrive =
-        ledger.pending.as_ref().or(ledger.last.as_ref().map(|(act, _)| act)).is_some_and(Act::marks);
-    let nodes = match reason {
-        StopReason::Recommissioned => &ledger.marked,
-        _ if may_mark_arrive => return Vec::new(),
-        _ => &ledger.withdrawn,
-    };
+    let is_undone_by_others = reason == StopReason::Recommissioned;
+    let may_mark_arrive = ledger.has_just_marked() || ledger.begun.iter().any(Act::marks);
+    if may_mark_arrive && !is_undone_by_others {
+        return Vec::new();
+    }
+
+    let mut nodes = ledger.marked.clone();
+    nodes.retain(|node| is_undone_by_others || ledger.withdrawn.contains(node) || ledger.mark_failed(*node));
 
     let is_cleared = |node: &NodeId| {
         let sightings = state.witnesses.roll_call().sightings().filter(|(id, _)| id == node);

@@ -127,6 +127,15 @@ async fn second_stop_names_the_danger() {
 }
 
 #[tokio::test]
+async fn rejected_mark_is_no_danger() {
+    let mut stage = Scene::leave_one().await.stage();
+    let fault = (Call::Mark, Which::All, Fault::Fail(Denied));
+    let (stopped, _) = run_to_stop(&mut stage, &Book::default(), &[fault]).await;
+
+    assert!(!names_danger(&stopped), "{stopped:?}");
+}
+
+#[tokio::test]
 async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
     let mut stage = guarded(FOR_GOOD).await;
     let fault = (Call::Recommission, Which::All, Fault::LoseAnswer(Deadline));
