@@ -9,14 +9,16 @@ use super::record::SHORT_REPLICA;
 use super::{Ledger, Record};
 use crate::comparison::{CHECK, Comparison, describe_loss};
 use crate::plan::Step;
-use crate::request::ShortReplicas;
+use crate::request::{Redistribution, ShortReplicas};
 use crate::topology::{NodeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
 
 impl Ledger {
     /// Returns a record for each node that a comparison has found short.
     pub(crate) fn short_replica_records(&self, comparison: &Comparison) -> Vec<Record> {
-        let is_cure = matches!(*self.plan.change.remove, [node] if comparison.short_nodes() == [node].into());
+        let only_it_leaves =
+            matches!(*self.plan.change.remove, [node] if comparison.short_nodes() == [node].into());
+        let is_cure = only_it_leaves && self.are_joins_safe();
 
         let mut records = Vec::new();
         for node in comparison.short_nodes() {
@@ -56,16 +58,29 @@ impl Ledger {
 
         // Several short nodes can copy from each other while they leave.
         let mut warnings = self.short_replicas.clone();
-        if warnings.len() == 1 {
+        if warnings.len() == 1 && self.are_joins_safe() {
             warnings.retain(|warning| warning.node.is_none_or(|node| !emptied.contains(&node)));
         }
         warnings
     }
 
+    /// Returns `false` if a new node can copy a short replica before its node is marked.
+    fn are_joins_safe(&self) -> bool {
+        let plan = &self.plan;
+        let is_planned_cure =
+            !self.is_overridden() && plan.findings.iter().any(|finding| finding.check == CHECK);
+        plan.change.add.is_empty()
+            || plan.request.options.redistribution != Redistribution::Leave
+            || is_planned_cure
+    }
+
+    fn is_overridden(&self) -> bool {
+        self.goal.extra_options().short_replicas == ShortReplicas::Ignore
+    }
+
     /// Returns the finding of a plan that goes ahead although it cures nothing.
     fn planned_short_replica_warning(&self) -> Option<Warning> {
-        let goes_ahead =
-            self.goal.is_repair() || self.goal.extra_options().short_replicas == ShortReplicas::Ignore;
+        let goes_ahead = self.goal.is_repair() || self.is_overridden();
         let finding = self.plan.findings.iter().find(|finding| goes_ahead && finding.check == CHECK)?;
         Some(self.short_replica_warning(&format!("the plan has found that {}", finding.message)))
     }

@@ -225,6 +225,17 @@ async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
     assert!(short_nodes(proof.warnings()).is_superset(&[Some(NodeId(2)), Some(NodeId(3))].into()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn replacement_with_balancing_is_not_reported_as_the_cure() {
+    let plant = Plant::new(3).await;
+    plant.lose_rows(3);
+
+    let change = Change::replace(["n3"], ["n9"]).await_balance(false).short_replicas(ShortReplicas::Ignore);
+    let proof = plant.start(change).await.wait().await.unwrap();
+    assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(3))), "{proof}");
+    assert!(!proof.to_string().contains("cures that"), "{proof}");
+}
+
 #[test]
 fn repair_drops_the_override() {
     let repair = Change::remove(["n3"]).gone();
