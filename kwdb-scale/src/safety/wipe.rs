@@ -50,15 +50,26 @@ impl Cluster {
             if answer.is_yes() {
                 answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
             }
-            answer.objections.extend(self.find_best_copies(&nodes, &observation).await);
+
+            match self.find_best_copies(&nodes, &observation).await {
+                Ok(objections) => answer.objections.extend(objections),
+                Err(error) => answer.evidence.push(unknown_history(&error)),
+            }
             Ok(Answer::new(answer, untested, observation))
         })
     }
 
     /// Objects to each of the nodes that a repair has removed while other replicas lacked rows.
-    async fn find_best_copies(&self, nodes: &[NodeId], observation: &Observation) -> Vec<Finding> {
-        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
-        let history = self.history_of(cluster).await.unwrap_or_default();
+    async fn find_best_copies(
+        &self,
+        nodes: &[NodeId],
+        observation: &Observation,
+    ) -> Result<Vec<Finding>, Error> {
+        if !observation.has_series() {
+            return Ok(Vec::new());
+        }
+        let Some(cluster) = observation.cluster_id.known() else { return Ok(Vec::new()) };
+        let history = self.history_of(cluster).await?;
 
         let mut lost = BTreeSet::new();
         for past in history.operations() {
@@ -66,7 +77,7 @@ impl Cluster {
                 lost.extend(past.ledger().plan.gone());
             }
         }
-        nodes.iter().copied().filter(|node| lost.contains(node)).map(best_copy).collect()
+        Ok(nodes.iter().copied().filter(|node| lost.contains(node)).map(best_copy).collect())
     }
 
     /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
@@ -159,6 +170,10 @@ fn no_member_address() -> Finding {
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
         .cure("try again when the addresses can be read")
         .retry(Retry::WhenFactChanges("addresses of members".to_owned()))
+}
+
+fn unknown_history(error: &Error) -> String {
+    format!("it is unknown whether a repair has found short replicas, and so needs these disks: {error}")
 }
 
 fn best_copy(node: NodeId) -> Finding {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{FactSource, PortError, PortErrorKind, Ports};
+use kwdb_scale::core::ports::{FactSource, MockJournals, PortError, PortErrorKind, Ports};
 use kwdb_scale::core::rows::{Answer, Query, RangeKind};
 use kwdb_scale::core::shrinking::shrinking;
 use kwdb_scale::core::topology::StartMode;
@@ -354,6 +354,19 @@ async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
 
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
     assert!(!answer.is_yes() && answer.to_string().contains("best copy"), "{answer}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn answer_on_wiping_says_if_the_history_is_unknown() {
+    let plant = Plant::new(4).await;
+    plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
+
+    let mut journals = MockJournals::new();
+    journals.expect_list().returning(|| Err(PortError::new(PortErrorKind::Unreachable, "no journals")));
+    let cluster = ClusterBuilder::simulated(&plant.world).journals(Arc::new(journals)).build().await.unwrap();
+
+    let answer = cluster.safe_to_wipe(["n4"]).await.unwrap();
+    assert!(answer.evidence.iter().any(|line| line.contains("unknown whether a repair")), "{answer}");
 }
 
 #[tokio::test(start_paused = true)]
