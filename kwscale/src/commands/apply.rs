@@ -441,8 +441,8 @@ fn warn_of_obstacles(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArg
         ui.say(format_args!("already told to stop, which cannot be undone: {}", stopped.join(", ")));
     }
 
-    for warning in ledger.warnings() {
-        if args.undo && warning.kind == WarningKind::ShortReplica {
+    if args.undo {
+        for warning in history::short_replicas(past) {
             ui.say(&warning);
         }
     }

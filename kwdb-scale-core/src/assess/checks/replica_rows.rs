@@ -18,6 +18,9 @@ use crate::policy::{DEDUP_RULE, MIN_MEMBERS, TS_REBALANCE};
 use crate::request::{Goal, ShortReplicas};
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};
 
+const OVERRIDDEN: &str =
+    "the refusal is overridden, so this change can delete the last copy of these rows; copy the stores first";
+
 /// Returns `true` if a change can make KWDB copy a time-series range.
 pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
     if obs.start_mode() == Fact::Known(StartMode::SingleReplica) {
@@ -67,9 +70,8 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
             );
             return vec![problem.cure(cure).warn_if(true)];
         }
-        _ if is_overridden(&cx.request.operation) => problem.cure(
- "the refusal is overridden, so this change can delete the last copy of these rows; copy the stores first"),
-[node] => with_cure_for_one(problem, cx, rows, node),
+        _ if is_overridden(&cx.request.operation) => problem.cure(OVERRIDDEN),
+        [node] => with_cure_for_one(problem, cx, rows, node),
         _ => problem.cure(cure_for_several()),
     };
 

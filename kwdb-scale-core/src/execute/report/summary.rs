@@ -146,7 +146,8 @@ fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
     }
 
     let mut text = format!(
-        "nothing guards the mark of {} now, and ranges may still be shrinking: while any member is down, KWDB drops live replicas; keep every member up, and resume at once",
+        "nothing guards the mark of {} now, and ranges may still be shrinking: while any member is down, \
+         KWDB drops live replicas; keep every member up, and resume at once",
         names(ledger, &marked)
     );
 

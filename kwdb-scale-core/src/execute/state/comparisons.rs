@@ -53,7 +53,10 @@ impl Comparisons {
     }
 
     pub(in crate::execute) fn wanted(&self) -> Option<Occasion> {
-        self.wanted.filter(|_| self.has_series && !self.is_needless)
+        if self.is_needless || !self.has_series {
+            return None;
+        }
+        self.wanted
     }
 
     pub(in crate::execute) fn finish(&mut self, comparison: Comparison) {

@@ -1,6 +1,7 @@
 //! Decides whether a planned repair allows a fence.
 
 use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::comparison;
 use kwdb_scale_core::topology::NodeId;
 
 use super::Situation;
@@ -15,7 +16,7 @@ const RISKS: [&str; 6] = [
     "locality-machine",
     "locality-tiers",
     "gone-last-copy",
-    "replica-rows",
+    comparison::CHECK,
 ];
 
 /// The earlier fences, as they concern the node that is lost now.
