@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kwdb_scale::core::ports::{PortErrorKind, Ports};
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
+use kwdb_scale::sim::{Call, Config, Fault, Faulty, SimHost, TableSpec, Which, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, ClusterSpec, Hook, HookNode, HookResult, Hooks, HostSpec, NodeId,
     Operation, Recommission, Secure, Warning, WarningKind, async_trait,
 };
+use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 use serde_json::json;
 
 use crate::large::{PATIENCE, until};
@@ -160,4 +162,31 @@ async fn events_of_a_crashed_operation_end() {
     let mut events = operation.events();
     let read_all = async { while events.next().await.is_some() {} };
     assert!(tokio::time::timeout(Duration::from_secs(60), read_all).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_recommission_warns_once_and_its_node_stays_listed() {
+    let world = World::started(5);
+    let is_marked =
+        |model: &Model| model.membership_status(NodeId(5)) == Some(MembershipStatus::Decommissioning);
+    world.when(is_marked, |model| {
+        model.kill_node(&SimHost::numbered(3).address);
+    });
+
+    let control = Faulty::new(&world, Arc::new(world.control()));
+    let control = Arc::new(control.with(Call::Recommission, Which::All, Fault::Fail(PortErrorKind::Denied)));
+    let builder = ClusterBuilder::simulated(&world).ports(move |ports| Ports {
+        control: control.clone(),
+        queue: None,
+        ..ports
+    });
+    let cluster = builder.build().await.unwrap();
+
+    let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+    let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+
+    let failures =
+        stopped.warnings().iter().filter(|warning| warning.kind == WarningKind::RecommissionFailed);
+    assert_eq!(Vec::from_iter(failures.map(|warning| warning.node)), [Some(NodeId(5))]);
+    assert_eq!(stopped.outlook().marked, [NodeId(5)]);
 }

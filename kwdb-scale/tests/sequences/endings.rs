@@ -2,7 +2,7 @@
 
 use kwdb_scale::core::execute::Stopped;
 use kwdb_scale::core::plan::Step;
-use kwdb_scale::{NodeId, StopReason};
+use kwdb_scale::{NodeClass, NodeId, Outlook, StopReason};
 
 use crate::nodes::is_marked;
 use crate::probe::{OperationId, Probe, Tracked};
@@ -29,6 +29,31 @@ impl Probe {
             matches!(stopped.reason, StopReason::Cancelled | StopReason::Shutdown | StopReason::Suspended);
         if self.needs_guard(operation, &marked) && (is_voluntary || !says("kwscale recommission")) {
             self.fail(format!("18: {marked:?} has quietly lost its guard"));
+        }
+    }
+
+    /// Checks an ending that no journal has, because the journal has failed.
+    pub(crate) fn check_unrecorded_stop(&self, stopped: &Stopped) {
+        let Some((id, operation)) = self.record().last_writer() else { return };
+        self.check_stop(&id, &operation, stopped);
+    }
+
+    /// Checks the nodes that an ending or a status lists as marked.
+    pub(crate) fn check_outlook(&self, journal: &str, outlook: &Outlook) {
+        let Some((id, operation)) = self.record().last_writer() else { return };
+        if id.1 != journal || outlook.why.is_none() {
+            return;
+        }
+
+        let marked = self.still_marked_by(&id);
+        for node in self.nodes().iter().filter(|node| node.is_leaving() && marked.contains(&node.id)) {
+            let is_final = operation.ledger.stopped.contains(&node.id)
+                || operation.ledger.plan.gone().contains(&node.id);
+            let at_start = operation.ledger.plan.fingerprint.nodes.get(&node.id);
+            let is_ours = at_start.is_some_and(|node| node.class != NodeClass::Leaving);
+            if is_ours && !is_final && !node.is_cut_off && !outlook.marked.contains(&node.id) {
+                self.fail(format!("18: {} is still marked, which the outlook omits", node.id));
+            }
         }
     }
 

@@ -179,6 +179,7 @@ impl Scene {
                 self.restrict(operation, command);
                 end = self.follow_in_time(cluster, operation, &due, course).await?;
                 self.log_end(end.as_ref());
+                self.check_outlooks(cluster, operation, end.as_ref()).await;
             }
             Some(Err(error)) => self.probe.note(format_args!("  {error}")),
             None => self.crash_during_call(cluster, command).await,
@@ -196,6 +197,22 @@ impl Scene {
         }
         self.probe.verdict()?;
         Ok(end)
+    }
+
+    /// Checks what the ending of a run says, and what a status would read from its journal.
+    async fn check_outlooks(&self, cluster: &Cluster, operation: &Operation, end: Option<&End>) {
+        let id = operation.id();
+        if end.is_some()
+            && let Err(stopped) = operation.wait().await
+        {
+            self.probe.check_outlook(&id, stopped.outlook());
+        }
+
+        if let Ok(history) = Box::pin(cluster.journalled()).await
+            && let Some(past) = history.get(&id)
+        {
+            self.probe.check_outlook(&id, &history.outlook(past, None));
+        }
     }
 
     /// Tells the probe which undo or pause restricts the operation that has begun to run.
@@ -311,7 +328,15 @@ impl Scene {
             Interruption::By(_) => self.probe.note("  that fault is not possible now"),
         }
 
-        if operation.wait().await.is_err_and(|stopped| stopped.reason() == Some(StopReason::Journal)) {
+        if let Err(ending) = operation.wait().await
+            && let End::Stopped(stopped) = ending.end()
+            && stopped.reason == StopReason::Journal
+        {
+            // A run that has lost its lock cannot know what the next holder has changed.
+            if matches!(how, Interruption::JournalFails) {
+                self.probe.check_unrecorded_stop(stopped);
+            }
+
             let outcome = match how {
                 Interruption::LockIsLost => Outcome::StoppedWithoutLock,
                 _ => Outcome::StoppedWithoutJournal,

@@ -101,6 +101,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Returns the operation that has written the last record, with its id.
+    pub(crate) fn last_writer(&self) -> Option<(OperationId, Tracked)> {
+        Some((self.running.clone()?, self.last_operation()?.clone()))
+    }
+
     fn running(&self) -> &Tracked {
         self.last_operation().unwrap()
     }
