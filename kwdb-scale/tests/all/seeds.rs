@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kwdb_scale::core::execute::{ObserveOptions, SeedRules, observe_through};
-use kwdb_scale::core::ports::{FactSource, PortError};
+use kwdb_scale::core::execute::{ObserveError, ObserveOptions, SeedRules, observe_through};
+use kwdb_scale::core::ports::{FactSource, MockFactSource, PortError, PortErrorKind};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Link, SimHost, World};
 use kwdb_scale::{Address, Cluster, async_trait};
@@ -71,4 +71,26 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let observation = observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap();
     assert_eq!(observation.other_views.len(), 2);
     assert_eq!(facts.logins.into_inner(), 3);
+}
+
+/// Observes a cluster with an id, whose seeds fail with these errors.
+async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
+    let errors = BTreeMap::from_iter((1..).map(|host| SimHost::numbered(host).address).zip(kinds.to_vec()));
+    let mut facts = MockFactSource::new();
+    facts.expect_seeds().return_const(Vec::from_iter(errors.keys().cloned()));
+    facts.expect_fetch().returning(move |seed, _| Err(PortError::new(errors[seed], "it fails")));
+
+    let rules = SeedRules { cluster_id: Some("ours".into()), clock: None };
+    observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap_err()
+}
+
+#[tokio::test]
+async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage() {
+    use PortErrorKind::{Authentication, Unreachable};
+
+    let alone = error_of_seeds(&[Authentication, Authentication]).await;
+    let beside_spare = error_of_seeds(&[Authentication, Authentication, Unreachable]).await;
+    assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, alone.chain()));
+
+    assert_eq!(error_of_seeds(&[Unreachable, Unreachable, Authentication]).await.kind(), Unreachable);
 }

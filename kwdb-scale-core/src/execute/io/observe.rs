@@ -65,7 +65,7 @@ pub struct ObserveOptions {
 #[error("the cluster cannot be read{}", summarize_errors(.tried))]
 #[non_exhaustive]
 pub struct ObserveError {
-    /// Every gateway that was tried, with its error.
+    /// The gateways that were tried, with their errors. If the members reject us, those without an answer are left out.
     pub tried: Vec<(Address, PortErrorKind, String)>,
     /// The last error.
     #[source]
@@ -115,8 +115,14 @@ fn bare_message<'a>(text: &'a str, gateway: &Address) -> &'a str {
 
 impl ObserveError {
     fn new(mut failures: Vec<(Address, PortError)>, rules: &SeedRules) -> Self {
-        // The last error decides whether a caller waits. A member may return, whatever a seed of another cluster has said.
-        if rules.cluster_id.is_some() {
+        // The last error decides whether a caller waits. A host without a node must not hide a rejection by the
+        // members, and one stranger must not hide members that may return.
+        let lasting = Vec::from_iter(
+            failures.iter().map(|(_, error)| error.kind()).filter(|kind| !kind.is_transient()),
+        );
+        if lasting.len() > 1 || lasting.iter().any(|kind| rules.affects_every_seed(*kind)) {
+            failures.retain(|(_, error)| !error.kind().is_transient());
+        } else if rules.cluster_id.is_some() {
             failures.sort_by_key(|(_, error)| error.kind().is_transient());
         }
 
