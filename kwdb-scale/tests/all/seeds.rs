@@ -78,7 +78,9 @@ async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
     let errors = BTreeMap::from_iter((1..).map(|host| SimHost::numbered(host).address).zip(kinds.to_vec()));
     let mut facts = MockFactSource::new();
     facts.expect_seeds().return_const(Vec::from_iter(errors.keys().cloned()));
-    facts.expect_fetch().returning(move |seed, _| Err(PortError::new(errors[seed], "it fails")));
+    facts
+        .expect_fetch()
+        .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), "it fails")));
 
     let rules = SeedRules { cluster_id: Some("ours".into()), clock: None };
     observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap_err()
@@ -93,4 +95,21 @@ async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage
     assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, alone.chain()));
 
     assert_eq!(error_of_seeds(&[Unreachable, Unreachable, Authentication]).await.kind(), Unreachable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn spare_is_asked_only_if_a_live_member_does_not_answer() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    world.kill("n3");
+    world.advance(Duration::from_secs(60));
+
+    let is_spare_asked = async || {
+        let observation = Cluster::simulated(&world).observe().await.unwrap();
+        observation.other_views.iter().any(|view| view.gateway == SimHost::numbered(4).address)
+    };
+    assert!(!is_spare_asked().await);
+
+    world.cluster().cut(Link::Node(SimHost::numbered(2).address));
+    assert!(is_spare_asked().await);
 }

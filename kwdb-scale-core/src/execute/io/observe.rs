@@ -207,9 +207,20 @@ async fn survey(
     }
 
     let first = Observation::build(&primary, &replies, BTreeMap::new());
-    let mut others = other_gateways(facts, &first, &primary, avoided);
-    others.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
-    let views = read_views(facts, rules, others, views_wanted).await;
+    let (mut members, mut seeds) = other_gateways(facts, &first, &primary, avoided);
+    for gateways in [&mut members, &mut seeds] {
+        gateways.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
+    }
+
+    // The other seeds are usually spare machines, and each silent one costs seconds.
+    let mut views = read_views(facts, rules, members, views_wanted).await;
+    let missing = views_wanted.saturating_sub(count_views(&views));
+    let is_member_unheard = views.iter().any(|reply| !is_usable(rules, reply))
+        || first.of_class(NodeClass::Member).any(|node| node.sql_address.known().is_none());
+    if missing > 0 && (is_member_unheard || may_be_stranger(facts, rules, &first)) {
+        views.extend(read_views(facts, rules, seeds, missing).await);
+    }
+
     if !views.is_empty() {
         replies.extend(views);
         // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
@@ -219,6 +230,13 @@ async fn survey(
     replies.extend(skipped);
 
     Observation::build(&primary, &replies, BTreeMap::new())
+}
+
+/// Returns `true` unless the configured id, or a second seed, shows that this is the right cluster.
+fn may_be_stranger(facts: &dyn FactSource, rules: &SeedRules, observation: &Observation) -> bool {
+    let seeds = facts.seeds();
+    let addresses = observation.of_class(NodeClass::Member).filter_map(|node| node.sql_address.known());
+    rules.cluster_id.is_none() && addresses.filter(|address| seeds.contains(address)).count() < 2
 }
 
 /// Observes only the nodes and their stores, through one gateway. It scans no range, so it cannot tell whether a marked node
@@ -400,20 +418,26 @@ async fn read_views(
     for gateway in gateways.into_iter().take(wanted.saturating_add(2)) {
         for query in view_survey() {
             let reply = fetch_reply(facts, &gateway, query).await;
-            let is_usable =
-                reply.result.as_ref().is_ok_and(|answer| rules.reject_other_cluster(answer).is_none());
+            let is_usable = is_usable(rules, &reply);
             replies.push(reply);
             if !is_usable {
                 break;
             }
         }
 
-        let views = replies.iter().filter(|reply| reply.query == Query::Liveness && reply.result.is_ok());
-        if views.count() >= wanted {
+        if count_views(&replies) >= wanted {
             break;
         }
     }
     replies
+}
+
+fn is_usable(rules: &SeedRules, reply: &Reply) -> bool {
+    reply.result.as_ref().is_ok_and(|answer| rules.reject_other_cluster(answer).is_none())
+}
+
+fn count_views(replies: &[Reply]) -> usize {
+    replies.iter().filter(|reply| reply.query == Query::Liveness && reply.result.is_ok()).count()
 }
 
 /// Adds what SQL does not show to an observation: the hosts, the connections between them, the CA, and what to install.
@@ -589,14 +613,14 @@ impl AvoidedGateways {
     }
 }
 
-/// Returns further SQL addresses to query: first those that members advertise, then seeds that no node
+/// Returns further SQL addresses to query: those that members advertise, and the seeds that no node
 /// advertises.
 fn other_gateways(
     facts: &dyn FactSource,
     first: &Observation,
     primary: &Address,
     avoided: &AvoidedGateways,
-) -> Vec<Address> {
+) -> (Vec<Address>, Vec<Address>) {
     let advertised = first
         .of_class(NodeClass::Member)
         .filter(|n| !avoided.ids.contains(&n.id))
@@ -613,7 +637,7 @@ fn other_gateways(
             list.push(address);
         }
     }
-    list
+    list.into_iter().partition(|address| known.contains(address))
 }
 
 struct HostsOfInterest {
