@@ -145,7 +145,8 @@ pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
     let views = cx.obs.other_views.iter().filter(|v| v.liveness.known().is_some());
     let heard: BTreeSet<NodeId> =
         views.filter_map(|v| v.node.known()).chain(cx.obs.gateway_node.known()).copied().collect();
-    let silent: Vec<String> = cx.staying.iter().filter(|n| !heard.contains(&n.id)).map(|n| name(n)).collect();
+    let unheard = cx.staying.iter().filter(|node| !heard.contains(&node.id) && !is_passed_over(cx, node));
+    let silent: Vec<String> = unheard.map(|node| name(node)).collect();
     if silent.is_empty() {
         return Vec::new();
     }
@@ -155,6 +156,12 @@ pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
             .evidence(truncated_list(silent, cx.policy.list_ranges))
             .cure("make them reachable by SQL, so that each can confirm that the dead nodes are down"),
     ]
+}
+
+/// Returns `true` if a node was not asked. It is leaving, and stays only because the repair recommissions it.
+fn is_passed_over(cx: &Context<'_>, node: &Node) -> bool {
+    let Some(address) = node.sql_address.known() else { return false };
+    cx.obs.other_views.iter().all(|view| view.gateway != *address)
 }
 
 /// Reports what it costs that members do not know the dead nodes' stores: a lowered setting, or a wait.
