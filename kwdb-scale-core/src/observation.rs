@@ -5,6 +5,7 @@
 
 pub(crate) mod gone;
 mod host_map;
+mod identity;
 mod means;
 pub(crate) mod volume;
 pub(crate) mod zone;
@@ -15,6 +16,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use host_map::HostMap;
+#[doc(hidden)]
+pub use identity::Mismatch;
 pub use means::Means;
 
 use crate::fact::Fact;

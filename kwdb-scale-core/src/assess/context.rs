@@ -10,7 +10,7 @@ use crate::health::{RangeHealth, range_health};
 use crate::host_facts::HostFacts;
 use crate::observation::gone::is_down;
 use crate::observation::zone::ZoneSet;
-use crate::observation::{HostMap, Node, Observation};
+use crate::observation::{HostMap, Mismatch, Node, Observation};
 use crate::policy::Policy;
 use crate::request::Request;
 use crate::topology::{HostName, Locality, NodeClass, NodeId, StartMode, StoreId};
@@ -26,6 +26,8 @@ pub(crate) struct Context<'a> {
     pub(crate) obs: &'a Observation,
     /// The host of each node.
     pub(crate) hosts: HostMap<'a>,
+    /// The hosts for which another machine has answered, or may have.
+    pub(super) mismatches: BTreeMap<HostName, Mismatch>,
     /// Facts beyond the observation. If `None`, the checks that need them are skipped.
     pub(crate) details: Option<&'a Details>,
     pub(crate) request: &'a Request,
@@ -67,6 +69,7 @@ impl<'a> Context<'a> {
         Self {
             obs,
             hosts: HostMap::new(obs, &request.inventory),
+            mismatches: BTreeMap::new(),
             details,
             request,
             policy,

@@ -43,7 +43,7 @@ pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_no
 
 use crate::comparison::Comparison;
 use crate::details::Details;
-use crate::observation::Observation;
+use crate::observation::{Mismatch, Observation};
 use crate::policy::Policy;
 use crate::request::{Goal, NodeRef, Request};
 use crate::topology::{HostName, NodeClass, NodeId, format_node_ids};
@@ -189,6 +189,9 @@ pub(crate) fn run_checks(
     policy: &Policy,
 ) -> Assessment {
     let request = &*for_observation(request, obs);
+    let mismatches = Mismatch::find_all(obs, &request.inventory);
+    let obs = &*obs.without_other_machines(&mismatches);
+
     let (change, mut all) = match when {
         // Skip resolving the request: the host may have the address of a dead node that the operation
         // replaces.
@@ -198,7 +201,8 @@ pub(crate) fn run_checks(
     let due = catalogue().iter().filter(|check| check.runs(when));
     all.retain(|(finding, _)| due.clone().any(|check| check.name == finding.check));
 
-    let context = Context::new(obs, details, request, policy, &change);
+    let mut context = Context::new(obs, details, request, policy, &change);
+    context.mismatches = mismatches;
     for check in due {
         all.extend(run_check(check, &context));
     }

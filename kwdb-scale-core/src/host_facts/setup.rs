@@ -15,6 +15,8 @@ use crate::topology::Address;
 pub(crate) struct Setup {
     /// The machine's own host name.
     pub(crate) name: Option<String>,
+    /// The IP addresses of the DNS name that the host is configured to advertise, as the machine resolves it.
+    pub(crate) own_ips: Vec<IpAddr>,
     pub(crate) logout: Logout,
     /// `true` if its `kwbase` says that it is our simulator.
     pub(crate) is_simulated: bool,

@@ -500,7 +500,7 @@ fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
     mock.expect_run()
         .withf(|host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
-            let tail = ["sh", "kwbase", "", "", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"];
+            let tail = ["sh", "kwbase", "", "", "n4", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"];
             host.as_str() == "n4"
                 && argv[..2] == ["sh", "-c"]
                 && argv[3..8] == ["sh", "docker podman", "kaiwudb-container", "kaiwudb.service", "/var/lib"]
@@ -606,7 +606,16 @@ async fn inspects_a_container_through_its_exec_prefix() {
             assert_eq!(c.argv[7], "/var/log");
             assert_eq!(
                 c.argv[18..],
-                ["sh", "kwbase", "/kaiwudb/certs", "", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"]
+                [
+                    "sh",
+                    "kwbase",
+                    "/kaiwudb/certs",
+                    "",
+                    "c1",
+                    "1",
+                    "/var/lib/kaiwudb",
+                    "/var/lib/kaiwudb/tsdb"
+                ]
             );
             assert!(c.env.is_empty());
             Ok(answer)

@@ -13,6 +13,7 @@ use super::{
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
 use crate::assess::{Context, Severity};
 use crate::comparison;
+use crate::observation::Mismatch;
 
 const NO: Option<Severity> = None;
 const INFO: Option<Severity> = Some(Severity::Info);
@@ -706,6 +707,17 @@ static CATALOGUE: &[Check] = &[
         when: &[Plan, Start, Installed],
         subject: None,
         run: hosts::check_joining_inspected,
+    },
+    Check {
+        name: Mismatch::CHECK,
+        what: "the machine that answers for a host has its store or its address",
+        source: "a copied `transport`, or a typo in `ssh`, leads to another machine",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: hosts::find_mismatches,
     },
     Check {
         name: "hosts-of-members",

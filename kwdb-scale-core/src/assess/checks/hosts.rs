@@ -26,9 +26,7 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
 pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
-    let gone =
-        |host: &HostName| cx.is_repair() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
-    let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !gone(host));
+    let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !is_gone(cx, host));
     others
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))
         .map(|(host, why)| {
@@ -37,6 +35,25 @@ pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
                 .cure(reinspect_cure(host))
         })
         .collect()
+}
+
+fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
+    cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
+}
+
+/// Warns of each mismatch that no other check reports as a host without facts.
+pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for (host, mismatch) in &cx.mismatches {
+        if is_gone(cx, host) && !cx.change.add.contains(host) {
+            let message = format!("{mismatch}, so the node of {host} may still run");
+            let cure = format!("make sure that the real {host} is off, or {}", mismatch.cure());
+            found.push(Problem::new(message).cure(cure));
+        } else if mismatch.other.is_none() {
+            found.push(Problem::new(mismatch.to_string()).cure(mismatch.cure()));
+        }
+    }
+    found
 }
 
 pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {

@@ -237,8 +237,8 @@ fn create_owner_cure(host: &HostName, owner: &Owner) -> String {
 fn uninspected_host_problem(node: &Node, host: &HostName, why: &str) -> Problem {
     let what = format!("whether a service would restart node {} on host {host}", node.id.0);
     let cure = format!(
-        "make host {host} reachable; or empty the node and leave it running (finish: leave-drained); or \
-         remove the host from the configuration, and make sure yourself that nothing restarts the node"
+        "fix that error; or empty the node and leave it running (finish: leave-drained); or \
+         remove host {host} from the configuration, and make sure yourself that nothing restarts the node"
     );
     Problem::unknown(&what, why).cure(cure).retry(Retry::WhenFactChanges(format!("facts of host {host}")))
 }

@@ -5,6 +5,7 @@ use crate::assess::Context;
 use crate::diagnosis::{Clue, Diagnosis, diagnose};
 use crate::fact::Fact;
 use crate::observation::Node;
+use crate::topology::HostName;
 
 /// Returns the diagnosis of a node that a check has found not to be alive.
 pub(super) fn diagnosis_of(cx: &Context<'_>, node: &Node) -> Diagnosis {
@@ -15,8 +16,12 @@ pub(super) fn describe(cx: &Context<'_>, node: &Node) -> String {
     diagnosis_of(cx, node).describe(&[name(node)])
 }
 
+fn believable_host<'a>(cx: &Context<'a>, node: &Node) -> Option<&'a HostName> {
+    cx.hosts.host_of(node).filter(|host| !cx.mismatches.contains_key(host))
+}
+
 fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
-    match cx.obs.hosts.get(cx.hosts.host_of(node)?)? {
+    match cx.obs.hosts.get(believable_host(cx, node)?)? {
         Fact::Unknown(why) => cx.details?.is_transient(why).then_some(Clue::HostSilent),
         Fact::Known(_) if !running_process_evidence(cx, node).is_empty() => Some(Clue::ProcessRuns),
         Fact::Known(facts) => {
@@ -28,7 +33,7 @@ fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
 /// Returns evidence from the node's host that its process still runs. Empty if the host could not be
 /// inspected, in which case the caller's statement is trusted.
 pub(super) fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
-    let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
+    let Some(host) = believable_host(cx, node) else { return Vec::new() };
     // The host is a new machine that takes over the dead node's address.
     if cx.change.add.contains(host) {
         return Vec::new();

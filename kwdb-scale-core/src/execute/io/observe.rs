@@ -14,7 +14,7 @@ use crate::details::Details;
 use crate::execute::members::roll_call::{self, RollCall};
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
-use crate::observation::{HostMap, Observation, Reach, Reply, full_survey, view_survey};
+use crate::observation::{HostMap, Mismatch, Observation, Reach, Reply, full_survey, view_survey};
 use crate::ports::{
     CertificateControl, Clock, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
@@ -516,12 +516,13 @@ fn hosts_to_compare_with_ca(observation: &Observation, request: &Request) -> Vec
 /// Plans the installation for each host without KWDB, and adds it to the host's facts. If no model can be
 /// copied, adds the first model's error.
 async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, observation: &mut Observation) {
-    let map = &HostMap::new(observation, &request.inventory);
+    let believed = observation.without_other_machines(&Mismatch::find_all(observation, &request.inventory));
+    let map = &HostMap::new(&believed, &request.inventory);
     let (change, _) = &resolve(observation, request);
     let bare = change
         .add
         .iter()
-        .filter_map(|host| observation.hosts.get(host)?.known())
+        .filter_map(|host| believed.hosts.get(host)?.known())
         .filter(|facts| is_installed_by(request, facts));
 
     let planning = bare.map(|facts| async move {

@@ -41,6 +41,7 @@ pub(super) fn question(
         owner: host.owner.clone(),
         described: host.owner.is_service().then(|| owner::expected_start_values(host)),
         binds: host.bound_ip_addresses(),
+        dns_name: host.rpc_address().and_then(|address| address.dns_name()),
         output_dir: output_dir(host),
         creates_output_dir: host.output_file.is_none(),
         certs_dir: match &host.security {

@@ -59,8 +59,8 @@ sum() {
 }
 mine=
 trap '[ -z "$mine" ] || rm -f "$mine"; exit 1' HUP INT TERM
-program=$1 certs=$2 cakey=$3 stores=$4
-shift 4
+program=$1 certs=$2 cakey=$3 own_name=$4 stores=$5
+shift 5
 number=0
 for dir do
   number=$((number + 1))
@@ -69,15 +69,15 @@ for dir do
     if [ -r "$dir" ] && [ -x "$dir" ]; then emit Sdir; entries "$dir"; else emit Sdenied; fi
     above=${dir%/*}/
     if [ ! -w "$above" ] || [ ! -x "$above" ]; then emit W; fi
-    for path in "$dir".node-*; do
-      if [ -e "$path" ] || [ -L "$path" ]; then emit "A$path"; fi
-    done
   elif [ -e "$dir" ] || [ -L "$dir" ]; then
     emit Sother
   else
     nearest "$dir"
     if [ -d "$near" ] && [ -x "$near" ]; then emit Sabsent; else emit Sdenied; fi
   fi
+  for path in "$dir".node-*; do
+    if [ -e "$path" ] || [ -L "$path" ]; then emit "A$path"; fi
+  done
 done
 version "$program"
 has_stat=
@@ -126,26 +126,7 @@ if [ -n "$cakey" ]; then
   elif [ "$near" != "$cakey" ] && [ -d "$near" ] && [ -x "$near" ]; then emit 'Kcakey absent'
   else emit 'Kcakey denied'; fi
 fi
-# Report the networks whose addresses belong to the machine. The table may be long, so grep selects the lines
-# first.
-if [ -r /proc/net/fib_trie ] && table=$(bound grep -B 4 ' LOCAL' /proc/net/fib_trie 2>/dev/null); then
-  at=
-  printf '%s\n' "$table" | while read -r first second rest; do
-    case "$first $rest" in
-    '|-- '*) at=$second ;;
-    '/'*' LOCAL'*) [ -z "$at" ] || emit "Kaddress $at$first" ;;
-    '-- '*) at= ;;
-    esac
-  done
-  if [ -r /proc/net/if_inet6 ]; then
-    while read -r digits rest; do emit "Kaddress6 $digits"; done < /proc/net/if_inet6
-  fi
-  for any in 4:0.0.0.0/0 6:::/0; do
-    [ -r "/proc/sys/net/ipv${any%%:*}/ip_nonlocal_bind" ] || continue
-    read -r on < "/proc/sys/net/ipv${any%%:*}/ip_nonlocal_bind"
-    [ "$on" = 0 ] || emit "Kaddress ${any#*:}"
-  done
-fi
+addresses "$own_name"
 # Exports are in `extern` of a store, or in one of the directories that follow the stores in the arguments.
 number=0
 for dir do

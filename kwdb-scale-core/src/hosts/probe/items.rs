@@ -10,10 +10,10 @@ use crate::hosts::reply;
 pub(super) const SILENT: &str = "the host did not report it";
 
 /// The facts of a list of items, by key and in order.
-pub(super) struct Facts<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+pub(crate) struct Facts<'a>(BTreeMap<&'a str, Vec<&'a str>>);
 
 impl<'a> Facts<'a> {
-    pub(super) fn from_items(items: &[&'a str]) -> Self {
+    pub(crate) fn from_items(items: &[&'a str]) -> Self {
         let mut map: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (key, value) in items.iter().filter_map(|item| reply::keyed(item)) {
             map.entry(key).or_default().push(value);

@@ -34,7 +34,7 @@
 
 mod certificates;
 pub(crate) mod installed;
-mod items;
+pub(crate) mod items;
 pub(crate) mod launch;
 pub(crate) mod network;
 pub(crate) mod processes;
@@ -66,6 +66,9 @@ pub(crate) const LOOKS: &str = concat!(include_str!("../command/image.sh"), incl
 /// escapes of the kernel's table (`\040`). The script that clears old data uses it too.
 pub(crate) const MOUNTS: &str = include_str!("mounts.sh");
 
+/// Defines `addresses`. The check for a running node uses it too.
+pub(crate) const ADDRESSES: &str = include_str!("addresses.sh");
+
 /// Finds file systems of `/etc/fstab` that should be mounted above a directory. Needs [`MOUNTS`].
 const FSTAB: &str = include_str!("fstab.sh");
 
@@ -81,8 +84,8 @@ const MAY_ROOT: &str = include_str!("may_root.sh");
 /// the [places](users::places) of the node's directories, and the command of the inner part.
 const OUTSIDE: &str = include_str!("outside.sh");
 
-/// The inner part. Arguments: the program, the certificate directory and the CA's key file (both may be
-/// empty), the number of the following directories that must be empty, and the directories.
+/// The inner part. Arguments: the program, the certificate directory, the CA's key file and the host's DNS
+/// name (these three may be empty), the number of the following directories that must be empty, and the directories.
 ///
 /// It finds temporary certificate directories by the names that `certs::install` and `certs::on_host` give
 /// them.
@@ -151,6 +154,8 @@ pub(crate) struct Question {
     pub(crate) described: Option<Described>,
     /// The IP addresses on which the node will listen, without host names and wildcards.
     pub(crate) binds: Vec<Address>,
+    /// The DNS name that the node advertises.
+    pub(crate) dns_name: Option<String>,
     /// The directory for a start's output.
     pub(crate) output_dir: Option<String>,
     /// `true` if the start creates that directory when it is missing.
@@ -228,11 +233,13 @@ impl Question {
             dir => dir.to_owned(),
         };
 
-        let mut argv =
-            Vec::from(sh(&[LOOKS, MOUNTS, FSTAB, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END]));
+        let mut argv = Vec::from(sh(&[
+            LOOKS, ADDRESSES, MOUNTS, FSTAB, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END,
+        ]));
         argv.push(self.program.clone());
         argv.push(self.certs_dir.as_ref().map(bare).unwrap_or_default());
         argv.push(self.authority_key.clone().unwrap_or_default());
+        argv.push(self.dns_name.clone().unwrap_or_default());
         argv.push(self.stores().to_string());
         argv.extend(self.directories.iter().map(|(dir, _)| bare(dir)));
         argv.extend(self.default_series());

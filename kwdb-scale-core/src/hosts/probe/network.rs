@@ -32,7 +32,7 @@ pub(crate) fn listener(value: &str) -> Option<Listener> {
 
 /// Returns the machine's addresses. Every machine has an IPv4 loopback address, so a list without IPv4 means
 /// that they are unknown.
-pub(super) fn addresses(facts: &Facts<'_>, missing: &str) -> Fact<Vec<LocalNetwork>> {
+pub(crate) fn addresses(facts: &Facts<'_>, missing: &str) -> Fact<Vec<LocalNetwork>> {
     let mut all: Vec<LocalNetwork> =
         facts.all("address").iter().filter_map(|value| parse_cidr(value)).collect();
     if !all.iter().any(|network| network.ip.is_ipv4()) {
@@ -43,6 +43,12 @@ pub(super) fn addresses(facts: &Facts<'_>, missing: &str) -> Fact<Vec<LocalNetwo
     all.sort_unstable();
     all.dedup();
     Fact::Known(all)
+}
+
+/// Returns the IP addresses of the host's DNS name. Empty if the machine cannot resolve it.
+pub(crate) fn resolved_ips(facts: &Facts<'_>) -> Vec<IpAddr> {
+    let words = facts.one("resolved").unwrap_or_default().split_whitespace();
+    words.filter_map(|word| word.parse().ok()).collect()
 }
 
 fn parse_cidr(value: &str) -> Option<LocalNetwork> {

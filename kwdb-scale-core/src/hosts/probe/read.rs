@@ -8,7 +8,7 @@ use super::certificates::{authority_key, certificate_directory, parse_key_match}
 use super::installed::{self, InfoError};
 use super::items::{Facts, SILENT, parse_limit};
 use super::launch::{self, Launch};
-use super::network::{addresses, listener};
+use super::network::{addresses, listener, resolved_ips};
 use super::processes::processes;
 use super::{Question, users};
 use crate::fact::Fact;
@@ -165,6 +165,7 @@ fn read_items(
         },
         machine,
         setup: Setup {
+            own_ips: resolved_ips(&inner),
             is_simulated: is_simulator(&inner),
             reserved_bytes: reserved_bytes_by_mount(&inner),
             unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),

@@ -49,6 +49,7 @@ pub(super) fn question() -> Question {
         prefix: Vec::new(),
         owner: Owner::Quit,
         described: None,
+        dns_name: None,
         binds: Vec::new(),
         output_dir: None,
         creates_output_dir: false,

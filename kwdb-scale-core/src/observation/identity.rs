@@ -1,0 +1,94 @@
+//! Decides whether the commands for a host reach the right machine.
+//!
+//! A copied `transport = "local"`, or a typo in `ssh`, makes another machine answer in its place.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::Observation;
+use crate::fact::Fact;
+use crate::host_facts::HostFacts;
+use crate::request::Inventory;
+use crate::topology::{Address, HostName, NodeClass, NodeId};
+
+/// A machine that has answered for a host, but has neither its store nor its address.
+#[doc(hidden)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Mismatch {
+    host: HostName,
+    address: Address,
+    /// The node whose store or address it has. Without one, NAT or a container may be the reason.
+    pub other: Option<NodeId>,
+}
+
+impl Mismatch {
+    /// The name of the check that reports it.
+    pub const CHECK: &str = "host-identity";
+
+    /// Compares the facts of a host with the address that they should describe. Returns `None` if they match, or
+    /// cannot tell.
+    pub fn find(obs: &Observation, facts: &HostFacts, address: &Address) -> Option<Self> {
+        let signs = facts.signs();
+        let mut own_nodes = obs.nodes.values().filter(|node| node.address.known() == Some(address));
+        if signs.allow(address) || own_nodes.any(|node| has_moved_store(facts, node.id)) {
+            return None;
+        }
+
+        let mut present = obs.nodes.values().filter(|node| node.class != NodeClass::Removed);
+        let other = present.rfind(|node| node.address.known().is_some_and(|address| signs.show(address)));
+        Some(Self { host: facts.host.clone(), address: address.clone(), other: other.map(|node| node.id) })
+    }
+
+    /// Compares each inspected host with its configured address.
+    pub fn find_all(obs: &Observation, inventory: &Inventory) -> BTreeMap<HostName, Self> {
+        let mismatches = obs.hosts.iter().filter_map(|(host, facts)| {
+            let mismatch = Self::find(obs, facts.known()?, &inventory.hosts.get(host)?.address)?;
+            Some((host.clone(), mismatch))
+        });
+        mismatches.collect()
+    }
+
+    /// Returns what a person should do.
+    pub fn cure(&self) -> String {
+        let host = &self.host;
+        let correction = format!("correct transport or ssh of host {host} in the configuration");
+        if self.other.is_some() {
+            return correction;
+        }
+        format!("{correction}, unless that is the right machine, behind NAT or with a container")
+    }
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, address, other } = self;
+        match other {
+            Some(node) => {
+                write!(f, "commands for host {host} ({address}) reach another machine, that of {node}")
+            }
+            None => write!(
+                f,
+                "commands for host {host} reach a machine that lacks its store and its address {address}"
+            ),
+        }
+    }
+}
+
+fn has_moved_store(facts: &HostFacts, node: NodeId) -> bool {
+    let asides = facts.stores.iter().flat_map(|store| &store.asides);
+    let mut suffixes = asides.filter_map(|path| Some(path.rsplit_once(".node-")?.1));
+    suffixes.any(|suffix| suffix.split('-').next() == Some(&node.0.to_string()))
+}
+
+impl Observation {
+    /// Makes the facts of a host unknown if the machine of another node has given them.
+    pub(crate) fn without_other_machines(&self, mismatches: &BTreeMap<HostName, Mismatch>) -> Cow<'_, Self> {
+        let mut observation = Cow::Borrowed(self);
+        for (host, mismatch) in mismatches.iter().filter(|(_, mismatch)| mismatch.other.is_some()) {
+            let why = format!("{mismatch}; {}", mismatch.cure());
+            observation.to_mut().hosts.insert(host.clone(), Fact::Unknown(why));
+        }
+        observation
+    }
+}
