@@ -2,26 +2,31 @@
 //! of listeners, the command lines of processes, and the owner if there is one.
 
 use super::inspect::addresses_in_use;
-use crate::host_facts::Listener;
+use crate::host_facts::{Listener, Signs};
 use crate::hosts::command::KwbaseHost;
 use crate::hosts::owner::{self, Owner};
-use crate::hosts::probe::network::listener;
+use crate::hosts::probe::items::Facts;
+use crate::hosts::probe::network::{addresses, listener, resolved_ips};
 use crate::hosts::probe::processes::{PROCESSES, command_lines};
-use crate::hosts::probe::{LISTENERS, SEES_ALL, sh, users};
+use crate::hosts::probe::{ADDRESSES, LISTENERS, SEES_ALL, USED, sh, users};
 use crate::hosts::reply::Reply;
 use crate::ports::{PortError, PortErrorKind, StopNode};
 use crate::start_command::Arguments;
+use crate::topology::Address;
 
-/// Arguments: the [places](users::places) of the node's directories, and the command line that asks the owner, if any; its answer
-/// is item `O`.
+/// Arguments: the [places](users::places) of the node's directories, its DNS name (may be empty), its first store,
+/// and the command line that asks the owner, if any; its answer is item `O`.
 const SCRIPT: &str = include_str!("running.sh");
 
 /// Returns the command. It runs on the machine itself, which also sees the processes of
 /// its containers.
 pub(super) fn check_argv(host: &KwbaseHost) -> Vec<String> {
-    let mut argv: Vec<String> = sh(&[LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
+    let mut argv: Vec<String> =
+        sh(&[ADDRESSES, USED, LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
     let directories = if node_sees_configured_paths(host) { host.data_directories() } else { Vec::new() };
     argv.push(users::places(&host.prefix(), directories));
+    argv.push(host.rpc_address().and_then(|address| address.dns_name()).unwrap_or_default());
+    argv.push(host.stores.first().map(|store| store.path.clone()).unwrap_or_default());
     if !host.owner.is_quit() {
         argv.extend(owner::inspect_argv(host));
     }
@@ -41,6 +46,11 @@ pub(super) fn read_is_running(
     if !reply.has("E") {
         let text = format!("host {}: the check for a running node was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
+    }
+
+    // The processes of another machine say nothing about this node.
+    if !read_signs(host, &reply).allow(&node.address) {
+        return Ok(None);
     }
 
     // The lock on the store identifies the node, however its path is spelled. If the store is unreadable,
@@ -74,6 +84,20 @@ pub(super) fn read_is_running(
     let saw_listeners = same_network && reply.has("T");
     let is_stopped = saw_listeners && (host.owner.is_quit() || owner_is_down);
     Ok(if is_stopped { Some(false) } else { None })
+}
+
+fn read_signs(host: &KwbaseHost, reply: &Reply<'_>) -> Signs {
+    let facts = Facts::from_items(reply.items());
+    let commands = command_lines(reply.items());
+    let of_processes = commands.values().filter_map(|words| Arguments::parse(words).address());
+
+    Signs {
+        advertised: reply.all('B').map(Address::new).chain(of_processes).collect(),
+        has_unknown_store: reply.has("B"),
+        networks: addresses(&facts, "the host did not report them"),
+        resolved: resolved_ips(&facts),
+        binds: host.bound_ip_addresses(),
+    }
 }
 
 /// Returns whether the owner reports a process, or `None` if it was not asked or did not answer.

@@ -121,7 +121,7 @@ if [ "$main" = 0 ]; then
   end
 fi
 ours "$main" || {
-  say refused "process $main does not look like the node at $address: check which host the node runs on"
+  say refused "its process does not look like the node at $address: check transport and ssh of the host"
   end
 }
 [ -z "$stores" ] || holds_the_stores

@@ -14,7 +14,7 @@ use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::host_facts::HostFacts;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
-use crate::observation::Observation;
+use crate::observation::{Mismatch, Observation};
 use crate::plan::{Plan, Step};
 pub(in crate::execute) use crate::policy::ACT_SHOWS_WITHIN;
 use crate::topology::{Address, HostName, NodeClass, NodeId};
@@ -279,7 +279,7 @@ pub(in crate::execute) fn require_host_facts<'a>(
     host: &HostName,
 ) -> Result<&'a HostFacts, Verdict> {
     match ctx.looked.hosts.get(host) {
-        Some(Fact::Known(facts)) => Ok(facts),
+        Some(Fact::Known(facts)) => stop_if_other_machine(ctx, facts).map_or(Ok(facts), Err),
         Some(Fact::Unknown(why)) => {
             Err(await_preconditions(ctx, vec![format!("host {host} is unknown: {why}")]))
         }
@@ -327,4 +327,12 @@ fn describe_pending_action(ctx: &Ctx<'_>) -> String {
         Some(Step::Join { host, .. }) => format!(". The node on host {host} is started {when}"),
         _ => String::new(),
     }
+}
+
+/// An operation can be resumed on another machine, where a local host is no longer the same.
+fn stop_if_other_machine(ctx: &Ctx<'_>, facts: &HostFacts) -> Option<Verdict> {
+    let entry = ctx.state.ledger.plan.request.inventory.hosts.get(&facts.host)?;
+    let mismatch =
+        Mismatch::find(ctx.obs, facts, &entry.address).filter(|mismatch| mismatch.other.is_some())?;
+    Some(Verdict::stop_with(StopReason::GateClosed, mismatch.to_string(), Vec::new(), vec![mismatch.cure()]))
 }
