@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, join_all, select};
+use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::execute::SavedSetting;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
-use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::observation::{HostMap, Mismatch, Node, Observation};
 use kwdb_scale_core::policy::{Policy, TIME_UNTIL_DEAD};
-use kwdb_scale_core::ports::{Gateway, ProcessState, StopNode};
+use kwdb_scale_core::ports::{Gateway, HostFacts, ProcessState, StopNode};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::rows::StoreRow;
 use kwdb_scale_core::shrinking::shrinking;
@@ -223,32 +223,45 @@ impl Cluster {
     }
 
     /// Asks the host of each sick node whether that node still runs. Sets [`NodeStatus::is_cut_off`], and updates
-    /// [`NodeStatus::diagnosis`].
+    /// [`NodeStatus::diagnosis`]. Adds a [finding](Status::findings) if another machine answers for such a host.
     ///
-    /// This takes up to six seconds. It asks the hosts because a node that is cut off accepts no SQL login.
+    /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
-        let probes = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some()).map(|node| async {
-            let mut clue = self.ask_host(observation, node.id).await;
-            if node.class == NodeClass::Dead {
-                node.is_cut_off = shows_process(clue);
-            }
-            if clue == Some(Clue::ProcessEnded)
-                && let Some(host) = &node.host
-            {
-                clue = self.inspect_disks(host).await.or(clue);
-            }
-            node.diagnosis = diagnose(observation, node.id, clue);
-        });
-        join_all(probes).await;
+        let sick = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some());
+        let mismatches = join_all(sick.map(|node| self.diagnose_on_host(node, observation))).await;
+
+        for mismatch in mismatches.into_iter().flatten() {
+            let finding = Finding::new(Mismatch::CHECK, Severity::Warn, mismatch.to_string());
+            status.findings.push(finding.cure(mismatch.cure()));
+        }
     }
 
-    /// Looks on a host for the reason why its node has ended. KWDB's own figures are older than that.
-    async fn inspect_disks(&self, host: &HostName) -> Option<Clue> {
+    /// Updates the diagnosis of a node, unless another machine answers for its host.
+    async fn diagnose_on_host(&self, node: &mut NodeStatus, observation: &Observation) -> Option<Mismatch> {
+        let (mut clue, facts) = join(self.ask_host(observation, node.id), self.inspect_host(node)).await;
+        if let Some((facts, address)) = facts.as_ref().zip(node.address.as_deref())
+            && let Some(mismatch) = Mismatch::find(observation, facts, &address.into())
+        {
+            return Some(mismatch);
+        }
+
+        if node.class == NodeClass::Dead {
+            node.is_cut_off = shows_process(clue);
+        }
+        // The disks may show why it has ended. KWDB's own figures are older than that.
+        if clue == Some(Clue::ProcessEnded) {
+            clue = facts.as_ref().map(Clue::of_ended_process).or(clue);
+        }
+        node.diagnosis = diagnose(observation, node.id, clue);
+        None
+    }
+
+    async fn inspect_host(&self, node: &NodeStatus) -> Option<HostFacts> {
         // A simulation may have a mock that expects no inspection here.
         self.0.access.real()?;
 
-        let facts = tokio::time::timeout(HOST_DEADLINE, self.ports().lifecycle.inspect(host)).await;
-        Some(Clue::of_ended_process(&facts.ok()?.ok()?))
+        let host = node.host.as_ref()?;
+        tokio::time::timeout(HOST_DEADLINE, self.ports().lifecycle.inspect(host)).await.ok()?.ok()
     }
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.

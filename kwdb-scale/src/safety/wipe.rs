@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::host_facts::DirectoryUser;
-use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
@@ -119,6 +119,10 @@ impl Cluster {
                     continue;
                 }
             };
+            if let Some(mismatch) = Mismatch::find(observation, &facts, address) {
+                answer.objections.push(other_machine(&mismatch));
+                continue;
+            }
             if inspected.insert(host) {
                 answer = answer.with_directories(observation, &facts);
             }
@@ -163,6 +167,18 @@ fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortE
         objection.evidence.push(error.chain());
     }
     answer
+}
+
+fn other_machine(mismatch: &Mismatch) -> Finding {
+    let mut cure = mismatch.cure();
+    if mismatch.other.is_none() {
+        cure.push_str(
+            "; if it is, check there that no kwbase runs, and that no unit or container would start one",
+        );
+    }
+    Finding::new(Question::SafeToWipe.name(), Severity::Refuse, mismatch.to_string())
+        .cure(cure)
+        .retry(Retry::NeedsPerson)
 }
 
 fn no_member_address() -> Finding {
