@@ -6,6 +6,7 @@ use kwdb_scale_core::topology::{HostName, NodeId};
 use kwdb_scale_local::operator;
 
 use super::look::Look;
+use super::machine::Route;
 use super::memory::only_death;
 use super::reader::inspect;
 use super::repair::{Loss, Repair};
@@ -85,12 +86,12 @@ impl Controller {
     ) -> Result<Operation, Error> {
         let loss = Loss { node, host, fences: &look.verdict.fences };
         let planned = loss.plan(&self.cluster, &look.desired, spares).await;
-        let Repair { plan, still_runs } = self.unless_outdated(look, planned).await?;
+        let Repair { plan, still_runs, route } = self.unless_outdated(look, planned).await?;
         self.reporter.report_warnings(&plan);
 
         let cluster = self.cluster.clone();
         let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
-            self.fence_under(&*lock, look, node, host).await?;
+            self.fence_under(&*lock, look, node, host, route).await?;
             self.memory.last_fence = only_death(&look.observation).map(|death| (death, self.now()));
 
             // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
@@ -111,7 +112,7 @@ impl Controller {
     ) -> Result<Operation, Error> {
         let passing = self.cluster.0.gate.enter().await?;
         let lock = self.cluster.lock(&format!("the fence of {host}"), false).await?;
-        let fenced = self.fence_under(&*lock, look, node, host).await;
+        let fenced = self.fence_under(&*lock, look, node, host, Route::Trusted).await;
         lock.unlock().await;
         drop(passing);
 
@@ -125,6 +126,7 @@ impl Controller {
         look: &Look,
         node: NodeId,
         host: &HostName,
+        route: Route,
     ) -> Result<(), Error> {
         let Some(fence) = &self.fence else {
             return Err(Alert::NoFence(host.clone()).into_error(ErrorReason::FenceFailed));
@@ -133,7 +135,7 @@ impl Controller {
 
         let overview = self.overview(&look.observation, &look.history);
         service::must_not_be_in_maintenance(&*self.platform, &overview, host).await?;
-        repair::fence(&self.cluster, &**fence, lock, &look.observation, node, host).await
+        repair::fence(&self.cluster, &**fence, lock, &look.observation, node, host, route).await
     }
 
     /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.

@@ -10,15 +10,27 @@ use super::Objection;
 use crate::cluster::Cluster;
 use crate::review::resolve;
 
+/// The worth of a host's `transport` and `ssh` as signs of its machine.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Route {
+    Trusted,
+    /// They are known to lead to another machine.
+    Wrong,
+}
+
 /// Returns an objection if the machine also runs another node, or this process.
 pub(super) async fn find_other_user(
     cluster: &Cluster,
     observation: &Observation,
     lost: NodeId,
+    route: Route,
 ) -> Option<Objection> {
     let inventory = cluster.inventory();
     let hosts = HostMap::new(observation, &inventory);
-    let machine = Machine::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
+    let mut machine = Machine::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
+    if route == Route::Wrong {
+        machine = Machine { login: None, is_local: false, ..machine };
+    }
 
     // In a lab or a simulation, each host stands for a machine.
     if machine.is_of_a_lab() {

@@ -3,11 +3,12 @@
 use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::execute::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observation::{Mismatch, Observation};
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::decide::Fences;
+use super::machine::Route;
 use super::memory::deaths;
 use super::service::{self, FENCE_DEADLINE};
 use super::{Alert, Desired, Fence, Objection, machine};
@@ -29,6 +30,8 @@ pub(super) struct Repair {
     pub(super) plan: Plan,
     /// The node's host has shown its process.
     pub(super) still_runs: bool,
+    /// The way in which the configuration reaches the host.
+    pub(super) route: Route,
 }
 
 impl Loss<'_> {
@@ -60,6 +63,10 @@ impl Loss<'_> {
         let request = cluster.request_for(change)?;
         let mut review = cluster.review_once(&request, rows).await?;
 
+        let mismatch = Mismatch::find_all(&review.observation, &request.inventory).remove(self.host);
+        let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.other.is_some());
+        let route = if is_other_machine { Route::Wrong } else { Route::Trusted };
+
         // If the members see the node live, the second assessment refuses too.
         let still_runs = review.assessment.refused()
             && review.assessment.refusals().all(|finding| finding.check == "gone-down");
@@ -77,9 +84,10 @@ impl Loss<'_> {
         if still_runs && self.fences.include_own {
             return Err(ineffective_fence_error(self.host));
         }
-        match self.fences.objection(&findings, still_runs) {
+        let may_run = still_runs || mismatch.is_some();
+        match self.fences.objection(&findings, may_run) {
             Some(objection) => Err(objection_error(self.host, objection, diagnosis)),
-            None => Ok(Repair { plan, still_runs }),
+            None => Ok(Repair { plan, still_runs, route }),
         }
     }
 }
@@ -124,6 +132,7 @@ pub(super) async fn fence(
     earlier: &Observation,
     node: NodeId,
     host: &HostName,
+    route: Route,
 ) -> Result<(), Error> {
     let what = format!("{host} is not fenced");
 
@@ -139,7 +148,7 @@ pub(super) async fn fence(
         let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::Outdated);
         return Err(Error::port(what, error));
     }
-    if let Some(objection) = machine::find_other_user(cluster, &observation, node).await {
+    if let Some(objection) = machine::find_other_user(cluster, &observation, node, route).await {
         return Err(objection_error(host, objection, diagnose(&observation, node, None)));
     }
 

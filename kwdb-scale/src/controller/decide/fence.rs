@@ -29,12 +29,9 @@ pub(in crate::controller) struct Fences {
 }
 
 impl Fences {
-    /// Returns the reason against a fence for a plan with these findings. `still_runs` says that the node's host shows its process.
-    pub(in crate::controller) fn objection(
-        &self,
-        findings: &[Finding],
-        still_runs: bool,
-    ) -> Option<Objection> {
+    /// Returns the reason against a fence for a plan with these findings. `may_run` says that the node's host shows
+    /// its process, or that another machine has answered.
+    pub(in crate::controller) fn objection(&self, findings: &[Finding], may_run: bool) -> Option<Objection> {
         let warning_of = |checks: &[&str]| {
             let mut warnings = findings.iter().filter(|finding| finding.severity == Severity::Warn);
             warnings.find(|finding| checks.contains(&finding.check.as_str())).cloned().map(Box::new)
@@ -43,7 +40,7 @@ impl Fences {
         if let Some(warning) = warning_of(&["gone-needed"]) {
             return Some(Objection::Needed(warning));
         }
-        if !still_runs {
+        if !may_run {
             return None;
         }
 
