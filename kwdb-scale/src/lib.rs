@@ -256,6 +256,7 @@ mod builder;
 
 mod review;
 
+mod network;
 mod operation;
 mod status;
 

@@ -1,14 +1,14 @@
 //! Finds out what else runs on the machine of a lost node.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::Objection;
 use crate::cluster::Cluster;
-use crate::review::resolve;
+use crate::network::{is_own_address, resolve};
 
 /// The worth of a host's `transport` and `ssh` as signs of its machine.
 #[derive(Clone, Copy, PartialEq)]
@@ -90,12 +90,6 @@ impl Machine {
     fn is_ours(&self) -> bool {
         self.is_local || self.addresses.iter().copied().any(is_own_address)
     }
-}
-
-/// Asks the kernel whether this machine has an address. No packet is sent.
-fn is_own_address(address: IpAddr) -> bool {
-    // With `ip_nonlocal_bind`, any address can be bound. But there is no route from a foreign one.
-    UdpSocket::bind((address, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 #[cfg(test)]

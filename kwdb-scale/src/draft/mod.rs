@@ -5,7 +5,7 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,7 +19,7 @@ use toml::Table;
 
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
-use crate::review::resolve;
+use crate::network::{is_own_address, resolve};
 use crate::spec::{ClusterSpec, HostSpec, Transport};
 use host::HostDraft;
 
@@ -107,7 +107,7 @@ async fn does_any_member_answer(facts: &dyn FactSource, observation: &Observatio
 async fn addresses_of_this_machine(observation: &Observation) -> BTreeSet<Address> {
     let mut addresses = BTreeSet::new();
     for address in observation.nodes.values().filter_map(|node| node.address.known()) {
-        if resolve(address.host()).await.into_iter().any(is_of_this_machine) {
+        if resolve(address.host()).await.into_iter().any(is_own_address) {
             addresses.insert(address.clone());
         }
     }
@@ -162,11 +162,6 @@ async fn inspect_hosts(builder: ClusterBuilder) -> BTreeMap<HostName, Fact<HostF
         }
     });
     join_all(inspections).await.into_iter().collect()
-}
-
-/// Returns `true` if an address belongs to this machine, which is the case if it can be bound.
-fn is_of_this_machine(ip: IpAddr) -> bool {
-    !ip.is_unspecified() && UdpSocket::bind((ip, 0)).is_ok()
 }
 
 impl Draft {

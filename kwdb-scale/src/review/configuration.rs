@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use kwdb_scale_core::assess::{Finding, check_configuration};
@@ -14,10 +13,8 @@ use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 
 use crate::cluster::Cluster;
+use crate::network::resolve;
 use crate::spec::Resolved;
-
-/// The deadline for resolving one name.
-const DNS_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Compares the configuration with the cluster. A review includes these checks.
@@ -129,13 +126,6 @@ async fn resolve_all_names(
 
     let lookups = join_all(names.into_iter().map(async |name| (name.to_owned(), resolve(name).await)));
     lookups.await.into_iter().collect()
-}
-
-/// Returns the IP addresses of a name, or none if it cannot be resolved.
-pub(crate) async fn resolve(name: &str) -> BTreeSet<IpAddr> {
-    let found = tokio::time::timeout(DNS_DEADLINE, tokio::net::lookup_host((name, 0))).await;
-    let Ok(Ok(addresses)) = found else { return BTreeSet::new() };
-    addresses.map(|address| address.ip().to_canonical()).collect()
 }
 
 #[cfg(test)]

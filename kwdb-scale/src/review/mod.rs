@@ -25,7 +25,6 @@ use crate::error::{Error, Refusal};
 use crate::history::Past;
 use crate::plan::{Plan, validate_plan};
 
-pub(crate) use configuration::resolve;
 pub(crate) use inputs::{CheckInputs, SharedRows};
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
