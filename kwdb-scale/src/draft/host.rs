@@ -229,11 +229,6 @@ impl HostDraft {
         })
     }
 
-    /// Returns `true` if both hosts have the same address, which a configuration must not have.
-    pub(super) fn has_address_of(&self, other: &Self) -> bool {
-        self.host.as_kwbase().rpc_address() == other.host.as_kwbase().rpc_address()
-    }
-
     /// Copies the program, flags and environment of the start command, and sets or suggests the owner.
     fn apply_start_command(&mut self, command: &StartCommand, keeper: Option<ProcessKeeper>) {
         let program = command.program().unwrap_or_default();

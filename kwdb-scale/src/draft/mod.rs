@@ -260,13 +260,14 @@ fn draft_hosts(
     commands: &[StartCommand],
     is_here: impl Fn(&Address) -> bool,
 ) -> (Vec<HostDraft>, Vec<NodeId>) {
-    let nodes: Vec<&Node> =
-        observation.nodes.values().filter(|node| node.class != NodeClass::Removed).collect();
+    let present = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
+    let (nodes, displaced): (Vec<&Node>, Vec<&Node>) =
+        present.partition(|node| keeps_address(observation, node));
     let names = provisional_names(&nodes);
     let machine_names = machine_names(&names, observation);
 
     let mut drafts: Vec<HostDraft> = Vec::new();
-    let mut left_out = Vec::new();
+    let mut left_out = Vec::from_iter(displaced.iter().map(|node| node.id));
     for node in nodes {
         let command = commands.iter().find(|command| command.node_id == node.id);
         let is_here = node.address.known().is_some_and(&is_here);
@@ -277,12 +278,18 @@ fn draft_hosts(
         let name = machine_names.get(&node.id).cloned().unwrap_or(provisional_name);
 
         match HostDraft::for_node(name, node, command, facts, is_here) {
-            // A new node may have the address of one that is dead.
-            Some(draft) if !drafts.iter().any(|other| other.has_address_of(&draft)) => drafts.push(draft),
-            _ => left_out.push(node.id),
+            Some(draft) => drafts.push(draft),
+            None => left_out.push(node.id),
         }
     }
     (drafts, left_out)
+}
+
+/// Returns `false` if a live node, or else a newer one, has the same address.
+fn keeps_address(observation: &Observation, node: &Node) -> bool {
+    let Some(address) = node.address.known() else { return true };
+    let rank = |node: &Node| (node.class == NodeClass::Member, node.id);
+    observation.at_address(address).into_iter().all(|other| rank(other) <= rank(node))
 }
 
 /// Returns the comments at the top of the file.
@@ -399,8 +406,8 @@ fn choose_default(key: &str, tables: &[&mut Table]) -> Option<toml::Value> {
         return None;
     }
 
-    // A default `env` is merged with the host's instead of being replaced, so all hosts must have the same.
-    if key == "env" && occurrences(most_common) != tables.len() {
+    // A default `env` is merged with the host's, and a new host must not inherit the zone of some members.
+    if matches!(key, "env" | "locality") && occurrences(most_common) != tables.len() {
         return None;
     }
 

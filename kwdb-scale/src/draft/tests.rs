@@ -216,3 +216,29 @@ fn hosts_are_named_by_their_dns_labels_or_else_by_node_id() {
         assert_eq!(names(alike), ["n1", "n5"], "{alike:?}");
     }
 }
+
+#[test]
+fn locality_is_a_default_only_if_all_hosts_agree() {
+    let default_for = |zones: [&str; 3]| {
+        let commands = (1..)
+            .zip(zones)
+            .map(|(id, zone)| command(id, &format!("kwbase start --store=/data --locality={zone}")));
+        draft(&[(1, "a:1"), (2, "b:1"), (3, "c:1")], &Vec::from_iter(commands), false).spec.defaults.locality
+    };
+
+    assert_eq!(default_for(["zone=a", "zone=a", "zone=b"]), None);
+    assert_eq!(default_for(["zone=a"; 3]), Some("zone=a".into()));
+}
+
+#[test]
+fn host_describes_the_live_node_at_its_address() {
+    let commands = [1, 2].map(|id| command(id, &format!("kwbase start --store=/disk{id}")));
+    for (dead, store) in [(1, "/disk2"), (2, "/disk1")] {
+        let mut observation = observed(&[(1, "db1:26257"), (2, "db1:26257")]);
+        observation.nodes.get_mut(&NodeId(dead)).unwrap().class = NodeClass::Dead;
+
+        let text =
+            Draft::of(ClusterSpec::insecure("orders", []), &observation, &commands, |_| false).to_string();
+        assert!(text.contains(store), "{text}");
+    }
+}
