@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::topology::{Address, StartMode, advertised};
+use crate::topology::{Address, StartMode, advertised, join_address, with_port};
 
 /// Flags that do not take the next word as their value.
 const SWITCHES: [&str; 14] = [
@@ -22,9 +22,17 @@ const SWITCHES: [&str; 14] = [
     "use-raft-store",
 ];
 
+/// The flags for addresses, each with the older flags that set only its host and only its port (cli/flags.go).
+const OLD_ADDRESS_FLAGS: [[&str; 3]; 3] = [
+    ["listen-addr", "host", "port"],
+    ["advertise-addr", "advertise-host", "advertise-port"],
+    ["http-addr", "http-host", "http-port"],
+];
+
 /// A parsed start command.
 ///
 /// Does not implement `Debug`, because values of flags may be secrets.
+#[derive(Clone)]
 pub(crate) struct Arguments {
     /// File name of the program.
     program: String,
@@ -101,9 +109,28 @@ impl Arguments {
         if stores.is_empty() { vec![with_node(None)] } else { stores }
     }
 
+    /// Merges flags such as `--host` and `--port` into those that have replaced them.
+    pub(crate) fn without_old_flags(mut self) -> Self {
+        for names @ [current, old_host, old_port] in OLD_ADDRESS_FLAGS {
+            if self.get(old_host).or(self.get(old_port)).is_none() {
+                continue;
+            }
+
+            let address = Address::new(self.get(current).unwrap_or_default());
+            let host = self.get(old_host).map_or_else(|| with_port(&address).0, str::to_owned);
+            let port = self.get(old_port).and_then(|port| port.parse().ok()).or(address.port());
+            let value = port.map(|port| join_address(&host, port).to_string()).unwrap_or(host);
+
+            self.flags.retain(|(name, _)| !names.contains(&name.as_str()));
+            self.flags.push((current.to_owned(), value));
+        }
+        self
+    }
+
     /// Returns the address that the node advertises, or `None` if no flag names its host.
     pub(crate) fn address(&self) -> Option<Address> {
-        let at = |name| self.get(name).map(Address::new);
+        let current = self.clone().without_old_flags();
+        let at = |name| current.get(name).map(Address::new);
         advertised(at("advertise-addr").as_ref(), at("listen-addr").as_ref())
     }
 }

@@ -296,7 +296,7 @@ impl HostDraft {
     fn apply_flags(&mut self, command: &StartCommand) {
         let mut stores = Vec::new();
         let mut ts_stores = Vec::new();
-        for (name, value) in command.flags() {
+        for (name, value) in command.current_flags() {
             match name.as_str() {
                 // They depend on the cluster, not on the host.
                 "insecure" | "join" | "background" => {}

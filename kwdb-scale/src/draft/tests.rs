@@ -242,3 +242,11 @@ fn host_describes_the_live_node_at_its_address() {
         assert!(text.contains(store), "{text}");
     }
 }
+
+#[test]
+fn old_flags_for_addresses_become_the_current_keys() {
+    let old = command(1, "kwbase start --store=/data --host=db1 --port 26300 --http-port=8081");
+    let text = draft(&[(1, "db1:26300")], &[old], false).to_string();
+
+    assert!(text.ends_with("listen_addr = \"db1:26300\"\nhttp_addr = \":8081\"\n"), "{text}");
+}
