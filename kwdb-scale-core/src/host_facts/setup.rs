@@ -26,6 +26,12 @@ pub(crate) struct Setup {
     pub(crate) memory_flags: Option<MemoryFlags>,
     /// `true` if the unit's files have changed since systemd read them.
     pub(crate) needs_reload: bool,
+    /// The address that the unit's node advertises if no flag names its host. `None` for a node in a container.
+    pub(crate) default_address: Option<Address>,
+    /// The release of the kwbase that the unit starts, if that is not the configured program.
+    pub(crate) unit_build: Option<Fact<String>>,
+    /// `true` if the unit starts something else, which is not asked for its release because it may start a node.
+    pub(crate) starts_unknown_program: bool,
     /// The unit's limits. `None` if systemd did not report them.
     pub(crate) open_files: Option<Limit>,
     pub(crate) locked_memory: Option<Limit>,

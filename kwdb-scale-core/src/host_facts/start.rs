@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{same_path, text};
+use super::{Setup, same_path, text};
 use crate::start_command::Arguments;
 use crate::topology::{Address, Locality, StartMode, is_wildcard_host, with_port};
 
@@ -231,6 +231,28 @@ impl StartLine {
             .or_else(|| self.address_mismatch(described))
             .or_else(|| self.locality_mismatch(described))?;
         Some((what, "correct its command line, or the configuration of the host"))
+    }
+
+    /// Returns the address that the node would advertise, if that is certain.
+    pub(crate) fn advertised<'a>(&'a self, setup: &'a Setup) -> Option<&'a Address> {
+        let address = self.address.as_ref().or(setup.default_address.as_ref())?;
+        let is_expanded = !self.has_variables && !address.as_str().contains(['$', '`']);
+        is_expanded.then_some(address)
+    }
+
+    /// Returns the reason and the cure if the node would join, but not under the address at which an operation looks for it.
+    pub(crate) fn address_fault(
+        &self,
+        described: &Described,
+        setup: &Setup,
+    ) -> Option<(String, &'static str)> {
+        let own = self.advertised(setup)?;
+        let configured = described.address.as_ref().filter(|configured| *configured != own)?;
+        let what = format!("advertises {own}, but the host is configured with {configured}");
+        Some((
+            what,
+            "give its command line an --advertise-addr with the host's own address, spelled as in the configuration",
+        ))
     }
 
     fn security_mismatch(&self, secure: bool) -> Option<String> {

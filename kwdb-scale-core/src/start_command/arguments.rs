@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::topology::{Address, StartMode, advertised, join_address, with_port};
+use crate::topology::{Address, PORT, StartMode, advertised, join_address, with_port};
 
 /// Flags that do not take the next word as their value.
 const SWITCHES: [&str; 14] = [
@@ -129,9 +129,19 @@ impl Arguments {
 
     /// Returns the address that the node advertises, or `None` if no flag names its host.
     pub(crate) fn address(&self) -> Option<Address> {
+        let [advertise, listen] = self.address_flags();
+        advertised(advertise.as_ref(), listen.as_ref())
+    }
+
+    /// Returns the address that the node advertises if no flag names its host (base/addr_validation.go).
+    pub(crate) fn default_address(&self, machine_name: &str) -> Address {
+        let port = self.address_flags().iter().flatten().find_map(Address::port);
+        join_address(machine_name, port.unwrap_or(PORT))
+    }
+
+    fn address_flags(&self) -> [Option<Address>; 2] {
         let current = self.clone().without_old_flags();
-        let at = |name| current.get(name).map(Address::new);
-        advertised(at("advertise-addr").as_ref(), at("listen-addr").as_ref())
+        ["advertise-addr", "listen-addr"].map(|name| current.get(name).map(Address::new))
     }
 }
 

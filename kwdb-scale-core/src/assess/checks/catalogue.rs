@@ -8,7 +8,7 @@ use super::{
     Check, Input, Problem, Severities, Subject, When, addresses, authority, capacity, certificates, cluster,
     configuration, flags, free_space, gone, holders, hosts, install, localities, machine, means, members,
     memory, mounts, names, network, notes, owner, processes, ranges, rate, replica_rows, script, series,
-    series_disks, service, settings, stores, streams, take_over, upgrades, zones,
+    series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
 use crate::assess::{Context, Severity};
@@ -1403,6 +1403,28 @@ static CATALOGUE: &[Check] = &[
         when: &[Plan, Start, Installed],
         subject: None,
         run: owner::check_owners,
+    },
+    Check {
+        name: "host-join",
+        what: "the `--join` of a new node's unit or container names a member",
+        source: "a node joins whichever cluster answers there (observed)",
+        severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: start_line::find_unknown_joins,
+    },
+    Check {
+        name: "host-start-unknown",
+        what: "the address and the release that a new node's unit or container would start are known",
+        source: "a variable or a wrapper can hide them",
+        severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: start_line::find_unknown_starts,
     },
     Check {
         name: "process-service",

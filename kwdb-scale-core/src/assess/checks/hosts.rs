@@ -63,13 +63,22 @@ pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
 
     let mut found = Vec::new();
     for (host, facts) in joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts)) {
-        let problem = match (&facts.build, newest) {
-            (Fact::Unknown(why), _) => Problem::unknown(&format!("the kwbase release of host {host}"), why),
+        // The configured program runs our commands, and that of the unit runs the node.
+        let is_fit = facts.build.known().is_some_and(|build| builds.contains(&build));
+        let (build, place) = match &facts.setup.unit_build {
+            Some(of_unit) if is_fit && facts.script.is_none() => {
+                (of_unit, format!("the unit of host {host}"))
+            }
+            _ => (&facts.build, format!("host {host}")),
+        };
+
+        let problem = match (build, newest) {
+            (Fact::Unknown(why), _) => Problem::unknown(&format!("the kwbase release of {place}"), why),
             (Fact::Known(_), None) => Problem::new("the cluster's release is unknown"),
             (Fact::Known(build), _) if builds.contains(&build) => continue,
             (Fact::Known(build), Some(members)) => {
-                Problem::new(format!("host {host} has kwbase {build}, the cluster runs {members}"))
-                    .cure(format!("install KWDB {members} on host {host}"))
+                Problem::new(format!("{place} has kwbase {build}, the cluster runs {members}"))
+                    .cure(format!("install KWDB {members} for {place}"))
             }
         };
         found.push(problem.retry(Retry::WhenFactChanges(format!("kwbase of host {host}"))));

@@ -34,6 +34,7 @@ mod series_disks;
 mod service;
 mod settings;
 mod sickness;
+mod start_line;
 mod stores;
 mod streams;
 mod subjects;

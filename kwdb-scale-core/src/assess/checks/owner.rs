@@ -127,9 +127,18 @@ fn start_mismatch(
         return Some((what, "inspect the host again"));
     };
 
-    StartLine::fault(status.starts, described, facts.secure, cx.mode.known(), |address| {
-        has_no_live_member(cx, address)
-    })
+    let is_dead_end = |address: &Address| has_no_live_member(cx, address);
+    let fault = StartLine::fault(status.starts, described, facts.secure, cx.mode.known(), is_dead_end);
+    fault.or_else(|| status.starts?.address_fault(described, &facts.setup))
+}
+
+/// Returns the command of a new node's unit or container, unless it is refused, or will be written anew.
+pub(super) fn accepted_start_line<'a>(cx: &Context<'_>, facts: &'a HostFacts) -> Option<&'a StartLine> {
+    let Fact::Known(Some(status)) = configured_owner(facts)?.status else { return None };
+    if facts.script.is_some() || facts.setup.is_unstarted || start_mismatch(cx, facts, &status).is_some() {
+        return None;
+    }
+    status.starts
 }
 
 /// Returns `true` if the cluster knows nodes at this address, and none is a member that may be alive.

@@ -85,8 +85,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<StartOutcome, PortError> {
         let owner = &host.owner;
         let process = self.owner_process(host).await?;
-        let command = self.probe(host, None).await?.command;
-        owner::check_start_line(host, &node.mode, command.start_line().as_ref())?;
+        let found = self.probe(host, None).await?;
+        owner::check_start_line(host, &node.mode, found.command.start_line().as_ref(), &found.setup)?;
         if process.pid.is_some_and(|pid| pid != 0) {
             let message =
                 format!("{owner} on {} runs already, and may be a member; use another host", host.name);

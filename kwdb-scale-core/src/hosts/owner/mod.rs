@@ -13,6 +13,7 @@
 
 use std::fmt;
 
+use crate::host_facts::Setup;
 pub use crate::host_facts::{Described, Owner, StartLine};
 use crate::hosts::command::{CommandLine, KwbaseHost, Security, quote};
 use crate::hosts::probe::{RETURNS, SEES_ALL, users};
@@ -236,10 +237,13 @@ pub(crate) fn check_start_line(
     host: &KwbaseHost,
     mode: &StartMode,
     line: Option<&StartLine>,
+    setup: &Setup,
 ) -> Result<(), PortError> {
+    let described = expected_start_values(host);
+
     // Only the planner knows which members are live, so no address counts as dead here.
-    let fault = StartLine::fault(line, &expected_start_values(host), host.secure(), Some(mode), |_| false);
-    match fault {
+    let fault = StartLine::fault(line, &described, host.secure(), Some(mode), |_| false);
+    match fault.or_else(|| line?.address_fault(&described, setup)) {
         None => Ok(()),
         Some((what, cure)) => Err(PortError::new(
             PortErrorKind::Config,
@@ -344,7 +348,12 @@ mod tests {
             } else {
                 Launch::of_unit(command, Err(String::new()))
             };
-            check_start_line(host, &StartMode::MultiReplica, StartLine::from_command(&launch.words).as_ref())
+            check_start_line(
+                host,
+                &StartMode::MultiReplica,
+                StartLine::from_command(&launch.words).as_ref(),
+                &Setup::default(),
+            )
         };
         let check = |command: &str| fits(&host, command);
         for exec in [

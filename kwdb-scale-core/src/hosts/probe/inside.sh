@@ -80,6 +80,7 @@ for dir do
   done
 done
 version "$program"
+[ "${unit_program:-$program}" = "$program" ] || (version "$unit_program" unit-version)
 has_stat=
 if stat -c %a / >/dev/null 2>&1; then has_stat=yes; fi
 if [ -n "$certs" ]; then

@@ -24,18 +24,19 @@ pair() {
     else emit 'Kpair no'; fi
   fi
 }
+# Reports the release of the program $1, under the key $2 or else version.
 version() {
-  path=$1
+  path=$1 tag=K${2:-version}
   if in_image "$path"; then
     said=$(time_limit='timeout 20' && run_kwbase "$path" version 2>&1)
-    emit "Kversion-state $?"
-    printf 'Kversion %.4096s\0' "$said"
+    emit "$tag-state $?"
+    printf '%s %.4096s\0' "$tag" "$said"
     path=
     return 0
   fi
   case $path in */*) ;; *) path=$(command -v "$1" 2>/dev/null) || path= ;; esac
-  if [ -z "$path" ] || [ ! -e "$path" ]; then emit 'Kversion-state absent'
-  elif [ ! -f "$path" ] || [ ! -x "$path" ]; then emit 'Kversion-state denied'
+  if [ -z "$path" ] || [ ! -e "$path" ]; then emit "$tag-state absent"
+  elif [ ! -f "$path" ] || [ ! -x "$path" ]; then emit "$tag-state denied"
   else
     # Run the program as its owner, who could otherwise make root run anything. Stay root if setpriv is
     # missing, or if the owner cannot reach the file, as below /root.
@@ -46,7 +47,7 @@ version() {
     fi
     # The program is large, and loads slowly on a busy host.
     said=$(bound_secs=20 && bound $drop "$path" version 2>&1 </dev/null)
-    emit "Kversion-state $?"
-    printf 'Kversion %.4096s\0' "$said"
+    emit "$tag-state $?"
+    printf '%s %.4096s\0' "$tag" "$said"
   fi
 }

@@ -44,6 +44,10 @@ elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p
   environment "$unit"
   compose "$unit"
   drop_ins "$unit"
+  # Only a kwbase is asked for its release, because a wrapper may start a node.
+  unit_program=${unit#*"ExecStart={ path="}
+  unit_program=${unit_program%%" ; "*}
+  case $unit_program in /*/kwbase) export unit_program ;; esac
   [ ! -e "/var/lib/kwdb-scale-install.${service%.service}" ] || emit 'Kunstarted yes'
   files=$(printf '%s\n' "$unit" | sed -n -E 's/^(FragmentPath|DropInPaths|EnvironmentFiles?)=([^(]*).*/\2/p')
   grep -ls -e '^[^#;]*--join' -- $files /dev/null </dev/null | while IFS= read -r text; do emit "Kjoin-file $text"; done

@@ -19,6 +19,7 @@ use crate::host_facts::{
 };
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
+use crate::start_command::{Arguments, file_name};
 use crate::topology::Address;
 
 /// The reason if no node is visible, but some may be hidden.
@@ -155,8 +156,13 @@ fn read_items(
         processes: visible_processes(processes, inner_items, &inner, missing),
     };
 
+    let mut setup = launch::setup(&outer, &unit_command);
+    if matches!(question.owner, Owner::Systemd { .. }) && !machine.inside && setup.mapping.is_none() {
+        add_what_unit_starts(&mut setup, &question.program, &unit_command.words, &inner);
+    }
+
     Report {
-        build: kwbase_release(&question.program, &inner, missing),
+        build: kwbase_release(&question.program, &inner, "version", missing),
         stores: store_facts(question, inner_items, missing),
         can_authenticate: match &machine.certificates {
             _ if !secure => Fact::Known(true),
@@ -172,7 +178,7 @@ fn read_items(
             read_only: inner.all("read-only").iter().map(|point| text(point)).collect(),
             processes: surroundings,
             exports: Some(export_directories(question, &inner, missing)),
-            ..launch::setup(&outer, &unit_command)
+            ..setup
         },
         command: if matches!(question.owner, Owner::Container { .. }) {
             container_command
@@ -184,6 +190,22 @@ fn read_items(
             None => Fact::unknown(silent),
         },
         also: Fact::unknown(missing),
+    }
+}
+
+fn add_what_unit_starts(setup: &mut Setup, configured: &str, command: &[String], inner: &Facts<'_>) {
+    let Some(program) = command.first() else { return };
+
+    if inner.one("unit-version-state").is_some() {
+        setup.unit_build = Some(kwbase_release(&text(program), inner, "unit-version", SILENT));
+    } else {
+        setup.starts_unknown_program = !command.iter().any(|word| word == configured);
+    }
+
+    // Any other program may add flags, or run the node in a container.
+    if file_name(program) == "kwbase" {
+        setup.default_address =
+            setup.name.as_deref().map(|name| Arguments::parse(command).default_address(name));
     }
 }
 
@@ -364,7 +386,7 @@ pub(crate) fn parse_release_and_key_match(
     items: &[&str],
 ) -> (Fact<String>, Option<Fact<KeyMatch>>) {
     let facts = Facts::from_items(items);
-    (kwbase_release(program, &facts, SILENT), facts.one("pair").map(parse_key_match))
+    (kwbase_release(program, &facts, "version", SILENT), facts.one("pair").map(parse_key_match))
 }
 
 fn is_simulator(facts: &Facts<'_>) -> bool {
@@ -373,9 +395,9 @@ fn is_simulator(facts: &Facts<'_>) -> bool {
 }
 
 /// Returns the release that `kwbase version` printed.
-fn kwbase_release(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
-    let printed = facts.one("version").unwrap_or_default();
-    match facts.one("version-state") {
+fn kwbase_release(program: &str, facts: &Facts<'_>, key: &str, missing: &str) -> Fact<String> {
+    let printed = facts.one(key).unwrap_or_default();
+    match facts.one(&format!("{key}-state")) {
         None => Fact::unknown(missing),
         Some("absent") => {
             Fact::unknown(format!("{program}: the program is not there; install KWDB, or name its path"))
