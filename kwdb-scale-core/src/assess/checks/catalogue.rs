@@ -1821,6 +1821,17 @@ static CATALOGUE: &[Check] = &[
         run: configuration::find_unconfigured_series_disks,
     },
     Check {
+        name: "members-addresses",
+        what: "each live member advertises an address of its own, which is no wildcard",
+        source: "a node with a copied unit joins under any address (observed)",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: WARN },
+        repair: Same,
+        inputs: &[Cluster],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: members::find_bad_addresses,
+    },
+    Check {
         name: "seeds",
         what: "every seed is a member",
         source: "the caller's configuration",

@@ -11,7 +11,7 @@ use crate::fact::Fact;
 use crate::observation::Node;
 use crate::observation::gone::is_down;
 use crate::policy::MIN_MEMBERS;
-use crate::topology::{NodeClass, NodeId, StartMode};
+use crate::topology::{Address, NodeClass, NodeId, StartMode, format_node_ids, is_wildcard_host};
 use crate::version::Version;
 
 pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
@@ -349,4 +349,31 @@ pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
             .remedies(gone::too_few_members_remedy(cx))
             .retry(retry),
     ]
+}
+
+/// Finds members that the others cannot reach at the address that they advertise.
+pub(super) fn find_bad_addresses(cx: &Context<'_>) -> Vec<Problem> {
+    let mut by_address: BTreeMap<&Address, Vec<NodeId>> = BTreeMap::new();
+    for node in cx.obs.of_class(NodeClass::Member) {
+        if let Some(address) = node.address.known() {
+            by_address.entry(address).or_default().push(node.id);
+        }
+    }
+
+    let mut found = Vec::new();
+    for (address, nodes) in by_address {
+        let names = format_node_ids(&nodes);
+        let message = if is_wildcard_host(address.host()) {
+            format!("the address of {names} is {address}, to which other machines cannot connect")
+        } else if nodes.len() > 1 {
+            format!("{names} are live, and advertise the same address {address}")
+        } else {
+            continue;
+        };
+        found.push(
+            Problem::new(message)
+                .cure("give the node with the wrong address its own --advertise-addr, and restart it"),
+        );
+    }
+    found
 }
