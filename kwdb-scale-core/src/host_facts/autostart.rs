@@ -1,6 +1,7 @@
 //! Finds what starts the node of a host without being asked.
 
-use super::{HostFacts, Owner, RC_LOCAL_CURE, Unit, is_rc_local};
+use super::{CONTAINER, HostFacts, Owner, RC_LOCAL_CURE, Unit, is_rc_local};
+use crate::fact::Fact;
 
 /// A mechanism that starts a node.
 pub(crate) struct Autostart {
@@ -13,7 +14,7 @@ impl HostFacts {
     /// script still starts a node.
     pub(crate) fn certain_autostart(&self) -> Option<Autostart> {
         match &self.machine.as_deref()?.owner {
-            Owner::Systemd { unit } if is_rc_local(unit) => None,
+            Owner::Systemd { unit } if is_rc_local(unit) => self.autostart_of_installers_container(),
             _ => self.autostart(),
         }
     }
@@ -21,11 +22,26 @@ impl HostFacts {
     /// Returns what starts the configured unit or container, at boot or after it has failed.
     pub(crate) fn autostart(&self) -> Option<Autostart> {
         let machine = self.machine.as_deref()?;
-        match &machine.owner {
-            Owner::Systemd { unit } => self.autostart_of_unit(unit, machine.unit.known()?.as_ref()?),
-            Owner::Container { .. } => self.autostart_of_container(),
-            Owner::Quit | Owner::Pid => None,
+        let of_unit = match (&machine.owner, &machine.unit) {
+            (Owner::Container { .. }, _) => return self.autostart_of_container(),
+            (Owner::Systemd { unit: name }, Fact::Known(Some(unit))) => self.autostart_of_unit(name, unit),
+            _ => None,
+        };
+        of_unit.or_else(|| self.autostart_of_installers_container())
+    }
+
+    /// The engine applies a restart policy at boot, whatever has started the container before.
+    fn autostart_of_installers_container(&self) -> Option<Autostart> {
+        let container = self.machine.as_deref()?.container.known()?.as_ref()?;
+        let runs_other_node = container.state == "running" && self.setup.mapping.is_none();
+        if !self.setup.has_restart_policy || runs_other_node {
+            return None;
         }
+
+        Some(Autostart {
+            cause: format!("the container {CONTAINER} has a restart policy"),
+            cure: format!("run {} update --restart=no {CONTAINER} there", container.engine),
+        })
     }
 
     fn autostart_of_unit(&self, name: &str, unit: &Unit) -> Option<Autostart> {

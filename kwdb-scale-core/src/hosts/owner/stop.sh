@@ -76,13 +76,16 @@ unpolicy() {
 }
 
 disable() {
-  # With this policy, the engine would start the container of the installer's unit at the next boot.
+  # With any policy, the engine would start the container of the installer's unit at the next boot.
   case $(unit ExecStart) in
   *docker[-\ ]compose*)
     set -- docker update --restart=no kaiwudb-container
-    if [ "$($root docker inspect -f '{{.HostConfig.RestartPolicy.Name}}' "$4" 2>/dev/null </dev/null)" = always ]; then
-      $root "$@" >/dev/null 2>&1 </dev/null || say failed "it is stopped, but a reboot would bring its container back; run $*"
-    fi
+    returns "$4" $root docker
+    case $policy,$kept in
+    ,* | no,* | unknown,*) ;;
+    *,) $root "$@" >/dev/null 2>&1 </dev/null || say failed "it is stopped, but a reboot would bring its container back; run $*" ;;
+    *) say kept "$policy" ;;
+    esac
     ;;
   esac
   case $(systemctl is-enabled "$name" 2>/dev/null) in

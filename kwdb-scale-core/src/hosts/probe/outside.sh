@@ -84,11 +84,10 @@ for name in $engines; do
   fi
   if seen "$name"; then
     emit "Kcontainer $name $(printf '%s\n' "$state" | tail -n 1)"
-    again= policy=
-    [ "$engines" != "$name" ] || returns "$container" bound $via "$name"
+    returns "$container" bound $via "$name"
     # With any policy, Docker starts a container that has failed when its daemon starts.
     [ "${policy:-no}" = no ] || [ -n "$kept" ] || emit 'Kcontainer-restarts yes'
-    [ -z "$again" ] || emit "Kcontainer-returns $again"
+    [ -z "$again" ] || [ "$engines" != "$name" ] || emit "Kcontainer-returns $again"
     break
   fi
   case $state in

@@ -1,6 +1,6 @@
 //! Hosts whose unit runs the installer's compose file, with a real Docker.
 
-use super::cases::{INSTALL, STATE, killed_at};
+use super::cases::{INSTALL, STATE, follow, killed_at};
 use super::{Fleet, Layout, SECRET};
 use crate::support::Case;
 
@@ -80,9 +80,14 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     check("db5 --install=db4").says(&[cure]);
     fleet.root("db4", cure);
 
-    fleet.root("db4", "docker update --restart=always kaiwudb-container");
+    fleet.root("db4", "docker update --restart=on-failure kaiwudb-container");
     fleet.plan("scale-in db4");
     fleet.ops("kwscale apply plan.json --yes").exit(0);
+    fleet.ops("kwscale safe-to-wipe db4").exit(0);
+
+    fleet.root("db4", "docker update --restart=on-failure kaiwudb-container");
+    let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(3);
+    follow(&fleet, "db4", &refusal, "docker update", "kaiwudb-container");
     fleet.reboot("db4");
     assert_eq!(fleet.root("db4", "docker ps -q; systemctl show --value -p ActiveState kaiwudb"), "inactive");
     fleet.has_members(&[1, 2, 3]);
