@@ -43,6 +43,8 @@ pub(crate) struct Setup {
     pub(crate) started_by: Vec<String>,
     /// The units that systemd stops together with the unit.
     pub(crate) stopped_with: Vec<String>,
+    /// The directories below `/var/lib` that systemd creates for the unit's user.
+    pub(crate) state_directories: Vec<String>,
     /// `true` if the node's container has a restart policy that can start it.
     pub(crate) has_restart_policy: bool,
     /// The files of the unit that contain `--join`.

@@ -1,6 +1,8 @@
 //! Checks on the machines of joining hosts: installation, processes, disks, limits and clock. See also the
 //! modules `certificates` and `network`.
 
+use std::path::Path;
+
 use super::Problem;
 use super::subjects::{Joining, comma_separated, joining_machines, lacks_unit};
 use crate::assess::disks::node_of;
@@ -226,6 +228,7 @@ fn unwritable_stores_problem(new: Joining<'_>) -> Option<Problem> {
     let mut lines = Vec::new();
     for store in machine.writable.iter().filter(|dir| new.facts.has_store(&dir.directory)) {
         let is_unwritable = match service_user {
+            Some(_) if is_made_by_systemd(new, &store.directory) => false,
             // Write access was not tested for the user of a service. Use the permission bits instead.
             Some(user) => store.rights.as_ref().is_some_and(|rights| rights.shut_out(user)),
             None => store.writable == Fact::Known(false),
@@ -533,4 +536,9 @@ pub(super) fn report_unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
+}
+
+fn is_made_by_systemd(new: Joining<'_>, store: &str) -> bool {
+    let Ok(relative) = Path::new(store).strip_prefix("/var/lib") else { return false };
+    new.facts.setup.state_directories.iter().any(|directory| relative.starts_with(directory))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::adapter::{CONNECT_TIMEOUT, Kwbase};
 use crate::hosts::command::{KwbaseHost, StatusOptions, Wait, error};
-use crate::hosts::owner::{self, Owner};
+use crate::hosts::owner;
 use crate::ports::{
     HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, StopNode,
 };
@@ -125,13 +125,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
         let output = self.run_script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
-            // A container created with `--rm` is deleted when its process ends, so nothing can start it
-            // again.
-            Err(e)
-                if e.kind() == PortErrorKind::NotFound
-                    && matches!(host.owner, Owner::Container { .. })
-                    && self.is_down(node).await =>
-            {
+            // A unit of `systemd-run`, or a container with `--rm`, is deleted when its process ends.
+            Err(e) if e.kind() == PortErrorKind::NotFound && self.is_down(node).await => {
                 return Ok(());
             }
             report => report?,

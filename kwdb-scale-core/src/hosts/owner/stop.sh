@@ -163,10 +163,10 @@ else
   said=$($as "$engine" stop -t "$grace" "$name" 2>&1 </dev/null)
 fi
 code=$?
-# Succeeds if the process has ended. A container created with --rm disappears with its process.
+# Succeeds if the process has ended. A unit of systemd-run, or a container with --rm, disappears with it.
 gone() {
   now=$(pid)
-  [ "$now" = 0 ] || [ "$kind $now" = 'container -' ] || return 1
+  [ "$now" = 0 ] || [ "$now" = - ] || return 1
   [ -d "/proc/$main" ] && [ "$(born "$main")" = "$birth" ] || return 0
   # A zombie counts as ended.
   case $(sed -n 's/^State:[^A-Z]*\([A-Z]\).*/\1/p' "/proc/$main/status" 2>/dev/null) in Z | X) return 0 ;; esac

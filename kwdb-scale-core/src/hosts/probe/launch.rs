@@ -201,7 +201,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     };
     let before_start = facts.all("unit").iter().filter_map(|line| line.strip_prefix("ExecStartPre="));
     let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
-    let units = |keys: &[&str]| {
+    let words_of = |keys: &[&str]| {
         keys.iter().filter_map(|key| facts.unit(key)).flat_map(str::split_whitespace).map(text).collect()
     };
 
@@ -214,8 +214,9 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         locked_memory: limit("LimitMEMLOCK"),
         sets_map_count: !map_count.is_empty(),
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
-        started_by: units(&["WantedBy", "RequiredBy", "BoundBy", "TriggeredBy"]),
-        stopped_with: units(&["RequiredBy", "BoundBy", "ConsistsOf"]),
+        started_by: words_of(&["WantedBy", "RequiredBy", "BoundBy", "TriggeredBy"]),
+        stopped_with: words_of(&["RequiredBy", "BoundBy", "ConsistsOf"]),
+        state_directories: words_of(&["StateDirectory"]),
         has_restart_policy: facts.one("container-restarts").is_some(),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
         mapping: file.as_ref().map(Compose::mapping),
