@@ -201,7 +201,9 @@ try)
   fi
   ;;
 reload)
-  systemctl daemon-reload && sync -f -- "$record" || exit 1
+  systemctl daemon-reload || exit 1
+  # An old sync lacks -f.
+  sync -f -- "$record" 2>/dev/null || sync
   ;;
 remove)
   [ -e "$record" ] || { emit E; exit 0; }
