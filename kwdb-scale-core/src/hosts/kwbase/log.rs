@@ -55,7 +55,8 @@ fn excerpt(log: &str) -> Vec<String> {
     let mut warnings_left = EXCERPT_LINES;
     let mut picked: Vec<String> = Vec::new();
     for (from_end, line) in lines.iter().rev().enumerate() {
-        let is_warning = output::is_log_line(line) && !line.starts_with('I');
+        let is_error = line.starts_with("Error: ") || line.starts_with("ERROR: ");
+        let is_warning = is_error || (output::is_log_line(line) && !line.starts_with('I'));
         let is_recent_warning = is_warning && warnings_left > 0;
         if is_recent_warning {
             warnings_left -= 1;
@@ -86,5 +87,11 @@ mod tests {
     #[ignore = "needs shellcheck"]
     fn scripts_pass_shellcheck() {
         shellcheck::lint_script(SCRIPT);
+    }
+
+    #[test]
+    fn excerpt_keeps_the_error_of_a_unit_that_restarts() {
+        let log = "Error: unknown flag: --cach\nFailed running\nMain process exited\nvm.max_map_count = 1\n";
+        assert_eq!(excerpt(log)[0], "Error: unknown flag: --cach");
     }
 }

@@ -4,7 +4,10 @@ act=$1 settle=$2
 
 output() {
   if [ "$kind" = systemd ]; then
-    $root journalctl -u "$name" -n 12 -o cat 2>/dev/null </dev/null
+    # The routine lines of systemd and sudo around each restart would hide the error.
+    $root journalctl -u "$name" -n 200 -o cat 2>/dev/null </dev/null |
+      grep -Ev '^(Starting|Started|Stopped|Failed to start) |: (Scheduled restart|Start request|Failed with result|Consumed) |^pam_|COMMAND=' |
+      tail -n 12
   else
     $as "$engine" logs --tail 12 "$name" 2>&1 </dev/null
   fi
