@@ -113,6 +113,8 @@ pub mod certificate;
 pub mod comparison;
 pub mod details;
 pub mod diagnosis;
+#[doc(hidden)]
+pub mod encoding;
 pub mod execute;
 pub mod fact;
 pub mod forecast;

@@ -1,9 +1,11 @@
 //! A string that must never be printed.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::{fmt, io};
 
 use serde::Deserialize;
+
+use crate::encoding::decode;
 
 /// A password or a key. `Debug` and `Display` print `[redacted]`; there is no `Serialize`.
 #[derive(Clone, Deserialize, Eq, PartialEq)]
@@ -14,6 +16,15 @@ impl Secret {
     /// Wraps a secret string.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
+    }
+
+    /// Returns the password in a file with this content: its first line.
+    ///
+    /// # Errors
+    /// Fails if the content is not text.
+    #[doc(hidden)]
+    pub fn from_password_file(content: Vec<u8>) -> io::Result<Self> {
+        Ok(Self::new(decode(content)?.lines().next().unwrap_or_default()))
     }
 
     /// Returns the secret. Call this only where the value is used.
@@ -46,5 +57,12 @@ mod tests {
     fn display_and_debug_redact_the_secret() {
         let s = super::Secret::new("hunter2");
         assert_eq!(format!("{s} {s:?}"), "[redacted] [redacted]");
+    }
+
+    #[test]
+    fn password_file_may_come_from_a_windows_editor() {
+        for content in [&b"a b\n"[..], b"\xef\xbb\xbfa b\r\n", b"\xff\xfea\0 \0b\0\r\0\n\0"] {
+            assert_eq!(super::Secret::from_password_file(content.to_vec()).unwrap().expose(), "a b");
+        }
     }
 }

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use kwdb_scale_core::encoding::decode;
+
 /// The limit for plans and journals, in MiB.
 pub(crate) const LARGEST_MIB: u64 = 256;
 
@@ -44,35 +46,6 @@ pub(crate) fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
 fn too_large_error(mib: u64) -> io::Error {
     let message = format!("it is larger than the limit of {mib} MiB; check that it is the right file");
     io::Error::new(io::ErrorKind::InvalidData, message)
-}
-
-fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let text = match bytes.as_slice() {
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
-
-    // NUL characters indicate UTF-32, or UTF-16 without a byte-order mark.
-    let text = text.filter(|text| !text.contains('\0'));
-    text.map(normalize_lines)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8; save it as UTF-8"))
-}
-
-fn normalize_lines(text: String) -> String {
-    let text = if text.contains('\n') { text.replace("\r\r\n", "\r\n") } else { text.replace('\r', "\n") };
-    text.replace("\n\u{feff}", "\n")
-}
-
-fn decode_utf16(bytes: &[u8], read: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-
-    let units: Vec<u16> = pairs.iter().map(|pair| read(*pair)).collect();
-    String::from_utf16(&units).ok()
 }
 
 #[cfg(test)]

@@ -42,8 +42,8 @@ fn read_first_line(file: &Path) -> Option<Secret> {
         return None;
     }
 
-    let text = std::fs::read_to_string(file).ok()?;
-    text.lines().next().filter(|line| !line.is_empty()).map(Secret::new)
+    let password = std::fs::read(file).and_then(Secret::from_password_file);
+    password.ok().filter(|password| !password.expose().is_empty())
 }
 
 /// The last login that the server has rejected.

@@ -16,30 +16,29 @@ pub(super) fn password(
     file: Option<PathBuf>,
     variable: Option<String>,
 ) -> Result<Option<Secret>, String> {
-    let text = match (file, variable) {
+    let password = match (file, variable) {
         (None, None) => return Ok(None),
         (Some(_), Some(_)) => {
             return Err(format!("{table}: both {key}_file and {key}_env; leave one of them out"));
         }
         (Some(file), None) => {
             let file = path_to_read(base, &file);
-            let text = fs::read_to_string(&file).map_err(|e| {
+            fs::read(&file).and_then(Secret::from_password_file).map_err(|e| {
                 format!(
                     "{table}: {key}_file '{}' cannot be read: {e}; put the password there",
                     file.display()
                 )
-            })?;
-            text.lines().next().unwrap_or_default().to_owned()
+            })?
         }
-        (None, Some(name)) => std::env::var(&name).map_err(|_| {
+        (None, Some(name)) => std::env::var(&name).map(Secret::new).map_err(|_| {
             format!(
                 "{table}: the environment variable {name} of {key}_env is not set; set it to the password"
             )
         })?,
     };
 
-    if text.is_empty() {
+    if password.expose().is_empty() {
         return Err(format!("{table}: the password of {key} is empty; give one, or leave it out"));
     }
-    Ok(Some(Secret::new(text)))
+    Ok(Some(password))
 }
