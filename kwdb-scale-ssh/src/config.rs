@@ -457,6 +457,8 @@ impl Privilege {
             Self::Sudo { .. } => vec!["sudo".to_owned(), "-n".to_owned()],
             Self::SudoPassword { .. } => ["sudo", "-S", "-p", prompt].map(str::to_owned).to_vec(),
         };
+        // We recognize only the English messages of sudo.
+        argv.splice(..0, ["env", "LC_ALL=C"].map(str::to_owned));
         if let Some(user) = self.user() {
             argv.extend(["-u".to_owned(), user.to_owned()]);
         }

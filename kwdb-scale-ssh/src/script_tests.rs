@@ -308,12 +308,15 @@ fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
     let line = |privilege: &Privilege| {
         run("MARK", privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0
     };
-    assert!(line(&Privilege::Sudo { user: None }).starts_with("exec sudo -n -- sh -c "));
-    assert!(line(&Privilege::Sudo { user: user.clone() }).starts_with("exec sudo -n -u kaiwudb -- sh -c "));
+    assert!(line(&Privilege::Sudo { user: None }).starts_with("exec env 'LC_ALL=C' sudo -n -- sh -c "));
+    assert!(
+        line(&Privilege::Sudo { user: user.clone() })
+            .starts_with("exec env 'LC_ALL=C' sudo -n -u kaiwudb -- sh -c ")
+    );
     let password = kwdb_scale_core::secret::Secret::new("hunter2");
     let with_password = line(&Privilege::SudoPassword { user, password });
     assert!(
-        with_password.starts_with("exec sudo -S -p MARK-password: -u kaiwudb -- sh -c "),
+        with_password.starts_with("exec env 'LC_ALL=C' sudo -S -p MARK-password: -u kaiwudb -- sh -c "),
         "{with_password}"
     );
     assert!(!with_password.contains("hunter2"));
