@@ -19,6 +19,7 @@ use crate::config::{SshHost, SshLimits};
 use crate::error::{NotConnected, blocking, unreachable_error};
 use crate::host_check::HostCheck;
 use crate::keys::KeyCache;
+use crate::lockout::Lockout;
 use crate::login::log_in;
 use crate::stream::{FirstBytes, QuickAckStream, RecordingStream};
 
@@ -85,6 +86,7 @@ impl Connection {
         via: Option<Arc<Connection>>,
         limits: &SshLimits,
         keys: &KeyCache,
+        lockout: &Arc<Lockout>,
     ) -> Result<Arc<Self>, NotConnected> {
         let settings = host.clone();
         let check = blocking(move || HostCheck::load(&settings)).await?;
@@ -109,7 +111,7 @@ impl Connection {
         };
         let mut handle = handshake.map_err(|e| e.into_not_connected(&shown, &first_bytes.bytes()))?;
 
-        log_in(&mut handle, &lost, host, keys, host.time_limit(limits)).await?;
+        log_in(&mut handle, &lost, host, keys, lockout, host.time_limit(limits)).await?;
         tracing::debug!(host = shown, user = host.user, "connected");
 
         Ok(Arc::new(Self {

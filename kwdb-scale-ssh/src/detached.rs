@@ -38,19 +38,20 @@ pub(crate) async fn spawn(
 
     let mark = script::mark();
     let line = script::spawn(&mark, &host.privilege, argv, &detached.command.env, output_file)?;
-    let sudo_password = host.privilege.password().cloned();
+
+    let until = Instant::now() + START_TIMEOUT;
+    let (link, session) = pool.session(host, until).await?;
+    let sudo_offer = pool.sudo_offer(host, until).await?;
     let request = ExecRequest {
         line,
         mark,
         stdin: None,
         watcher_awaits_eof: false,
-        sudo_password,
+        sudo_offer,
         terminal: None,
         cap: 0,
     };
 
-    let until = Instant::now() + START_TIMEOUT;
-    let (link, session) = pool.session(host, until).await?;
     let lost_error = || link.lost_error(&format!("starting '{program}'"));
 
     // sshd counts a session until its process exits, even if the channel is closed. Retire the connection, so

@@ -13,9 +13,11 @@ use tokio::sync::mpsc;
 use crate::config::{Answer, Privilege};
 use crate::connection::Session;
 use crate::link::{InputPipe, Messages};
+use crate::lockout::Offer;
 use crate::script::{
-    Process, WrapperStatus, ends_in_partial_start_line, find_status, find_stderr_mark, prompt,
+    Process, WrapperStatus, ends_in_partial_start_line, find_status, find_stderr_mark, prompt, without_prompt,
 };
+use crate::sudo::SudoDialogue;
 
 /// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
 const MAX_NOISE: usize = 64 << 10;
@@ -44,16 +46,13 @@ pub(crate) struct Exchange {
     mark: String,
     stdin: Option<Vec<u8>>,
     watcher_awaits_eof: bool,
-    /// Set if sudo may prompt for a password.
-    sudo_may_prompt: bool,
-    sudo_password: Option<Secret>,
+    sudo: SudoDialogue,
     answers: std::vec::IntoIter<Answer>,
     next_answer: Option<Answer>,
     /// Recent output, in which the next prompt is searched.
     recent_output: Vec<u8>,
     pub(crate) wrapper_status: Option<WrapperStatus>,
     pub(crate) end: Option<CommandEnd>,
-    pub(crate) sudo_refused: bool,
     server_refused: bool,
     /// Set if the host demands a password change instead of running the command.
     password_expired: bool,
@@ -73,7 +72,7 @@ pub(crate) struct ExecRequest {
     pub(crate) stdin: Option<Vec<u8>>,
     /// Set if only the watcher reads the session's input. It waits for EOF before it starts counting.
     pub(crate) watcher_awaits_eof: bool,
-    pub(crate) sudo_password: Option<Secret>,
+    pub(crate) sudo_offer: Option<Offer>,
     /// If set, the command runs on a terminal and gets these answers to its prompts.
     pub(crate) terminal: Option<Vec<Answer>>,
     pub(crate) cap: usize,
@@ -92,8 +91,15 @@ impl Exchange {
     /// Sends the command line. An error means that the connection is lost; the host may still have received
     /// the line.
     pub(crate) async fn start(session: Session, request: ExecRequest) -> Result<Self, russh::Error> {
+        // A host counts an unanswered prompt as a failed attempt.
+        let sudo = SudoDialogue::new(request.sudo_offer);
+        let line = match sudo {
+            SudoDialogue::HeldBack(_) => without_prompt(&request.line, &request.mark),
+            _ => request.line,
+        };
+
         let terminal = request.terminal.is_some();
-        let (messages, input) = Messages::start(session, request.line, terminal).await?;
+        let (messages, input) = Messages::start(session, line, terminal).await?;
         let (feed, fed) = mpsc::unbounded_channel();
         let writer = tokio::spawn(write_input(input, fed));
         let mut answers = request.terminal.unwrap_or_default().into_iter();
@@ -108,14 +114,12 @@ impl Exchange {
             // A terminal has no EOF, so its input stays open.
             stdin: if terminal { None } else { Some(request.stdin.unwrap_or_default()) },
             watcher_awaits_eof: request.watcher_awaits_eof,
-            sudo_may_prompt: request.sudo_password.is_some(),
-            sudo_password: request.sudo_password,
+            sudo,
             next_answer: answers.next(),
             answers,
             recent_output: Vec::new(),
             wrapper_status: None,
             end: None,
-            sudo_refused: false,
             server_refused: false,
             password_expired: false,
         })
@@ -133,13 +137,20 @@ impl Exchange {
     /// them.
     pub(crate) fn withhold_input(&mut self) {
         self.stdin = None;
-        self.sudo_password = None;
+        self.sudo.withhold();
         self.next_answer = None;
         self.send(Feed::Eof);
     }
 
     /// Processes the next channel message. Cancel safe.
     pub(crate) async fn read_message(&mut self) -> ChannelState {
+        if let Some(password) = self.sudo.answer().await {
+            self.send(Feed::Bytes(format!("{}\n", password.expose()).into_bytes()));
+        }
+        if self.sudo.refusal().is_some() {
+            return ChannelState::Closed;
+        }
+
         match self.messages.next().await {
             Some(ChannelMsg::Data { data }) => {
                 let output = self.out.push(&data);
@@ -212,6 +223,7 @@ impl Exchange {
         if let Some((status, at)) = find_status(tail, &self.mark) {
             let output = self.out.start_output_at(offset + at);
             self.wrapper_status = Some(status);
+            self.sudo.note_start();
             self.send_stdin();
             self.answer_prompts(&output);
             return;
@@ -220,8 +232,10 @@ impl Exchange {
         if position_of(PASSWORD_EXPIRED, tail).is_some() && !self.wrapper_has_started() {
             self.password_expired = true;
         }
-        if self.sudo_may_prompt {
-            self.answer_sudo_prompt();
+        // sudo writes to standard error, or to the terminal if there is one.
+        if !matches!(self.sudo, SudoDialogue::Over) {
+            let noise = [&self.err.noise[..], &self.out.noise].concat();
+            self.sudo.read(&String::from_utf8_lossy(&noise), &prompt(&self.mark));
         }
     }
 
@@ -231,23 +245,6 @@ impl Exchange {
             self.send(Feed::Bytes(bytes));
         }
         self.send(if self.watcher_awaits_eof { Feed::DelayedEof } else { Feed::Eof });
-    }
-
-    /// Answers sudo's password prompt, which appears on standard error, or on the terminal if there is one.
-    fn answer_sudo_prompt(&mut self) {
-        let prompt = prompt(&self.mark);
-        let prompt_count = [&self.err.noise, &self.out.noise]
-            .iter()
-            .map(|noise| noise.windows(prompt.len()).filter(|w| *w == prompt.as_bytes()).count())
-            .sum::<usize>();
-
-        match (prompt_count, self.sudo_password.take()) {
-            (0, secret) => self.sudo_password = secret,
-            (1, Some(secret)) => self.send(Feed::Bytes(format!("{}\n", secret.expose()).into_bytes())),
-            // The only prompt so far is already answered. A second prompt means that the password was wrong.
-            (1, None) => {}
-            _ => self.sudo_refused = true,
-        }
     }
 
     /// Sends the next answers whose prompts have appeared in the output.
@@ -282,7 +279,7 @@ impl Exchange {
 
     /// Returns `true` if the server or sudo refused to run the command, or the password has expired.
     pub(crate) fn was_refused(&self) -> bool {
-        self.server_refused || self.sudo_refused || self.password_expired
+        self.server_refused || self.sudo.refusal().is_some() || self.password_expired
     }
 
     /// Returns `true` if the output shows that the wrapper script started, even without a complete marker
@@ -332,8 +329,8 @@ impl Exchange {
             let why = "the password of the login has expired, and has to be changed first: log in by hand \
                        and change it";
             (PortErrorKind::Denied, why.to_owned())
-        } else if self.sudo_refused {
-            (PortErrorKind::Authentication, "sudo did not accept the password: correct it".to_owned())
+        } else if let Some(why) = self.sudo.refusal() {
+            (PortErrorKind::Authentication, why.to_owned())
         } else if privilege.is_sudo() {
             (PortErrorKind::Denied, explain_failure_with_sudo(printed.as_deref(), &end, privilege))
         } else {

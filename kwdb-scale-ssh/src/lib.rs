@@ -111,6 +111,7 @@ mod keys;
 mod known_hosts;
 mod link;
 mod local;
+mod lockout;
 mod login;
 mod paths;
 mod pool;
@@ -124,6 +125,7 @@ mod script;
 mod shellcheck;
 mod ssh_config;
 mod stream;
+mod sudo;
 mod transport;
 
 pub use config::{AddressFamily, Agent, Answer, KeyFile, Login, Privilege, SshHost, SshLimits};

@@ -17,6 +17,7 @@ use crate::client::{Client, Loss, SharedLoss};
 use crate::config::{Answer, KeyFile, Login, SshHost};
 use crate::error::{KEY_FOR_PASSWORD, sanitize, unreachable_error};
 use crate::keys::{KeyCache, KeySigner, LoadedCertificate};
+use crate::lockout::{Lockout, Offer, Purpose, Verdict};
 
 /// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
 /// password.
@@ -38,12 +39,14 @@ pub(crate) async fn log_in(
     lost: &SharedLoss,
     host: &SshHost,
     keys: &KeyCache,
+    lockout: &Arc<Lockout>,
     time_limit: Duration,
 ) -> Result<(), PortError> {
     let mut login = Attempts {
         handle,
         lost,
         host,
+        lockout,
         time_limit,
         offered: None,
         accepted: Vec::new(),
@@ -90,6 +93,7 @@ struct Attempts<'a> {
     handle: &'a mut Handle<Client>,
     lost: &'a SharedLoss,
     host: &'a SshHost,
+    lockout: &'a Arc<Lockout>,
     /// Timeout for connecting and logging in together.
     time_limit: Duration,
     /// The methods that the server offers; `None` until it has listed them.
@@ -129,6 +133,16 @@ impl Attempts<'_> {
     }
 
     async fn try_method(&mut self, method: &Login, keys: &KeyCache) -> Result<Outcome, PortError> {
+        // Ask for the server's methods first, or the refusal of a method would look like that of the password.
+        if self.offered.is_none() && matches!(method, Login::Password(_) | Login::KeyboardInteractive(_)) {
+            match self.handle.authenticate_none(&self.host.user).await {
+                Ok(AuthResult::Failure { remaining_methods, .. }) if !self.handle.is_closed() => {
+                    self.offered = Some(remaining_methods)
+                }
+                other => return self.record_reply("the login", other).await,
+            }
+        }
+
         let outcome = match method {
             Login::Key(file) if self.offers(MethodKind::PublicKey) => match keys.open(file).await {
                 Ok((key, certificate)) => self.try_key_file(file, key, certificate).await?,
@@ -313,11 +327,27 @@ impl Attempts<'_> {
     }
 
     async fn try_password(&mut self, password: &Secret) -> Result<Outcome, PortError> {
+        let Some(offer) = self.await_turn(Purpose::Login, password).await else {
+            return Ok(Outcome::Declined);
+        };
+
         let asked = self.handle.authenticate_password(&self.host.user, password.expose());
-        match timeout(PASSWORD_REPLY_TIMEOUT, asked).await {
+        let result = match timeout(PASSWORD_REPLY_TIMEOUT, asked).await {
             Ok(result) => self.record_reply("the password", result).await,
             Err(_) => self.handle_unanswered_password().await,
+        };
+        record_verdict(offer, &result);
+        result
+    }
+
+    /// Waits until a password may be sent. Returns `None` if it is held back.
+    async fn await_turn(&mut self, purpose: Purpose, password: &Secret) -> Option<Offer> {
+        let mut offer = self.lockout.offer(self.host, purpose, password).await;
+        if let Err(why) = offer.await_turn().await {
+            self.rejected.push(format!("the password ({why})"));
+            return None;
         }
+        Some(offer)
     }
 
     /// Handles a password that got no reply. russh silently drops a server's request to change the password
@@ -345,6 +375,19 @@ impl Attempts<'_> {
     }
 
     async fn try_keyboard_interactive(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
+        let all = Secret::new(String::from_iter(
+            answers.iter().flat_map(|answer| [answer.prompt.as_str(), answer.secret.expose()]),
+        ));
+        let Some(offer) = self.await_turn(Purpose::Dialogue, &all).await else {
+            return Ok(Outcome::Declined);
+        };
+
+        let result = self.answer_prompts(answers).await;
+        record_verdict(offer, &result);
+        result
+    }
+
+    async fn answer_prompts(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
         let mut reply = self.handle.authenticate_keyboard_interactive_start(&self.host.user, None).await;
         let mut dialogue = Dialogue::default();
 
@@ -515,6 +558,15 @@ impl Attempts<'_> {
                 self.record_certificate_reply(what, certificate.clone(), Ok(reply)).await
             }
         }
+    }
+}
+
+fn record_verdict(offer: Offer, result: &Result<Outcome, PortError>) {
+    match result {
+        Ok(Outcome::LoggedIn | Outcome::NeedsAnother) => offer.record(Verdict::Accepted),
+        Ok(Outcome::Declined) => offer.record(Verdict::Rejected),
+        Err(error) if error.kind() == PortErrorKind::Authentication => offer.record(Verdict::Rejected),
+        Ok(Outcome::Unusable) | Err(_) => {}
     }
 }
 

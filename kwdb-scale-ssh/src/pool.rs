@@ -14,6 +14,7 @@ use crate::connection::{self, Connection, OpenError, Session};
 use crate::error::{NotConnected, config_error, unreachable_error};
 use crate::keys::KeyCache;
 use crate::link::Link;
+use crate::lockout::{Lockout, Offer, Purpose};
 use crate::running::Running;
 
 /// Time after which a pending TCP connect releases its handshake permit, so that hosts that are down do not
@@ -35,6 +36,7 @@ pub(crate) struct Pool {
     limits: SshLimits,
     handshakes: Semaphore,
     keys: KeyCache,
+    lockout: Arc<Lockout>,
     /// Keyed by the host's connection settings. There are few hosts, so a linear search is fine.
     slots: StdMutex<Vec<(SshHost, Arc<Slot>)>>,
     pub(crate) running: Running,
@@ -80,12 +82,13 @@ async fn close_when_idle(slot: Weak<Slot>) {
 }
 
 impl Pool {
-    pub(crate) fn new(limits: SshLimits) -> Self {
+    pub(crate) fn new(limits: SshLimits, lockout: Arc<Lockout>) -> Self {
         let handshakes = Semaphore::new(limits.handshakes);
         Self {
             limits,
             handshakes,
             keys: KeyCache::default(),
+            lockout,
             slots: StdMutex::default(),
             running: Running::default(),
         }
@@ -219,7 +222,8 @@ impl Pool {
             }
         };
 
-        let connection = Connection::open(host, stream, via.cloned(), &self.limits, &self.keys).await;
+        let connection =
+            Connection::open(host, stream, via.cloned(), &self.limits, &self.keys, &self.lockout).await;
         drop(permit);
         connection
     }
@@ -234,6 +238,22 @@ impl Pool {
                 ))
             }))
         })
+    }
+
+    /// Waits until sudo may ask for its password on the host, or fails at `until`. Returns `None` without a password.
+    pub(crate) async fn sudo_offer(
+        &self,
+        host: &SshHost,
+        until: Instant,
+    ) -> Result<Option<Offer>, PortError> {
+        let Some(password) = host.privilege.password() else { return Ok(None) };
+        match timeout_at(until, self.lockout.offer(host, Purpose::Sudo, password)).await {
+            Ok(offer) => Ok(Some(offer)),
+            Err(_) => Err(unreachable_error(format!(
+                "sudo on '{}' has not started an earlier command",
+                host.endpoint()
+            ))),
+        }
     }
 
     /// Opens a session, reconnecting once if the connection turns out to be lost.

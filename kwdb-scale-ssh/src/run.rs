@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, CommandEnd, CommandOutput, PortError, PortErrorKind};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::config::{Answer, SshHost};
 use crate::exchange::{ChannelState, Exchange, ExecRequest};
 use crate::link::Link;
 use crate::pool::Pool;
-use crate::running::Running;
 use crate::script::{self, Backstop, Input, Process, WrapperStatus};
 
 /// Time to wait for EOF on the outputs after the command has exited.
@@ -81,18 +80,18 @@ async fn run_supervised(
     };
     let (line, watcher_awaits_eof) =
         script::run(&mark, &host.privilege, &command.argv, &command.env, input, backstop)?;
+
+    let until = Instant::now() + command.deadline.min(MAX_DEADLINE);
+    let (link, session) = pool.session(host, until).await?;
     let request = ExecRequest {
         line,
         mark,
         stdin: command.stdin.clone(),
         watcher_awaits_eof,
-        sudo_password: host.privilege.password().cloned(),
+        sudo_offer: pool.sudo_offer(host, until).await?,
         terminal,
         cap: command.output_cap,
     };
-
-    let until = Instant::now() + command.deadline.min(MAX_DEADLINE);
-    let (link, session) = pool.session(host, until).await?;
 
     // A separate task supervises the command, so that it is terminated even if this future is dropped. The
     // task notices that because `caller` is dropped too.
@@ -104,7 +103,7 @@ async fn run_supervised(
         what,
         deadline: command.deadline,
         until,
-        running: pool.running.clone(),
+        pool: pool.clone(),
     };
     let counted = pool.running.begin();
     let task = tokio::spawn(async move {
@@ -129,7 +128,7 @@ struct Supervisor {
     what: String,
     deadline: Duration,
     until: Instant,
-    running: Running,
+    pool: Arc<Pool>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -250,7 +249,7 @@ impl Supervisor {
 
         if why == StopReason::CallerGone {
             if !ended && exchange.end.is_none() && !exchange.was_refused() {
-                self.running.record_leftover_on(self.host.endpoint());
+                self.pool.running.record_leftover_on(self.host.endpoint());
             }
             tracing::debug!(program, ended, "command ended because its caller went away");
             return PortError::new(PortErrorKind::Other, format!("the caller of {what} went away"));
@@ -276,12 +275,14 @@ impl Supervisor {
     async fn signal_group(&self, process: Process) -> bool {
         let mark = script::mark();
         let Ok(line) = script::end(&mark, &self.host.privilege, process) else { return false };
+        let until = Instant::now() + TERMINATE_TIMEOUT;
+        let Ok(sudo_offer) = self.pool.sudo_offer(&self.host, until).await else { return false };
         let request = ExecRequest {
             line,
             mark,
             stdin: None,
             watcher_awaits_eof: false,
-            sudo_password: self.host.privilege.password().cloned(),
+            sudo_offer,
             terminal: None,
             cap: 0,
         };
@@ -294,7 +295,7 @@ impl Supervisor {
             exchange.close().await;
             Some(ended)
         };
-        timeout(TERMINATE_TIMEOUT, ending).await.ok().flatten().unwrap_or(false)
+        timeout_at(until, ending).await.ok().flatten().unwrap_or(false)
     }
 }
 

@@ -300,6 +300,11 @@ pub(crate) fn prompt(mark: &str) -> String {
     format!("{mark}-password:")
 }
 
+/// Changes a line so that its sudo fails instead of asking for a password.
+pub(crate) fn without_prompt(line: &str, mark: &str) -> String {
+    line.replacen(&quote::line(["-S", "-p", &prompt(mark)]), "-n", 1)
+}
+
 /// A started command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Process {

@@ -13,6 +13,7 @@ use kwdb_scale_core::topology::{Address, HostName};
 
 use crate::config::{Answer, SshHost, SshLimits};
 use crate::error::config_error;
+use crate::lockout::Lockout;
 use crate::pool::Pool;
 use crate::{detached, files, probe, run};
 
@@ -43,6 +44,9 @@ use crate::{detached, files, probe, run};
 /// * Environment variables ([`env`](Command::env)) that shells reserve (`UID`, `PPID`, `OPTIND`, `SECONDS`,
 ///   `BASH_VERSION`, …) or that begin with `_kwdb_` are rejected with [`Config`](PortErrorKind::Config). To
 ///   set them, run `env NAME=VALUE PROGRAM`.
+/// * This process does not offer a password to a host for 15 minutes after that host has rejected it. If two hosts
+///   reject it and none accepts it, that holds for all hosts of the transport. Calls that need the password then
+///   fail with [`Authentication`](PortErrorKind::Authentication).
 /// * Output that login scripts print before the command starts is discarded.
 /// * Exit codes 126 and 127 may also mean that the shell could not start an existing program, for example
 ///   because its interpreter is missing. Standard error then holds the shell's message.
@@ -81,7 +85,9 @@ impl SshTransport {
             host.check()
                 .map_err(|e| config_error(format!("host '{name}' cannot be used: {e}")).with_source(e))?;
         }
-        Ok(Self { hosts: Arc::new(hosts), pool: Arc::new(Pool::new(limits)) })
+
+        let pool = Pool::new(limits, Lockout::new(hosts.values()));
+        Ok(Self { hosts: Arc::new(hosts), pool: Arc::new(pool) })
     }
 
     /// Like [`run`](HostTransport::run), but runs the command on a pseudo-terminal and answers its prompts.

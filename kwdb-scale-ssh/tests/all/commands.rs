@@ -292,12 +292,16 @@ esac
 shift
 done
 [ "$user" != forbidden ] || { echo "sudo: not allowed to run $*" >&2; exit 1; }
+if [ "$ask" = never ] && [ "$user" != trusted ] && [ -e "$0.failures" ]; then
+    echo 'sudo: a password is required' >&2; exit 1
+fi
 if [ "$ask" = yes ] && [ "$user" != trusted ]; then
 for try in 1 2 3; do
 printf %s "$prompt" >&2
 read -r given || exit 1
 [ ! -t 0 ] || echo
 [ "$given" = hunter2 ] && break
+        echo "$given" >>"$0.failures"
 [ $try = 3 ] && { echo 'sudo: 3 incorrect password attempts' >&2; exit 1; }
 echo 'Sorry, try again.' >&2
 done
@@ -374,6 +378,10 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
     let error = ssh.run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
+    assert_eq!(std::fs::read_to_string(sshd.path("sudo.failures")).unwrap(), "wrong hunter2\n");
+    // A call that needs no password still works.
+    with(sudo(Some("trusted"), Some("wrong hunter2"))).run(&n1(), &command("true")).await.unwrap();
+
     let ssh = with(sudo(Some("forbidden"), None));
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());

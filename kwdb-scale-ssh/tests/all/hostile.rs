@@ -632,6 +632,10 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     assert_eq!(run(&with(dialogue("123456"))).await.unwrap(), "output");
     fails(&with(password("wrong hunter2")), PortErrorKind::Authentication).await;
     fails(&with(dialogue("hunter2 1")), PortErrorKind::Authentication).await;
+    for rejected in [password("wrong hunter2"), dialogue("hunter2 1")] {
+        let text = fails(&with(rejected), PortErrorKind::Authentication).await;
+        assert!(text.contains("held back"), "{text}");
+    }
     let none = Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
     let text = fails(&with(none), PortErrorKind::Authentication).await;
     assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");

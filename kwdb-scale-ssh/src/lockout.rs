@@ -1,0 +1,215 @@
+//! Keeps a wrong password from locking its account.
+//!
+//! A host counts failed attempts, and a directory counts those of all hosts together. So a password goes to one host
+//! at a time until it is known to work, and a rejected one is held back.
+
+use std::collections::BTreeMap;
+use std::iter::successors;
+use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kwdb_scale_core::secret::Secret;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::{Instant, timeout};
+
+use crate::config::SshHost;
+
+/// The time for which a rejected password is held back. It is also the period in which pam_faillock counts.
+const SUSPENSION: Duration = Duration::from_secs(15 * 60);
+/// The number of rejections that suspend a password for all hosts, if none accepts it.
+const MOST_REJECTIONS: usize = 2;
+/// The time after an acceptance for which hosts get the password at once. It may have been changed later.
+const TRUSTED_FOR: Duration = Duration::from_secs(10);
+/// The longest wait for the verdict of another host, which may have died.
+const LONGEST_TRIAL: Duration = Duration::from_secs(10);
+
+/// The last verdict of each account on each password. All transports share them, because a service may build a new
+/// one for each attempt.
+static VERDICTS: StdMutex<BTreeMap<PasswordId, Verdicts>> = StdMutex::new(BTreeMap::new());
+
+/// A digest of a password and its purpose.
+type PasswordId = [u8; 32];
+type Verdicts = BTreeMap<Account, (Verdict, Instant)>;
+
+/// The users and endpoints of a host and of its jump hosts.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Account(Vec<String>);
+
+impl Account {
+    fn on(host: &SshHost) -> Self {
+        Self(with_jump_hosts(host).map(|host| format!("{}@{}", host.user, host.endpoint())).collect())
+    }
+}
+
+fn with_jump_hosts(host: &SshHost) -> impl Iterator<Item = &SshHost> {
+    successors(Some(host), |host| host.via.as_deref())
+}
+
+fn all_verdicts() -> MutexGuard<'static, BTreeMap<PasswordId, Verdicts>> {
+    VERDICTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The use of a password. One that is wrong for sudo may be right for the login.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    Sudo,
+    Login,
+    Dialogue,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Verdict {
+    Accepted,
+    Rejected,
+}
+
+/// The queues in which the hosts of one transport wait to get a password.
+#[derive(Debug)]
+pub(crate) struct Lockout {
+    /// A prompt that is abandoned counts as a failure too, so each host has only one at a time.
+    hosts: BTreeMap<Account, Arc<Mutex<()>>>,
+    trial: Arc<Mutex<()>>,
+}
+
+impl Lockout {
+    pub(crate) fn new<'a>(hosts: impl Iterator<Item = &'a SshHost>) -> Arc<Self> {
+        let hosts = hosts.flat_map(with_jump_hosts).map(|host| (Account::on(host), Arc::default()));
+        Arc::new(Self { hosts: hosts.collect(), trial: Arc::default() })
+    }
+
+    /// Waits until `host` has no other offer.
+    pub(crate) async fn offer(
+        self: &Arc<Self>,
+        host: &SshHost,
+        purpose: Purpose,
+        password: &Secret,
+    ) -> Offer {
+        let account = Account::on(host);
+        let queue = self.hosts.get(&account).cloned().unwrap_or_default();
+        Offer {
+            lockout: self.clone(),
+            account,
+            id: Sha256::digest(format!("{purpose:?} {}", password.expose())).into(),
+            password: password.clone(),
+            _host: queue.lock_owned().await,
+            trial: None,
+        }
+    }
+}
+
+/// The right to give a password to one host. Dropping it records no verdict.
+pub(crate) struct Offer {
+    lockout: Arc<Lockout>,
+    account: Account,
+    id: PasswordId,
+    password: Secret,
+    _host: OwnedMutexGuard<()>,
+    trial: Option<OwnedMutexGuard<()>>,
+}
+
+impl Offer {
+    /// Waits until the password may be sent, or returns the reason why it is held back. Cancel safe.
+    pub(crate) async fn await_turn(&mut self) -> Result<Secret, String> {
+        if self.needs_trial() {
+            let trial = timeout(LONGEST_TRIAL, self.lockout.trial.clone().lock_owned()).await;
+            if self.needs_trial() {
+                self.trial = trial.ok();
+            }
+        }
+        self.why_held_back().map_or_else(|| Ok(self.password.clone()), Err)
+    }
+
+    fn needs_trial(&self) -> bool {
+        self.accounts_with(Verdict::Accepted, TRUSTED_FOR).is_empty() && self.why_held_back().is_none()
+    }
+
+    pub(crate) fn why_held_back(&self) -> Option<String> {
+        let rejecting = self.accounts_with(Verdict::Rejected, SUSPENSION);
+        let accepting = self.accounts_with(Verdict::Accepted, Duration::MAX);
+
+        let who = if rejecting.contains(&self.account) {
+            "this host has"
+        } else if rejecting.len() >= MOST_REJECTIONS && accepting.is_empty() {
+            "other hosts have"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{who} rejected it, so it is held back for 15 minutes to keep the account from being locked"
+        ))
+    }
+
+    /// Returns the accounts of this transport that have given a verdict within `period`.
+    fn accounts_with(&self, wanted: Verdict, period: Duration) -> Vec<Account> {
+        let mut verdicts = all_verdicts().get(&self.id).cloned().unwrap_or_default();
+        verdicts.retain(|_, (verdict, at)| *verdict == wanted && at.elapsed() < period);
+        verdicts.into_keys().filter(|account| self.lockout.hosts.contains_key(account)).collect()
+    }
+
+    pub(crate) fn record(self, verdict: Verdict) {
+        let mut all = all_verdicts();
+        let verdicts = all.entry(self.id).or_default();
+        let earlier = verdicts.insert(self.account, (verdict, Instant::now()));
+
+        // The password was changed, probably on the other hosts too.
+        if verdict == Verdict::Rejected && matches!(earlier, Some((Verdict::Accepted, _))) {
+            verdicts.retain(|_, (verdict, _)| *verdict == Verdict::Rejected);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::JoinSet;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::HostKeyPolicy;
+
+    /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that they see.
+    async fn count_attempts(password: &str, accepting: &[u8]) -> usize {
+        let host = |number: u8| {
+            SshHost::new(format!("db{number}"), "ops", HostKeyPolicy::Strict { files: Vec::new() })
+        };
+        let lockout = Lockout::new(Vec::from_iter((0..5).map(host)).iter());
+
+        let mut attempts = JoinSet::new();
+        for number in (0..5).chain(0..5) {
+            let verdict = if accepting.contains(&number) { Verdict::Accepted } else { Verdict::Rejected };
+            let lockout = lockout.clone();
+            let password = Secret::new(password);
+            attempts.spawn(async move {
+                let mut offer = lockout.offer(&host(number), Purpose::Sudo, &password).await;
+                offer.await_turn().await.ok()?;
+                sleep(Duration::from_secs(2)).await;
+                offer.record(verdict);
+                Some(())
+            });
+        }
+        attempts.join_all().await.into_iter().flatten().count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_rejections_suspend_only_that_password_and_only_for_a_while() {
+        assert_eq!(count_attempts("wrong", &[]).await, 2);
+        assert_eq!(count_attempts("wrong", &[]).await, 0);
+        assert_eq!(count_attempts("corrected", &[0, 1, 2, 3, 4]).await, 10);
+
+        sleep(SUSPENSION).await;
+        assert_eq!(count_attempts("wrong", &[]).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hosts_that_accept_a_password_keep_getting_it() {
+        assert_eq!(count_attempts("local", &[1, 4]).await, 3 + 2 * 2);
+        assert_eq!(count_attempts("local", &[1, 4]).await, 2 * 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn password_that_is_changed_later_fails_only_twice() {
+        count_attempts("rotated", &[0, 1, 2, 3, 4]).await;
+        sleep(TRUSTED_FOR).await;
+        assert_eq!(count_attempts("rotated", &[]).await, 2);
+    }
+}

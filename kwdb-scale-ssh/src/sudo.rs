@@ -1,0 +1,76 @@
+//! Follows sudo's question for a password in one command.
+
+use kwdb_scale_core::secret::Secret;
+
+use crate::lockout::{Offer, Verdict};
+
+#[derive(Default)]
+pub(crate) enum SudoDialogue {
+    /// No password is configured, or it is no longer needed.
+    #[default]
+    Over,
+    Unasked(Offer),
+    Asked(Offer),
+    Answered(Offer),
+    /// The password is held back for this reason, so sudo runs without asking.
+    HeldBack(String),
+    /// The command cannot run, for this reason.
+    Refused(String),
+}
+
+impl SudoDialogue {
+    pub(crate) fn new(offer: Option<Offer>) -> Self {
+        let Some(offer) = offer else { return Self::Over };
+        offer.why_held_back().map_or(Self::Unasked(offer), Self::HeldBack)
+    }
+
+    /// Reads all that the host has printed before the start of the command.
+    pub(crate) fn read(&mut self, output: &str, prompt: &str) {
+        let prompts = output.matches(prompt).count();
+        *self = match std::mem::take(self) {
+            Self::Unasked(offer) if prompts > 0 => Self::Asked(offer),
+            // With `passwd_tries=1`, sudo does not ask again.
+            Self::Answered(offer) if prompts > 1 || output.contains("incorrect password attempt") => {
+                offer.record(Verdict::Rejected);
+                Self::Refused("sudo did not accept the password: correct it".to_owned())
+            }
+            Self::HeldBack(why) if output.contains("password is required") => Self::without_password(&why),
+            unchanged => unchanged,
+        };
+    }
+
+    /// Returns the password once, when sudo has asked and it is this host's turn. Cancel safe.
+    pub(crate) async fn answer(&mut self) -> Option<Secret> {
+        let Self::Asked(offer) = self else { return None };
+        let turn = offer.await_turn().await;
+
+        *self = match (std::mem::take(self), &turn) {
+            (_, Err(why)) => Self::without_password(why),
+            (Self::Asked(offer), Ok(_)) => Self::Answered(offer),
+            (unchanged, Ok(_)) => unchanged,
+        };
+        turn.ok()
+    }
+
+    fn without_password(why: &str) -> Self {
+        Self::Refused(format!("sudo needs the password, but {why}: correct it"))
+    }
+
+    pub(crate) fn note_start(&mut self) {
+        if let Self::Answered(offer) = std::mem::take(self) {
+            offer.record(Verdict::Accepted);
+        }
+    }
+
+    /// Sends no password from now on. The verdict on one that was sent still counts.
+    pub(crate) fn withhold(&mut self) {
+        if matches!(self, Self::Unasked(_) | Self::Asked(_)) {
+            *self = Self::Over;
+        }
+    }
+
+    pub(crate) fn refusal(&self) -> Option<&str> {
+        let Self::Refused(why) = self else { return None };
+        Some(why)
+    }
+}
