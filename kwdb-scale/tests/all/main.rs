@@ -12,6 +12,7 @@ mod flags;
 mod forecast;
 mod free_space;
 mod hooks;
+mod hosts;
 mod interleaving;
 mod jobs;
 mod joins;

@@ -357,6 +357,10 @@ async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResu
         return recommission_through_any(ports, machine, order).await;
     }
 
+    if matches!(order.act, Act::MarkGone { .. }) {
+        return (act_through_accepting_member(ports, machine, order).await, Vec::new());
+    }
+
     let acting = perform_act(ports, machine.ledger(), order);
     if !matches!(order.act, Act::Mark { .. }) {
         return (acting.await, Vec::new());
@@ -367,4 +371,20 @@ async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResu
         Err(PortError::new(PortErrorKind::Deadline, "the call was abandoned, because a member is down"))
     });
     (result, Vec::new())
+}
+
+/// Tries further members while our credentials are rejected, as by the sudo of one host. Such a call has done nothing.
+async fn act_through_accepting_member(
+    ports: &Ports,
+    machine: &Machine,
+    order: &Order,
+) -> Result<ActResult, PortError> {
+    let mut result = perform_act(ports, machine.ledger(), order).await;
+    for via in machine.ranked_members(ports.clock.now()) {
+        let is_rejected = result.as_ref().is_err_and(|error| error.kind() == PortErrorKind::Authentication);
+        if is_rejected && via.node != order.via.node {
+            result = perform_act(ports, machine.ledger(), &Order { via: via.clone(), ..order.clone() }).await;
+        }
+    }
+    result
 }

@@ -1,0 +1,27 @@
+//! Hosts that reject our password.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::core::ports::{PortErrorKind, Ports};
+use kwdb_scale::sim::{Call, Fault, Faulty, Which, World};
+use kwdb_scale::{Change, ClusterBuilder};
+
+#[tokio::test(start_paused = true)]
+async fn repair_marks_through_another_host_if_one_rejects_the_password() {
+    let world = World::started(4);
+    world.kill("n4");
+    world.advance(Duration::from_secs(60));
+
+    let rejection = Fault::Fail(PortErrorKind::Authentication);
+    let control = Faulty::new(&world, Arc::new(world.control()));
+    let control = Arc::new(control.with(Call::Mark, Which::Nth(1), rejection));
+    let port = control.clone();
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { control: port.clone(), ..ports });
+    let cluster = builder.build().await.unwrap();
+
+    let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert_eq!(control.count(Call::Mark), 2);
+}
