@@ -20,6 +20,8 @@ mod large;
 mod lock;
 mod long_history;
 mod lost_machines;
+#[path = "../../../kwdb-scale-core/tests/all/support/machine.rs"]
+mod machine;
 mod mocks;
 mod network;
 mod ok_to_stop;

@@ -171,6 +171,7 @@ const SYSTEMD: &[Entry] = &[
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
+    both("systemd_wrong_machine_answers", fleet::copies::wrong_machine_answers),
     both("systemd_first_day", fleet::first_day::first_day),
     both("systemd_application_requires_the_unit", fleet::units::application_requires_the_unit),
     both("systemd_removed_node_returns", fleet::units::removed_node_returns),

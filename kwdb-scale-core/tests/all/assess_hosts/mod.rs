@@ -1,6 +1,7 @@
 //! Tests the checks on the facts from inspecting hosts. Each case causes one finding.
 mod certs;
 mod disks;
+mod identity;
 mod old_data;
 use crate::support_machine as machine;
 mod owners;
@@ -35,6 +36,9 @@ impl Scene {
         let mut cluster = Cluster::new(5);
         for node in 1..=NEW {
             let mut machine = machine(&format!("/data/n{node}"));
+            if let Fact::Known(networks) = &mut machine.addresses {
+                networks.push(LocalNetwork { ip: address(node).host().parse().unwrap(), prefix: 32 });
+            }
             if node != NEW {
                 machine.processes = Fact::Known(vec![process(&format!("/data/n{node}"))]);
             }
@@ -259,6 +263,7 @@ fn joins(addresses: &[&str]) -> Option<StartLine> {
         join,
         stores: vec![STORE.into()],
         insecure: true,
+        address: Some(address(NEW)),
         ..StartLine::default()
     })
 }
@@ -271,16 +276,16 @@ fn refuses_a_listen_address_that_the_machine_does_not_have() {
     };
     binds(&mut scene, &["127.0.0.6:26257"]);
     assert!(!scene.assess(scale_out(&[NEW])).refused());
-    binds(&mut scene, &["127.0.0.6:26257", "10.0.0.6:8080"]);
+    binds(&mut scene, &["127.0.0.6:26257", "10.0.1.6:8080"]);
     scene.refuses(
         "host-listen-address",
-        &["h6", "10.0.0.6:8080", "it has 192.0.2.6", "reach the right machine"],
+        &["h6", "10.0.1.6:8080", "it has 192.0.2.6", "reach the right machine"],
     );
     // A member's listen addresses are not checked, because its node already runs.
     binds(&mut scene, &[]);
-    scene.machine(5).binds = vec!["10.0.0.6:8080".into()];
+    scene.machine(5).binds = vec!["10.0.1.6:8080".into()];
     assert!(!scene.assess(scale_out(&[NEW])).refused());
-    binds(&mut scene, &["10.0.0.6:8080"]);
+    binds(&mut scene, &["10.0.1.6:8080"]);
     scene.machine(NEW).addresses = Fact::unknown("the host has no /proc/net/fib_trie");
     scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["addresses: the host has no"]);
     assert!(!scene.assess(scale_out(&[NEW])).refused());

@@ -1,6 +1,8 @@
 //! The conditions of a fence.
 
 use kwdb_scale::controller::Objection;
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode, StartOutcome, StopNode};
 
 use super::*;
 use crate::short_replicas::{Source, create_meters};
@@ -156,4 +158,58 @@ async fn controller_cannot_ignore_short_replicas() {
     scene.site.state().members.push("n7");
     scene.next_failure().await;
     assert_eq!(scene.count_operations().await, 0);
+}
+
+/// Lets the machine of n2 answer for n3.
+#[derive(Debug)]
+struct Misdirected(Arc<dyn NodeLifecycle>);
+
+#[async_trait]
+impl NodeLifecycle for Misdirected {
+    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
+        if host.as_str() != "n3" {
+            return self.0.inspect(host).await;
+        }
+
+        let mut facts = self.0.inspect(&"n2".into()).await?;
+        facts.host = host.clone();
+        facts.stores.first_mut().unwrap().advertised = Fact::Known(Some("192.0.2.2:26257".into()));
+        facts.machine = Some(Box::new(crate::machine::machine("/data")));
+        Ok(facts)
+    }
+
+    async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
+        self.0.start(node).await
+    }
+
+    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
+        self.0.drain(node).await
+    }
+
+    async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.0.stop(node).await
+    }
+
+    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        self.0.process(node).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
+    for (sync_period, fenced, alerts) in [("0s", "n3", ""), ("10s", "", "+not-fenced")] {
+        let host =
+            |n| SimHost { address: format!("192.0.2.{n}:26257").as_str().into(), ..SimHost::numbered(n) };
+        let world = World::new(Config::default());
+        world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
+        world.add_host(host(5));
+        world.advance(10 * MINUTE);
+        world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
+
+        let mut scene = Scene::on(world).await;
+        scene.wrap_ports(|ports| Ports { lifecycle: Arc::new(Misdirected(ports.lifecycle)), ..ports }).await;
+        scene.world.kill("n3");
+        scene.run_for(70 * MINUTE).await;
+        assert_eq!((scene.fenced(), scene.alerts()), (fenced.into(), alerts.into()));
+    }
 }

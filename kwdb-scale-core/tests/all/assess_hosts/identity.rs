@@ -1,0 +1,82 @@
+//! Tests which machine is believed for a host. The case `systemd_wrong_machine_answers` tries each command.
+
+use kwdb_scale_core::observation::Mismatch;
+use kwdb_scale_core::topology::NodeId;
+
+use super::*;
+
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Believed,
+    Unrelated,
+    Of(NodeId),
+}
+
+fn store_of(address: &str) -> StoreFacts {
+    let mut store = StoreFacts::new(STORE, Fact::Known(StoreContent::InUse(vec!["CURRENT".into()])));
+    store.advertised = Fact::Known(Some(address.into()));
+    store
+}
+
+/// Judges a machine with this IP address and store, which has answered for the host at `wanted`.
+fn judge(wanted: &str, ip: &str, store: StoreFacts) -> Verdict {
+    let mut machine = machine(STORE);
+    let with_nonlocal_bind = [(ip, 32), ("127.0.0.0", 8), ("0.0.0.0", 0)];
+    let networks = with_nonlocal_bind.map(|(ip, prefix)| LocalNetwork { ip: ip.parse().unwrap(), prefix });
+    machine.addresses = Fact::Known(networks.into());
+
+    let mut facts = HostFacts::new("h4", false);
+    facts.machine = Some(Box::new(machine));
+    facts.stores = vec![store];
+
+    match Mismatch::find(&Cluster::new(5).observe(), &facts, &wanted.into()) {
+        None => Verdict::Believed,
+        Some(mismatch) => mismatch.other.map_or(Verdict::Unrelated, Verdict::Of),
+    }
+}
+
+#[test]
+fn machine_is_judged_by_its_store_and_its_addresses() {
+    use Verdict::{Believed, Of, Unrelated};
+    const OWN: &str = "10.0.0.4:26257";
+    const MEMBER: &str = "10.0.0.2:26257";
+    const PRIVATE: &str = "192.168.0.9";
+
+    let none = || StoreFacts::new(STORE, Fact::Known(StoreContent::Absent));
+    let aside = |suffix: &str| {
+        let mut store = none();
+        store.asides = vec![format!("{STORE}.node-{suffix}")];
+        store
+    };
+
+    for (setup, wanted, ip, store, verdict) in [
+        ("a successor at the address", OWN, "10.0.0.4", none(), Believed),
+        ("NAT", OWN, PRIVATE, store_of(OWN), Believed),
+        ("NAT, with the store moved aside", OWN, PRIVATE, aside("4-2"), Believed),
+        ("a second node on a machine", "10.0.0.2:26258", "10.0.0.2", none(), Believed),
+        ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_of(MEMBER), Believed),
+        ("a lab", "127.0.0.4:26257", PRIVATE, none(), Believed),
+        ("a name that does not resolve", "db4:26257", "10.0.0.2", store_of(MEMBER), Believed),
+        ("an unreadable store", OWN, "10.0.0.2", StoreFacts::new(STORE, Fact::unknown("denied")), Believed),
+        ("a member's address", OWN, "10.0.0.2", none(), Of(NodeId(2))),
+        ("a member's store", OWN, PRIVATE, store_of(MEMBER), Of(NodeId(2))),
+        ("a bare machine", OWN, PRIVATE, none(), Unrelated),
+        ("another node's old store", OWN, PRIVATE, aside("3-4"), Unrelated),
+        ("another cluster", OWN, PRIVATE, store_of("10.9.0.1:26257"), Unrelated),
+    ] {
+        assert_eq!(judge(wanted, ip, store), verdict, "{setup}");
+    }
+}
+
+#[test]
+fn members_with_a_wildcard_or_a_shared_address_are_named() {
+    let cluster = Cluster::new(5);
+    for (advertised, words) in [("0.0.0.0:26257", "cannot connect"), ("10.0.0.2:26257", "the same address")] {
+        let mut observation = cluster.observe();
+        observation.nodes.get_mut(&NodeId(5)).unwrap().address = Fact::Known(advertised.into());
+
+        let findings = assess(&observation, &cluster.request(scale_out(&[])), &Policy::default()).findings;
+        let finding = findings.iter().find(|finding| finding.check == "members-addresses").unwrap();
+        assert!(finding.message.contains(words), "{finding}");
+    }
+}

@@ -1,0 +1,107 @@
+//! Mistakes that come from copying `cluster.toml` or a unit.
+
+use super::{Fleet, Layout};
+use crate::support::{Case, Out};
+
+/// What the commands should make of the machine that answers for db4.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Machine {
+    Right,
+    OfNode2,
+    Unrelated,
+}
+
+/// The ways to reach db4, for an operator on db2.
+const ENTRIES: [(&str, Machine); 4] = [
+    ("transport = \"local\"\nsudo = true", Machine::OfNode2),
+    ("ssh = \"db2\"", Machine::OfNode2),
+    ("ssh = \"adm\"", Machine::Unrelated),
+    ("ssh = \"db4\"", Machine::Right),
+];
+
+impl Fleet<'_> {
+    /// Runs a command of `kwscale` on db2, with this entry in the table of db4.
+    fn run_with_entry(&self, entry: &str, command: &str) -> Out {
+        let line =
+            format!("(cat cluster.toml; echo '{entry}') >try.toml; kwscale --cluster try.toml {command}");
+        self.start(&["ssh", "db2", &line]).end(self.case)
+    }
+
+    /// Runs a command with each entry. It must exit with 3 for the `refused` machines, and otherwise with 0.
+    #[track_caller]
+    fn try_entries(&self, command: &str, refused: &[Machine]) {
+        for (entry, machine) in ENTRIES {
+            let out =
+                self.run_with_entry(entry, command).exit(if refused.contains(&machine) { 3 } else { 0 });
+            let text = out.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+
+            assert_eq!(text.contains("that of node 2"), machine == Machine::OfNode2, "{out}");
+            assert_eq!(text.contains("correct transport or ssh"), machine != Machine::Right, "{out}");
+            assert!(!text.contains("kill -9"), "{out}");
+        }
+    }
+}
+
+pub(crate) fn wrong_machine_answers(case: &Case) {
+    use Machine::{OfNode2, Unrelated};
+
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
+    fleet.configure(4);
+    fleet.root("db2", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale");
+    fleet.ops("tar c cluster.toml certs | ssh db2 tar x").exit(0);
+    fleet.ops("kwscale check scale-out db4 --install --certificates issue --wait-healthy 5m").exit(0);
+    fleet.try_entries("check scale-out db4 --install --certificates issue", &[OfNode2]);
+
+    fleet.install_db4();
+    copied_unit_is_judged(&fleet);
+
+    fleet.root("db4", "systemctl start kaiwudb");
+    fleet.has_members(&[1, 2, 3, 4]);
+    fleet.plan("scale-in db4");
+    fleet.try_entries("check scale-in db4", &[OfNode2, Unrelated]);
+
+    fleet.root("db4", "systemctl kill -s KILL kaiwudb");
+    fleet.plan("scale-in db4 --gone");
+    fleet.try_entries("status", &[]);
+    fleet.try_entries("check scale-in db4 --gone", &[]);
+
+    let (local, _) = ENTRIES[0];
+    fleet.run_with_entry(local, "plan scale-in db4 --gone -o plan.json").exit(0).says(&["may still run"]);
+    fleet.run_with_entry(local, "apply plan.json --yes").exit(0);
+    fleet.try_entries("safe-to-wipe db4", &[OfNode2, Unrelated]);
+    fleet.try_entries("check scale-out db4 --wipe-old-data", &[OfNode2, Unrelated]);
+
+    // Behind NAT, a machine has only its store to show.
+    fleet.root("adm", "mkdir /var/lib/kaiwudb.node-4");
+    fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4").exit(0);
+}
+
+fn copied_unit_is_judged(fleet: &Fleet<'_>) {
+    const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
+    fleet.root(
+        "db4",
+        &format!(
+            "cp {UNIT} /root/unit; rmdir /var/lib/kaiwudb; mkdir /opt/old; cd /opt/old; \
+             printf '#!/bin/sh\\n/usr/local/kaiwudb/bin/kwbase version | sed s/3.2.1/3.1.0/' >kwbase; \
+             printf '#!/bin/sh\\ntouch /tmp/started' >kwbase.sh; chmod +x kwbase*"
+        ),
+    );
+
+    for (edit, code, words) in [
+        ("s/advertise-addr=[^ ]*/advertise-addr=db3:26257/", 3, "advertises db3:26257"),
+        ("s/--advertise-addr=[^ ]*//", 3, "advertises 0.0.0.0:26257"),
+        ("s/--listen-addr=.*26257//", 3, "advertises db4:26257"),
+        ("s/--join .*/--join=10.77.5.10/", 0, "warning [host-join]"),
+        ("s|^ExecStart=[^ ]*|ExecStart=/opt/old/kwbase|", 3, "has kwbase V3.1.0"),
+        ("s|^ExecStart=[^ ]*|ExecStart=/opt/old/kwbase.sh|", 0, "its release is unknown"),
+        ("s/--join .*/--join=db1/", 0, "scale-out"),
+    ] {
+        fleet.root("db4", &format!("sed '/^User=/a StateDirectory=kaiwudb' /root/unit >{UNIT}"));
+        fleet.edit_db4(edit);
+
+        let out = fleet.ops("kwscale check scale-out db4").exit(code).says(&[words]);
+        assert_eq!(out.stdout.contains("host-join"), words.contains("host-join"), "{out}");
+    }
+    fleet.root("db4", "[ ! -e /tmp/started ]");
+    fleet.edit_db4("s/--join=.*/--join=10.77.5.11:26257/");
+}
