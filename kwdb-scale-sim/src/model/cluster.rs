@@ -175,6 +175,12 @@ impl Cluster {
         self.advance_to(self.timestamp(self.now + nanos(span)));
     }
 
+    /// Moves the clock forward without simulating that time. Nothing ages, so use this only for a cluster at rest.
+    #[doc(hidden)]
+    pub fn skip(&mut self, span: Duration) {
+        self.config.base_time = self.timestamp(nanos(span));
+    }
+
     /// The cluster's UUID, once initialised.
     pub fn cluster_id(&self) -> Option<&ClusterId> {
         self.mode.as_ref().map(|_| &self.cluster_id)

@@ -26,13 +26,15 @@
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
-//! `controller/` holds two replicas of a controller to the same invariants, and to its own rules.
+//! `controller/` holds two replicas of a controller to the same invariants, and to its own rules. `year/` judges a
+//! controller by what becomes of a site in a year.
 //!
 //! A seed repeats its run, because each run has one thread and paused time. To choose the seeds:
 //!
 //! ```sh
 //! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored random_sequences
 //! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored controllers
+//! KWDB_SCALE_SEEDS=0..200 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored year
 //! ```
 //!
 //! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too. With `KWDB_SCALE_LOGS=DIR`, each
@@ -68,6 +70,7 @@ mod scene;
 mod settings;
 mod store;
 mod timing;
+mod year;
 
 use std::ops::Range;
 
@@ -123,9 +126,19 @@ fn random_sequences_keep_the_invariants() {
 #[test]
 #[ignore = "slow"]
 fn controllers_keep_the_invariants_and_their_rules() {
+    assert_seeds_pass(Case::Controller, &DEFAULT_CONTROLLER_SEEDS);
+}
+
+#[test]
+#[ignore = "slow"]
+fn site_has_its_members_after_a_year() {
+    assert_seeds_pass(Case::Year, &[0, 1, 2, 3]);
+}
+
+fn assert_seeds_pass(case: fn(u64) -> Case, default_seeds: &[u64]) {
     let reports = run_all(match std::env::var("KWDB_SCALE_SEEDS") {
-        Ok(list) => list.split(',').flat_map(parse_seeds).map(Case::Controller).collect(),
-        Err(_) => DEFAULT_CONTROLLER_SEEDS.map(Case::Controller).into(),
+        Ok(list) => list.split(',').flat_map(parse_seeds).map(case).collect(),
+        Err(_) => default_seeds.iter().copied().map(case).collect(),
     });
     println!("outcomes: {:?}", outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied()));
 

@@ -11,13 +11,15 @@ use crate::generator::Generator;
 use crate::outcomes::Outcome;
 use crate::rest::come_to_rest;
 use crate::scene::Scene;
-use crate::{Checked, controller};
+use crate::{Checked, controller, year};
 
 pub(crate) enum Case {
     Random(u64),
     Listed(&'static str, Sequence),
     /// Controllers run for days, with the events of this seed.
     Controller(u64),
+    /// A site with a controller lives through the year of this seed.
+    Year(u64),
 }
 
 /// Makes a case of each function, with that function's name.
@@ -90,13 +92,17 @@ pub(crate) fn run(case: Case) -> Report {
             for action in sequence.actions {
                 scene.perform(action).await?;
             }
-            Ok(())
+            come_to_rest(scene).await
         }),
         Case::Controller(seed) => {
             run_phases(format!("controller_{seed}"), controller::choose_setup(seed), async |scene| {
-                Box::pin(controller::simulate(scene)).await
+                Box::pin(controller::simulate(scene)).await?;
+                come_to_rest(scene).await
             })
         }
+        Case::Year(seed) => run_phases(format!("year_{seed}"), year::choose_setup(seed), async |scene| {
+            Box::pin(year::simulate(scene)).await
+        }),
         Case::Random(seed) => {
             let mut generator = Generator::new(seed);
             run_phases(format!("seed_{seed}"), generator.choose_setup(), async |scene| {
@@ -105,7 +111,7 @@ pub(crate) fn run(case: Case) -> Report {
                         scene.perform(action).await?;
                     }
                 }
-                Ok(())
+                come_to_rest(scene).await
             })
         }
     }
@@ -120,10 +126,7 @@ fn run_phases(
 
     runtime.unwrap().block_on(async {
         let mut scene = Scene::new(setup).await;
-        let phases = AssertUnwindSafe(async {
-            perform_actions(&mut scene).await?;
-            come_to_rest(&mut scene).await
-        });
+        let phases = AssertUnwindSafe(perform_actions(&mut scene));
         let result = phases.catch_unwind().await.unwrap_or_else(|_| Err("it panicked".to_owned()));
 
         let sequence = Sequence { setup: scene.setup, actions: scene.actions };
