@@ -59,8 +59,7 @@ fn lose(cluster: &mut Cluster, node: u32) {
     cluster.hosts.insert(host(node), Fact::unknown("no route to host"));
 }
 
-// Only nodes 1 to 3 are queried in these clusters, so `gone-unheard` warns about the others.
-case!(accepts_removing_a_dead_node_as_gone_with_warnings, 5, |c| { lose(&mut c, 5); c.set("ts.raft_log.sync_period", "10s"); gone(&[5]) }, refuse [], warn ["gone-unheard", "gone-last-copy"]);
+case!(accepts_removing_a_dead_node_as_gone_with_warnings, 5, |c| { lose(&mut c, 5); c.set("ts.raft_log.sync_period", "10s"); gone(&[5]) }, refuse [], warn ["gone-last-copy"]);
 case!(
     refuses_a_repair_that_must_change_a_setting_of_a_read_only_cluster,
     5,
@@ -71,7 +70,7 @@ case!(
         gone(&[5])
     },
     refuse["settings-writable"],
-    warn["gone-unheard"]
+    warn[]
 );
 case!(accepts_a_read_only_cluster_if_no_setting_changes, 5, |c| { c.set("default_transaction_read_only.enabled", "true"); scale_in(&[5]) }, refuse [], warn []);
 case!(warns_about_a_build_after_the_newest_release, 5, |c| { c.all_nodes(|n| n.build = Some("V3.2.1-28-ga5c90efc1".into())); scale_in(&[5]) }, refuse [], warn ["version-known"]);
@@ -80,9 +79,9 @@ case!(
     5,
     |c| { gone(&[5]) },
     refuse["gone-down"],
-    warn["gone-unheard"]
+    warn[]
 );
-case!(refuses_to_remove_only_one_of_two_dead_nodes, 6, |c| { lose(&mut c, 5); lose(&mut c, 6); gone(&[6]) }, refuse ["members-alive", "zone-need", "ranges-available"], warn ["gone-unheard", "hosts-of-members"]);
+case!(refuses_to_remove_only_one_of_two_dead_nodes, 6, |c| { lose(&mut c, 5); lose(&mut c, 6); gone(&[6]) }, refuse ["members-alive", "zone-need", "ranges-available"], warn ["hosts-of-members"]);
 case!(refuses_to_remove_a_dead_node_from_three_members, 3, |c| { lose(&mut c, 3); gone(&[3]) }, refuse ["members-remain", "zone-need"], warn []);
 
 #[test]
@@ -170,11 +169,17 @@ case!(refuses_to_remove_a_host_without_a_node, 4, |c| { Goal::ScaleIn { nodes: v
     refuse ["targets-known"], warn []);
 case!(refuses_to_remove_an_unconfigured_host, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::Host("elsewhere".into())] } },
     refuse ["hosts-known"], warn []);
-case!(refuses_a_host_whose_address_two_nodes_advertise, 5, |c| {
-    c.node_row(4).address = Some(address(5));
-    c.node_row(4).sql_address = Some(address(5));
-    Goal::ScaleIn { nodes: vec![NodeRef::Host(host(5))] }
-}, refuse ["targets-known"], warn []);
+case!(
+    refuses_a_host_whose_address_two_nodes_advertise,
+    5,
+    |c| {
+        c.node_row(4).address = Some(address(5));
+        c.node_row(4).sql_address = Some(address(5));
+        Goal::ScaleIn { nodes: vec![NodeRef::Host(host(5))] }
+    },
+    refuse["targets-known"],
+    warn["members-addresses"]
+);
 case!(refuses_a_misspelt_host_and_suggests_the_name, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::Host("H4".into())] } },
     refuse ["hosts-known"], warn []);
 case!(refuses_an_address_in_place_of_a_host_name, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::parse(&address(4).to_string())] } },

@@ -9,7 +9,7 @@ use kwdb_scale::core::execute::{ObserveError, ObserveOptions, SeedRules, observe
 use kwdb_scale::core::ports::{FactSource, MockFactSource, PortError, PortErrorKind};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Link, SimHost, World};
-use kwdb_scale::{Address, Cluster, async_trait};
+use kwdb_scale::{Address, Change, Cluster, async_trait};
 use kwdb_scale_local::SystemClock;
 use tokio::sync::OnceCell;
 
@@ -112,4 +112,15 @@ async fn spare_is_asked_only_if_a_live_member_does_not_answer() {
 
     world.cluster().cut(Link::Node(SimHost::numbered(2).address));
     assert!(is_spare_asked().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_warns_of_a_member_that_is_asked_in_vain() {
+    let world = World::started(5);
+    world.kill("n5");
+    world.advance(Duration::from_secs(60));
+    world.cluster().cut(Link::Node(SimHost::numbered(4).address));
+
+    let review = Cluster::simulated(&world).review(Change::remove(["n5"]).gone()).await.unwrap();
+    assert!(review.findings().iter().any(|finding| finding.check == "gone-unheard"));
 }
