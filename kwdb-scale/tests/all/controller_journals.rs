@@ -164,5 +164,7 @@ async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replace
     perform(&world, Change::replace(["n2"], ["n3"]).gone()).await;
 
     let scene = Scene::after("f3ebab84/controller/reused-spare", world).await;
-    assert_eq!(scene.decide(Desired::members(["n1", "n2", "n4", "n5"])).await, Decision::Nothing);
+    for list in [["n1", "n2", "n3", "n4"], ["n1", "n2", "n4", "n5"], ["n1", "n3", "n4", "n5"]] {
+        assert_eq!(scene.decide(Desired::members(list)).await, Decision::Nothing, "{list:?}");
+    }
 }

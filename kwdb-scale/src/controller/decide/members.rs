@@ -1,25 +1,12 @@
-//! Compares the desired members with the cluster, and decides on the next addition or removal.
+//! Decides on the next addition or removal.
 
-use std::collections::BTreeSet;
-
-use kwdb_scale_core::observation::Node;
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::Situation;
+use super::difference::Difference;
 use super::journals::{Task, came_to_nothing, is_by_controller};
 use crate::controller::limits::later;
 use crate::controller::{Alert, Decision, Wait};
-
-pub(super) struct Difference {
-    /// The desired hosts for which no node stands.
-    pub(super) missing: Vec<HostName>,
-    /// The nodes that stand for no desired host, and are not in maintenance.
-    pub(super) unlisted: BTreeSet<NodeId>,
-}
-
-fn has_left(node: &Node) -> bool {
-    node.class == NodeClass::Removed || node.is_drained()
-}
 
 impl Situation<'_> {
     /// Returns one decision, or several additions of which all but the last keep failing.
@@ -117,41 +104,5 @@ impl Situation<'_> {
             self.history.operations().take_while(|past| is_by_controller(past) && came_to_nothing(past));
         let due = later(in_vain.next()?.last_record(), self.limits.retry_delay(in_vain.count()));
         (self.now < due).then_some(Wait::Retry(due))
-    }
-
-    pub(super) fn compare_members(&self) -> Difference {
-        let present = self.observation.nodes.values().filter(|node| !has_left(node));
-        let mut difference =
-            Difference { missing: Vec::new(), unlisted: present.map(|node| node.id).collect() };
-
-        for host in &self.desired.members {
-            match self.node_standing_for(host) {
-                Some(node) => drop(difference.unlisted.remove(&node)),
-                None => difference.missing.push(host.clone()),
-            }
-        }
-
-        difference.unlisted.retain(|node| self.host_in_maintenance(*node).is_none());
-        difference
-    }
-
-    /// Returns the host's own node, or else the spare that has replaced it. That may have been replaced in turn.
-    fn node_standing_for(&self, host: &HostName) -> Option<NodeId> {
-        let ever_on_host = self.hosts.removed_from(host).into_iter().chain(self.hosts.nodes_on(host));
-        let mut node = ever_on_host.max_by_key(|node| node.id)?;
-
-        while has_left(node) {
-            // Node ids only grow, so this ends.
-            let replacement = self.replacement_of(node.id).filter(|replacement| *replacement > node.id)?;
-            node = self.observation.nodes.get(&replacement)?;
-            if self.hosts.host_of(node).is_some_and(|spare| self.is_listed_for_itself(spare)) {
-                return None;
-            }
-        }
-        Some(node.id)
-    }
-
-    fn is_listed_for_itself(&self, host: &HostName) -> bool {
-        self.desired.members.contains(host) && !self.desired.spares.contains(host)
     }
 }

@@ -7,6 +7,7 @@
 //! `spares.rs` chooses hosts, `fence.rs` judges the plan before a fence, `withdrawal.rs` gives a bad host up, and
 //! `silence.rs` raises an alert for a node that nothing else deals with.
 
+mod difference;
 mod fence;
 mod journals;
 mod members;
@@ -70,7 +71,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     let is_at_rest =
         nodes == Decision::Nothing && !is_running && !situation.is_operation_in_the_way(&operations);
     let members = if is_at_rest { situation.decide_on_members() } else { Vec::new() };
-    let members::Difference { missing, unlisted } = situation.compare_members();
+    let difference::Difference { missing, unlisted } = situation.compare_members();
     let members_alert = match (members.last(), &memory.members_alert) {
         (Some(decision), _) => alert_of(decision),
         // A list that names every node has been corrected, whatever else goes on.
