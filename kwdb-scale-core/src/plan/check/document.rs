@@ -326,7 +326,7 @@ fn check_start_mode_uniform(case: &Case<'_>, report: &mut Report) {
         match node.start_mode.known() {
             Some(known) if known == mode.as_str() => {}
             // Gossip drops a dead node's descriptor after two hours, so its start mode may be unknown.
-            None if node.class == NodeClass::Dead => {}
+            None if node.class == NodeClass::Dead || case.plan.gone().contains(id) => {}
             _ => report.in_plan(format!("node {} runs with {}, the plan says {mode}", id.0, node.start_mode)),
         }
     }
