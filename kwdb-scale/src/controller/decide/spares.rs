@@ -25,12 +25,12 @@ impl Situation<'_> {
         // A missing host may be a lost machine, if the journal of its repair was deleted.
         let mut hosts = self.sorted_by_zone(self.usable_hosts(&difference.missing), lost);
         let would_be_too_few = difference.missing.len() >= difference.unlisted.len();
-        if would_be_too_few {
-            hosts.extend(
-                self.free_spares(lost).into_iter().filter(|spare| !difference.missing.contains(spare)),
-            );
+        if !would_be_too_few {
+            return Some(hosts);
         }
-        Some(hosts)
+
+        hosts.extend(self.free_spares(lost).into_iter().filter(|spare| !difference.missing.contains(spare)));
+        (!hosts.is_empty()).then_some(hosts)
     }
 
     fn free_spares(&self, lost: &Node) -> Vec<HostName> {

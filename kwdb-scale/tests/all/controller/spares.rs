@@ -81,3 +81,14 @@ async fn undone_repair_is_held_until_its_node_has_run_again() {
     scene.run_for(70 * MINUTE).await;
     assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_node_of_a_swap_waits_for_a_host() {
+    let mut scene = Scene::new().await;
+    *scene.site.state() =
+        State { members: vec!["n1", "n2", "n3", "n7"], maintenance: vec!["n7"], ..State::default() };
+    scene.world.kill("n4");
+
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+no-spare".into()));
+}
