@@ -171,18 +171,45 @@ impl Alert {
         }
     }
 
-    /// Returns `true` if the two differ at most in their details.
-    pub(super) fn has_same_cause(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Stuck { operation: one, .. }, Self::Stuck { operation: other, .. })
-            | (Self::Unfinished { operation: one, .. }, Self::Unfinished { operation: other, .. }) => {
-                one == other
-            }
-            (Self::Failing { action: one, .. }, Self::Failing { action: other, .. }) => one == other,
-            (Self::NotFenced { host: one, .. }, Self::NotFenced { host: other, .. }) => one == other,
-            (Self::Down { node: one, .. }, Self::Down { node: other, .. }) => one == other,
-            _ => self == other,
+    /// Returns a key for your pager, such as `no-spare:db3`.
+    ///
+    /// It stays the same from [`Report::Alert`](super::Report::Alert) to [`Report::Cleared`](super::Report::Cleared),
+    /// although the details may change. No two standing alerts of one controller share it.
+    pub fn key(&self) -> String {
+        match self.subject() {
+            Some(subject) => format!("{}:{subject}", self.kind()),
+            None => self.kind().to_owned(),
         }
+    }
+
+    fn subject(&self) -> Option<String> {
+        Some(match self {
+            Self::SeveralDown(_) => return None,
+            Self::TooManyRemovals { hosts, .. } => list(hosts),
+            Self::LostInUpgrade(node)
+            | Self::UnknownHost(node)
+            | Self::Decommissioning(node)
+            | Self::Down { node, .. } => node.0.to_string(),
+            Self::NoFence(host)
+            | Self::NoSpare(host)
+            | Self::TooManyRepairs(host)
+            | Self::Fenced(host)
+            | Self::UnknownSpare(host)
+            | Self::UnknownMaintenance(host)
+            | Self::LongMaintenance(host)
+            | Self::NotFenced { host, .. }
+            | Self::FenceFailed(host)
+            | Self::DoesNotStart(host) => host.to_string(),
+            Self::Stuck { operation, .. } | Self::Unfinished { operation, .. } | Self::Damaged(operation) => {
+                operation.clone()
+            }
+            Self::Held { token, .. } | Self::LateJoin { token, .. } => token.clone(),
+            Self::Failing { action, .. } => action.as_ref()?.key(),
+        })
+    }
+
+    pub(super) fn has_same_cause(&self, other: &Self) -> bool {
+        self.key() == other.key()
     }
 }
 

@@ -90,6 +90,21 @@ impl Decision {
         }
     }
 
+    /// Returns the kind of an action, and what it acts on.
+    pub(super) fn key(&self) -> String {
+        let subject = match self {
+            Self::Nothing | Self::Wait(_) | Self::CallPerson(_) => String::new(),
+            Self::Add(host) => host.to_string(),
+            Self::Repair { node, .. } | Self::Remove { node, .. } | Self::Retire { node, .. } => {
+                node.0.to_string()
+            }
+            Self::Resume(operation)
+            | Self::Withdraw { operation, .. }
+            | Self::FinishRemoval { operation, .. } => operation.clone(),
+        };
+        format!("{}:{subject}", self.kind())
+    }
+
     /// Returns `true` if the decision runs an operation.
     pub(super) fn is_action(&self) -> bool {
         !matches!(self, Self::Nothing | Self::Wait(_) | Self::CallPerson(_))

@@ -20,6 +20,12 @@ const LONGEST_LAPSE: Duration = Duration::from_secs(60);
 impl Situation<'_> {
     pub(super) fn decide_on_nodes(&self) -> Decision {
         let down = deaths(self.observation);
+        let lasting = down.iter().filter(|death| self.has_lasted(death, LONGEST_LAPSE));
+        let lasting = Vec::from_iter(lasting.map(|death| death.node));
+        if lasting.len() > 1 {
+            return Decision::CallPerson(Alert::SeveralDown(lasting));
+        }
+
         // A node in maintenance comes first only if no other is down.
         let Some(first) =
             down.iter().min_by_key(|death| (self.host_in_maintenance(death.node).is_some(), death.expired))
@@ -33,11 +39,7 @@ impl Situation<'_> {
             return self.decide_on_death(death).unwrap_or_else(Decision::CallPerson);
         }
 
-        let lasting = down.iter().filter(|death| self.has_lasted(death, LONGEST_LAPSE));
-        match Vec::from_iter(lasting.map(|death| death.node)) {
-            nodes if nodes.len() > 1 => Decision::CallPerson(Alert::SeveralDown(nodes)),
-            _ => Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after }),
-        }
+        Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after })
     }
 
     pub(super) fn host_in_maintenance(&self, node: NodeId) -> Option<&HostName> {

@@ -176,3 +176,15 @@ async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
     assert!(matches!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::Unfinished { .. })));
     assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_hosts_in_maintenance_count_as_several_down() {
+    let mut scene = Scene::on(World::started(7)).await;
+    scene.site.state().members.extend(["n5", "n6", "n7"]);
+    scene.site.state().maintenance = vec!["n3", "n4"];
+    scene.world.kill("n3");
+    scene.world.kill("n4");
+
+    scene.run_for(10 * MINUTE).await;
+    assert_eq!(Vec::from_iter(scene.controller.alerts().iter().map(Alert::key)), ["several-down"]);
+}

@@ -200,7 +200,7 @@ impl Run<'_> {
             scene.ids(Node::is_leaving).iter().any(|node| state.marked_by_hand.contains(node));
 
         match alert {
-            Alert::SeveralDown(nodes) => nodes.len() == dead,
+            Alert::SeveralDown(_) => dead > 1,
             Alert::LostInUpgrade(node) => state.lost_in_upgrade.contains(node) && dead > 0,
             Alert::Decommissioning(node) => state.marked_by_hand.contains(node),
             Alert::Unfinished { operation, .. } => {

@@ -130,14 +130,12 @@ impl Platform for Client {
         let reported = &mut self.site.state().reported[self.replica];
         match report {
             Report::Decided(decision) => reported.decision = Some(decision.clone()),
-            Report::Alert(alert) if reported.alerts.contains(alert) => {
+            Report::Alert(alert) if reported.alerts.iter().any(|raised| raised.key() == alert.key()) => {
                 probe.fail(format!("rule 7: {} is raised twice", alert.kind()));
             }
             Report::Alert(alert) => reported.alerts.push(alert.clone()),
             Report::Cleared(alert) => {
-                let same = reported.alerts.iter().position(|raised| raised == alert);
-                match same.or_else(|| reported.alerts.iter().position(|raised| raised.kind() == alert.kind()))
-                {
+                match reported.alerts.iter().position(|raised| raised.key() == alert.key()) {
                     Some(raised) => drop(reported.alerts.remove(raised)),
                     None => probe.fail(format!("rule 7: {} is cleared, but was not raised", alert.kind())),
                 }
