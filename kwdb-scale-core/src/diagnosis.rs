@@ -170,6 +170,24 @@ fn answers_for_other_cluster(obs: &Observation, node: &Node) -> bool {
 }
 
 impl Diagnosis {
+    /// Returns a short, stable name, such as `cut_off`, for the label of a metric. JSON has it as `cause`.
+    pub fn kind(self) -> &'static str {
+        match self {
+            Self::NoMajority => "no_majority",
+            Self::Missed => "missed",
+            Self::Unknown => "unknown",
+            Self::HostSilent => "host_silent",
+            Self::Ended => "ended",
+            Self::CutOff => "cut_off",
+            Self::Stalled => "stalled",
+            Self::Restarting => "restarting",
+            Self::Replaced { .. } => "replaced",
+            Self::OtherCluster => "other_cluster",
+            Self::DiskFull => "disk_full",
+            Self::DiskReadOnly => "disk_read_only",
+        }
+    }
+
     /// Returns one sentence about the nodes with these names, which all have this diagnosis. Its wording may change.
     pub fn describe(self, names: &[impl Display]) -> String {
         let list = Vec::from_iter(names.iter().map(ToString::to_string)).join(", ");
@@ -294,4 +312,31 @@ pub fn group<T>(diagnosed: impl IntoIterator<Item = (Diagnosis, T)>) -> Vec<(Dia
         }
     }
     groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Diagnosis::*;
+    use super::NodeId;
+
+    #[test]
+    fn kind_is_the_cause_in_json() {
+        let replaced = Replaced { by: NodeId(4) };
+        for diagnosis in [
+            NoMajority,
+            Missed,
+            Unknown,
+            HostSilent,
+            Ended,
+            CutOff,
+            Stalled,
+            Restarting,
+            replaced,
+            OtherCluster,
+            DiskFull,
+            DiskReadOnly,
+        ] {
+            assert_eq!(serde_json::json!(diagnosis)["cause"], diagnosis.kind());
+        }
+    }
 }
