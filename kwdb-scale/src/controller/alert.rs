@@ -60,7 +60,8 @@ pub enum Alert {
         cures: Vec<Cure>,
     },
     /// An operation is unfinished, and the controller does not resume it. It cannot be resumed, or it clears data, or a person
-    /// began it before a newer operation that has ended, or members keep failing during its scale-in.
+    /// began it before a newer operation that has ended, or members keep failing during its scale-in, or the lost node of
+    /// its repair has returned.
     Unfinished {
         /// The id of the operation.
         operation: String,
@@ -263,6 +264,10 @@ impl fmt::Display for Alert {
             Self::Stuck { operation, message, .. } => {
                 write!(f, "operation {operation} keeps stopping: {message}; kwscale status says what to do")
             }
+            Self::Unfinished { operation, goal, cures } if matches!(cures[..], [Cure::Undo(_)]) => write!(
+                f,
+                "the {goal} is unfinished ({operation}), and must not go on; end it with kwscale resume --undo"
+            ),
             Self::Unfinished { operation, goal, .. } => write!(
                 f,
                 "the {goal} is unfinished ({operation}), and the controller does not resume it; kwscale status says \

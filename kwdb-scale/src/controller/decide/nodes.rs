@@ -99,7 +99,8 @@ impl Situation<'_> {
         self.history.unfinished().into_iter().any(|past| {
             let has_marked = past.ledger().marked.contains(&node.id) && node.class == NodeClass::Leaving;
             let is_held = self.hold_of(past).is_some();
-            past.ledger().plan.change.remove.contains(&node.id) && (is_repair(past) || has_marked || is_held)
+            let repairs = is_repair(past) && !self.has_lost_node_returned(past);
+            past.ledger().plan.change.remove.contains(&node.id) && (repairs || has_marked || is_held)
         })
     }
 

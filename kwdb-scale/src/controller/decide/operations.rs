@@ -1,6 +1,7 @@
 //! Decides about operations that have not ended.
 
 use kwdb_scale_core::execute::Cancel;
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
@@ -51,12 +52,26 @@ impl Situation<'_> {
         let is_abandoned = !is_newest && !is_by_controller(past);
         let needs_consent = ledger.plan.consent().is_some();
 
-        let cures = self.history.outlook(past, Some(self.observation)).cures;
+        let mut cures = self.history.outlook(past, Some(self.observation)).cures;
+        if goes_on && self.has_lost_node_returned(past) {
+            cures.retain(|cure| matches!(cure, Cure::Undo(_)));
+        }
+
         let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
         if can_resume && !ledger.has_guard_given_up() && !(goes_on && (is_abandoned || needs_consent)) {
             return None;
         }
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
+    }
+
+    /// Returns `true` if a node has run since its repair began, and is not marked. That repair would remove it at its
+    /// next reboot.
+    pub(super) fn has_lost_node_returned(&self, past: &Past) -> bool {
+        let gone = past.ledger().plan.gone();
+        gone.iter().filter_map(|id| self.observation.nodes.get(id)).any(|node| {
+            let has_run = node.expiration.known().is_some_and(|end| *end > past.began());
+            has_run && node.decommissioning == Fact::Known(false)
+        })
     }
 
     fn resume_when_due(&self, past: &Past) -> Decision {

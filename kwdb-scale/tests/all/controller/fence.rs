@@ -213,3 +213,27 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
         assert_eq!((scene.fenced(), scene.alerts()), (fenced.into(), alerts.into()));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(5));
+    let mut scene = Scene::on(world).await;
+    scene.site.state().members.pop();
+
+    let boot = SimHost::numbered(3).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);
+    scene.world.kill("n3");
+    scene
+        .world
+        .when(|model| model.listening(&SimHost::numbered(5).address), |model| drop(model.start_node(boot)));
+    scene.run_for(70 * MINUTE).await;
+    assert!(matches!(scene.controller.alerts(), [alert] if alert.to_string().contains("--undo")));
+
+    scene.world.kill("n3");
+    scene.run_for(50 * MINUTE).await;
+    assert_eq!((scene.fenced(), scene.hosts().await), ("n3".into(), "n1 n2 n3 n5".into()));
+
+    scene.world.advance(24 * HOUR);
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!((scene.fenced(), scene.hosts().await), ("n3 n3".into(), "n1 n2 n5".into()));
+}
