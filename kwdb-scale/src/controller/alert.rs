@@ -86,7 +86,7 @@ pub enum Alert {
     /// This host is in maintenance, and its node has been down for a day.
     LongMaintenance(HostName),
     /// A member has been down for twice [`lost_after`](super::Limits::lost_after), or for most of that time in several spells,
-    /// and is not being repaired.
+    /// and is not being repaired. Or members have been down in turn for three quarters of that time.
     #[non_exhaustive]
     Down {
         /// The node.
@@ -95,6 +95,8 @@ pub enum Alert {
         host: Option<HostName>,
         /// What is wrong with it. Its host is not asked.
         diagnosis: Diagnosis,
+        /// The other nodes, if members have been down in turn.
+        others: Vec<NodeId>,
     },
     /// A node is lost, but switching its machine off could do harm. The controller keeps checking.
     #[non_exhaustive]
@@ -303,7 +305,13 @@ impl fmt::Display for Alert {
                 f,
                 "{host} has been down for maintenance for a day; start it again, or end the maintenance to have it replaced"
             ),
-            Self::Down { node, host, diagnosis } => {
+            Self::Down { node, others, .. } if !others.is_empty() => write!(
+                f,
+                "{node}, {} have been down in turn, so that one was nearly always missing; read their logs, and look \
+                 for a common cause",
+                list(others)
+            ),
+            Self::Down { node, host, diagnosis, .. } => {
                 let name = host.as_ref().map_or_else(|| node.to_string(), |host| format!("{host} ({node})"));
                 write!(
                     f,

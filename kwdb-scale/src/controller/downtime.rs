@@ -1,11 +1,14 @@
-//! The time for which a controller has recently seen one node down.
+//! The time for which a controller has recently seen nodes down.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kwdb_scale_core::topology::NodeId;
 
 use super::limits::later;
 
+/// The recent downtime of one node.
 #[derive(Debug, Default)]
 pub(super) struct Downtime {
     /// Oldest first.
@@ -58,5 +61,39 @@ impl Downtime {
 
     pub(super) fn last_seen(&self) -> Option<Timestamp> {
         self.spells.last().map(|spell| spell.last_seen)
+    }
+}
+
+/// The recent readings that have shown exactly one node down.
+#[derive(Debug, Default)]
+pub(super) struct LoneOutages(Vec<Reading>);
+
+#[derive(Debug)]
+struct Reading {
+    node: NodeId,
+    at: Timestamp,
+    /// The time since the reading before.
+    gap: Duration,
+}
+
+impl LoneOutages {
+    pub(super) fn add(&mut self, node: NodeId, at: Timestamp, gap: Duration) {
+        self.0.push(Reading { node, at, gap });
+    }
+
+    pub(super) fn keep_last(&mut self, period: Duration, now: Timestamp) {
+        self.0.retain(|reading| now < later(reading.at, period));
+    }
+
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.0.retain(|reading| reading.node != node);
+    }
+
+    pub(super) fn by_node(&self) -> BTreeMap<NodeId, Duration> {
+        let mut times = BTreeMap::new();
+        for reading in &self.0 {
+            *times.entry(reading.node).or_default() += reading.gap;
+        }
+        times
     }
 }

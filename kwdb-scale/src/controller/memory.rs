@@ -8,7 +8,7 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, Locality, NodeClass, NodeId};
 
-use super::downtime::Downtime;
+use super::downtime::{Downtime, LoneOutages};
 use super::limits::later;
 use super::{Alert, Decision, Limits};
 use crate::error::Error;
@@ -28,6 +28,7 @@ pub(super) struct Memory {
     blind_since: Option<Timestamp>,
     watch: Option<Watch>,
     downtimes: BTreeMap<NodeId, Downtime>,
+    pub(super) lone_outages: LoneOutages,
     /// The hosts in maintenance, by the last answer of the service.
     pub(super) maintenance: BTreeSet<HostName>,
     /// The localities of the spares that were inspected.
@@ -99,6 +100,8 @@ impl Memory {
 
         let earlier = self.watch.take();
         let Some(death) = only_death(observation) else { return };
+        self.lone_outages.add(death.node, now, gap);
+
         let watched = match earlier.filter(|earlier| earlier.death == death) {
             Some(earlier) if was_blind => earlier.watched,
             Some(earlier) => earlier.watched + gap,
@@ -112,6 +115,7 @@ impl Memory {
             downtime.keep_last(limits.longest_silence(), self.now);
         }
         self.downtimes.retain(|_, downtime| downtime.last_seen().is_some());
+        self.lone_outages.keep_last(limits.longest_silence(), self.now);
 
         for death in deaths(observation) {
             self.downtimes.entry(death.node).or_default().add(death.expired, self.now, gap);
@@ -143,6 +147,7 @@ impl Memory {
             if self.host_in_maintenance(node, inventory).is_some() {
                 self.watch.take_if(|watch| watch.death.node == node.id);
                 self.downtimes.remove(&node.id);
+                self.lone_outages.forget(node.id);
             }
         }
     }

@@ -1,7 +1,10 @@
 //! Raises an alert for a member that stays down, if nothing else deals with it.
 
+use std::time::Duration;
+
 use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::observation::Node;
+use kwdb_scale_core::topology::NodeClass;
 
 use super::Situation;
 use crate::controller::downtime::Downtime;
@@ -16,18 +19,53 @@ impl Situation<'_> {
         // That decision concerns every node that is down.
         let is_dealt_with = on_nodes.is_action() || matches!(on_nodes, Decision::CallPerson(_));
 
-        let mut alerts = Vec::new();
+        let in_turn = self.alert_for_turns(is_dealt_with);
+        let mut alerts = Vec::from_iter(in_turn.clone());
         for node in self.observation.nodes.values() {
             let death = deaths.iter().find(|death| death.node == node.id);
             if let Some(host) = self.host_in_maintenance(node.id) {
                 if death.is_some_and(|death| self.has_lasted(death, DAY)) {
                     alerts.push(Alert::LongMaintenance(host.clone()));
                 }
-            } else if !(is_dealt_with && death.is_some()) {
+            } else if in_turn.is_none() && !(is_dealt_with && death.is_some()) {
                 alerts.extend(self.alert_for_downtime(node, death, others));
             }
         }
         alerts
+    }
+
+    /// Returns the one alert for members that fail in turn. It stands until they have all stayed up for a while.
+    fn alert_for_turns(&self, is_dealt_with: bool) -> Option<Alert> {
+        let mut times = self.memory.lone_outages.by_node();
+        times.retain(|id, _| self.observation.nodes.get(id).is_some_and(|node| !self.is_being_removed(node)));
+        let last_seen =
+            times.keys().filter_map(|node| Some((self.memory.downtime(*node)?.last_seen()?, *node)));
+        let (last_seen, last_node) = last_seen.max()?;
+        if self.memory.now >= later(last_seen, self.limits.alert_after) {
+            return None;
+        }
+
+        let (node, was_raised) =
+            match self.memory.raised.iter().find(|alert| matches!(alert, Alert::Down { .. })) {
+                Some(Alert::Down { node, others, .. }) => (*node, !others.is_empty()),
+                _ => (last_node, false),
+            };
+        let is_due =
+            !is_dealt_with && times.values().sum::<Duration>() >= self.limits.longest_silence() / 4 * 3;
+        if times.len() < 2 || !(is_due || was_raised) {
+            return None;
+        }
+
+        Some(Alert::Down {
+            node,
+            host: self.hosts.host_of(self.observation.nodes.get(&node)?).cloned(),
+            diagnosis: Diagnosis::Restarting,
+            others: times.into_keys().filter(|other| *other != node).collect(),
+        })
+    }
+
+    fn is_being_removed(&self, node: &Node) -> bool {
+        node.class == NodeClass::Removed || self.is_left_to_an_operation(node)
     }
 
     fn alert_for_downtime(&self, node: &Node, death: Option<&Death>, others: &[Alert]) -> Option<Alert> {
@@ -40,7 +78,7 @@ impl Situation<'_> {
 
         let clue = downtime.has_several_spells().then_some(Clue::Restarts);
         let diagnosis = diagnose(self.observation, node.id, clue).unwrap_or(Diagnosis::Unknown);
-        let alert = Alert::Down { node: node.id, host, diagnosis };
+        let alert = Alert::Down { node: node.id, host, diagnosis, others: Vec::new() };
 
         let is_due = death.is_some_and(|death| self.has_been_down_too_long(death, downtime));
         let was_raised = self.memory.raised.iter().any(|raised| raised.has_same_cause(&alert));

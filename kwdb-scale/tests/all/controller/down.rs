@@ -188,3 +188,18 @@ async fn two_hosts_in_maintenance_count_as_several_down() {
     scene.run_for(10 * MINUTE).await;
     assert_eq!(Vec::from_iter(scene.controller.alerts().iter().map(Alert::key)), ["several-down"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
+    let mut scene = Scene::new().await;
+    for host in ["n1", "n2", "n1", "n2", "n3", "n4"] {
+        scene.world.kill(host);
+        scene.run_for(28 * MINUTE).await;
+        scene.world.restart(host);
+        scene.run_for(4 * MINUTE).await;
+    }
+    assert_eq!(scene.alerts(), "+down");
+
+    scene.run_for(20 * MINUTE).await;
+    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+down -down".into()));
+}
