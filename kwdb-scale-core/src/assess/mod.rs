@@ -24,6 +24,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use checks::Subject;
+#[doc(hidden)]
+pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,

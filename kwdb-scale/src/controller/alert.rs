@@ -120,6 +120,14 @@ pub enum Alert {
         /// The token for [`Desired::released`](super::Desired::released), which clears this alert.
         token: String,
     },
+    /// A repair has changed the zones, so that one holds most replicas of some ranges. Its failure would stop them.
+    #[non_exhaustive]
+    ZoneMajority {
+        /// The goal of the repair.
+        goal: String,
+        /// The token for [`Desired::released`](super::Desired::released), which accepts the risk.
+        token: String,
+    },
 }
 
 /// The source of an error that has an alert of its own.
@@ -153,6 +161,7 @@ impl Alert {
             Self::FenceFailed(_) => "fence-failed",
             Self::DoesNotStart(_) => "does-not-start",
             Self::LateJoin { .. } => "late-join",
+            Self::ZoneMajority { .. } => "zone-majority",
         }
     }
 
@@ -206,7 +215,9 @@ impl Alert {
             Self::Stuck { operation, .. } | Self::Unfinished { operation, .. } | Self::Damaged(operation) => {
                 operation.clone()
             }
-            Self::Held { token, .. } | Self::LateJoin { token, .. } => token.clone(),
+            Self::Held { token, .. } | Self::LateJoin { token, .. } | Self::ZoneMajority { token, .. } => {
+                token.clone()
+            }
             Self::Failing { action, .. } => action.as_ref()?.key(),
         })
     }
@@ -292,6 +303,11 @@ impl fmt::Display for Alert {
                 f,
                 "a node has joined on {host} after the controller had given that host up, and is removed unless it is \
                  listed; to keep it, check its unit and your load balancer, and have your service release the token {token}"
+            ),
+            Self::ZoneMajority { goal, token } => write!(
+                f,
+                "since the {goal}, the failure of one zone can stop the cluster; swap a member of the largest zone for \
+                 a host of the zone that has lost one, or have your service release the token {token}"
             ),
             Self::FenceFailed(host) => write!(
                 f,

@@ -158,7 +158,8 @@ impl Desired {
     }
 
     /// Releases what a person has paused, stopped or undone. Each token comes from an [`Alert::Held`](super::Alert::Held).
-    /// The token of an [`Alert::LateJoin`](super::Alert::LateJoin) only clears that alert.
+    /// The token of an [`Alert::LateJoin`](super::Alert::LateJoin) or an
+    /// [`Alert::ZoneMajority`](super::Alert::ZoneMajority) only clears that alert.
     ///
     /// The controller then resumes that operation, or starts its change again. A token covers one intervention, so it is
     /// safe to keep old tokens in the list: if a person pauses the operation again, it is held again.

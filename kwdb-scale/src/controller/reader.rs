@@ -117,12 +117,13 @@ fn unknown(what: &str, why: &str) -> Error {
     Error::unreadable(PortErrorKind::Unreachable, format!("{what} is unknown: {why}"))
 }
 
-/// Copies what only the ranges show. Returns `None` if the nodes have changed since the scan.
+/// Copies what only a complete observation shows. Returns `None` if the nodes have changed since the scan.
 fn complete_from_scan(mut light: Observation, scan: &Observation) -> Option<Observation> {
     if light.cluster_id != scan.cluster_id || light.nodes.len() != scan.nodes.len() {
         return None;
     }
 
+    light.zones = scan.zones.clone();
     for node in light.nodes.values_mut() {
         let scanned = scan.nodes.get(&node.id)?;
         if node.decommissioning != scanned.decommissioning || node.is_available != scanned.is_available {

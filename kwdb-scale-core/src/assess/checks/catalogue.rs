@@ -494,6 +494,17 @@ static CATALOGUE: &[Check] = &[
         run: localities::check_zones_kept,
     },
     Check {
+        name: "locality-restored",
+        what: "after a repair, ranges survive the failure of a zone if they did before the death",
+        source: "KWDB moves the replicas of a dead node into the remaining zones",
+        severities: Severities { scale_out: NO, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: localities::check_tolerance_restored,
+    },
+    Check {
         name: "locality-machine",
         what: "nodes that share a machine have a locality that says so",
         source: "the default locality differs by node, and the installer of V3.3.0 can put several on a machine",

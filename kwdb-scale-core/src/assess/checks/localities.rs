@@ -7,7 +7,9 @@ use crate::assess::layout::{Tier, common_tiers, majority_tiers};
 use crate::assess::{Context, Layout, Member};
 use crate::fact::Fact;
 use crate::health::needed;
-use crate::topology::{Locality, StoreId};
+use crate::observation::Observation;
+use crate::observation::zone::ZoneSet;
+use crate::topology::{Locality, NodeClass, StoreId};
 
 /// Names the zone of a locality by its first `tiers` tiers.
 fn zone_name(locality: Option<&Locality>, tiers: usize) -> String {
@@ -151,6 +153,44 @@ fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
         .map(|factor| (factor, layout.majority_tiers(needed(factor, counted))))
         .filter(|(_, tiers)| *tiers > shared_by_all)
         .collect()
+}
+
+/// Finds a repair that leaves most replicas in one zone, where KWDB has put them since the death.
+pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
+    let is_forgotten = cx.leaving_localities().len() < cx.leaving.len();
+    if !cx.is_repair() || (is_forgotten && check_zones_kept(cx).is_empty()) {
+        return Vec::new();
+    }
+
+    let before_death = cx.layout_before();
+    let is_worse =
+        |(factor, shared)| shared > before_death.majority_tiers(needed(factor, cx.counted_before()));
+    if !majority_tiers_after(cx).into_iter().any(is_worse) || !check_zone_failure_tolerance(cx).is_empty() {
+        return Vec::new();
+    }
+
+    let message =
+        "ranges will keep most of their replicas in one zone, and lose their quorum if that zone fails";
+    vec![Problem::new(message).cure("replace each dead node with a host of its own zone")]
+}
+
+/// Returns `true` if the live members can hold all ranges so that no zone has most replicas of one.
+#[doc(hidden)]
+pub fn survives_loss_of_a_zone(obs: &Observation) -> Fact<bool> {
+    let members = Vec::from_iter(obs.of_class(NodeClass::Member));
+    let localities = Vec::from_iter(members.iter().filter_map(|node| Some(node.locality.known()?.tiers())));
+    if localities.len() < members.len() {
+        return Fact::unknown("a member has no known locality");
+    }
+
+    let shared_by_all = tiers_shared_by_all(&localities);
+    let has_zones = localities.iter().any(|tiers| tiers.len() > shared_by_all);
+    let layout = Layout::new(obs, members.iter().copied(), &[]);
+    let is_spread = |factor: &u32| layout.majority_tiers(needed(*factor, members.len())) <= shared_by_all;
+
+    obs.zones.as_ref().map(|rows| {
+        has_zones && ZoneSet::build(rows).iter().filter_map(|zone| zone.num_replicas.known()).all(is_spread)
+    })
 }
 
 fn store_localities<'a>(cx: &Context<'a>) -> BTreeMap<StoreId, &'a Locality> {

@@ -48,6 +48,7 @@ pub use catalogue::catalogue;
 pub(super) use catalogue::is_health;
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
+pub use localities::survives_loss_of_a_zone;
 pub(crate) use rate::time_budget;
 pub(crate) use replica_rows::{comparison_budget, copies_series};
 pub(crate) use service::enables_unit;

@@ -10,9 +10,10 @@ use crate::controller::limits::{DAY, later};
 use crate::controller::memory::only_death;
 
 /// The warnings that keep the machine of a running node on.
-const RISKS: [&str; 6] = [
+const RISKS: [&str; 7] = [
     "locality-majority",
     "locality-kept",
+    "locality-restored",
     "locality-machine",
     "locality-tiers",
     "gone-last-copy",

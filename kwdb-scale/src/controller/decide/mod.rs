@@ -16,6 +16,7 @@ mod operations;
 mod silence;
 mod spares;
 mod withdrawal;
+mod zones;
 
 use std::collections::BTreeSet;
 
@@ -94,6 +95,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
     alerts.extend(members_alert.clone());
     alerts.extend(situation.unknown_hosts());
     alerts.extend(situation.late_joins());
+    alerts.extend(situation.zone_majority());
     alerts.extend(situation.stuck_operation());
     alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
     if !alerts.iter().any(|alert| matches!(alert, Alert::FenceFailed(_))) {

@@ -19,7 +19,7 @@ async fn spare_of_another_zone_replaces_a_dead_node_after_a_warning() {
     scene.world.kill("n3");
     scene.run_for(65 * MINUTE).await;
     assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
-    assert_eq!(scene.site.state().warnings, ["locality-kept"]);
+    assert_eq!(scene.site.state().warnings, ["locality-kept", "locality-restored"]);
 }
 
 impl Scene {
@@ -91,4 +91,20 @@ async fn lost_node_of_a_swap_waits_for_a_host() {
 
     scene.run_for(70 * MINUTE).await;
     assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+no-spare".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_release() {
+    let mut scene = Scene::with_zones("b").await;
+    scene.world.kill("n3");
+    scene.run_for(70 * MINUTE).await;
+    assert_eq!((scene.alerts(), scene.hosts().await), ("+zone-majority".into(), "n1 n2 n4 n5".into()));
+
+    scene.restart_controller();
+    scene.run_for(MINUTE).await;
+    let [Alert::ZoneMajority { token, .. }] = scene.controller.alerts() else { panic!("it is forgotten") };
+
+    scene.site.state().released.push(token.clone());
+    scene.run_for(MINUTE).await;
+    assert_eq!(scene.controller.alerts(), []);
 }

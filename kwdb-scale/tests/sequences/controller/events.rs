@@ -382,6 +382,9 @@ impl Run<'_> {
 
     pub(super) fn release_holds(&self) {
         for alert in self.site.alerts() {
+            if let Alert::ZoneMajority { token, .. } = &alert {
+                self.site.state().released.push(token.clone());
+            }
             if let Alert::Held { operation, token, .. } = alert {
                 self.scene.probe.note(format_args!("  {token} is released"));
                 self.scene.probe.rules(|rules| rules.note_release(&operation));

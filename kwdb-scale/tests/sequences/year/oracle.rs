@@ -39,10 +39,14 @@ impl Site {
 
     pub(super) fn check_removals(&self) -> Checked {
         let lost_before = self.probe.world.now() - Limits::default().lost_after;
+        let live = self.live_hosts().len();
+
         for node in self.probe.nodes().iter().filter(|node| node.is_marked) {
             let mut state = self.state();
             let is_lost = state.down_since.get(&node.id).is_some_and(|since| *since <= lost_before);
-            if !is_lost && !state.dispensable.contains(&node.id) {
+            let is_surplus = !state.members.contains(&node.machine()) && live >= state.members.len();
+            if !is_lost && !(is_surplus && state.has_needless_spare) && !state.dispensable.contains(&node.id)
+            {
                 return Err(format!("2: {} on {} is removed without a reason", node.id, node.host.name));
             }
             state.dispensable.insert(node.id);
@@ -79,6 +83,7 @@ impl Site {
             Alert::TooManyRepairs(_) | Alert::Stuck { .. } => dead > 0 && off.len() > 1,
             Alert::Unfinished { .. } => !returned.is_empty() || off.len() > 1,
             Alert::Down { .. } => dead > 0,
+            Alert::ZoneMajority { .. } => !self.survives_loss_of_a_zone(),
             _ => false,
         }
     }

@@ -29,6 +29,11 @@ impl Year<'_> {
                 self.replace_by_hand().await?
             }
             Alert::Unfinished { operation, cures, .. } => self.resume_or_undo(operation, cures).await?,
+            Alert::ZoneMajority { token, .. } if self.random.one_in(4) => {
+                self.site.state().released.push(token.clone());
+                self.site.state().must_survive_zone = false;
+            }
+            Alert::ZoneMajority { .. } => self.even_out_zones(),
             // The other causes end with their outage.
             _ => {}
         }
@@ -64,6 +69,19 @@ impl Year<'_> {
         Ok(())
     }
 
+    /// Lists the members by their own hosts, and swaps one of the largest zone.
+    fn even_out_zones(&self) {
+        let hosts = self.site.live_hosts();
+        let is_swapping = self.site.state().swaps.iter().any(|(old, _)| hosts.contains(old));
+        if is_swapping {
+            return;
+        }
+
+        let old = *hosts.iter().max_by_key(|host| self.site.count_members_beside(**host)).unwrap();
+        self.site.state().members = hosts;
+        self.site.swap(old, self.buy_for_smallest_zone());
+    }
+
     fn buy_for_smallest_zone(&self) -> Host {
         let neighbour = (1..=3).map(Host).min_by_key(|host| self.site.count_members_beside(*host));
         self.buy_machine_beside(neighbour.unwrap())
@@ -72,7 +90,13 @@ impl Year<'_> {
     /// Wipes the lost machines, and lists them as spares.
     pub(super) async fn reuse_lost_machines(&self) -> Checked {
         self.scene.world.heal();
-        let lost = std::mem::take(&mut self.site.state().lost);
+        let mut lost = std::mem::take(&mut self.site.state().lost);
+
+        // A spare that has proven needless is removed with its data.
+        if self.site.state().has_needless_spare {
+            let removed = self.scene.nodes(Node::is_removed).into_iter().map(|node| node.machine());
+            lost.extend(removed.filter(|host| self.site.state().spares.contains(host)));
+        }
 
         for machine in lost {
             let node = self.scene.nodes(|node| node.machine() == machine).pop().unwrap();

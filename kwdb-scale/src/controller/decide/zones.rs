@@ -1,0 +1,37 @@
+//! Raises an alert while a repair has left a cluster that the loss of one zone would stop.
+
+use kwdb_scale_core::assess::survives_loss_of_a_zone;
+use kwdb_scale_core::fact::Fact;
+
+use super::Situation;
+use super::journals::is_repair;
+use crate::controller::Alert;
+use crate::controller::memory::deaths;
+use crate::history::Past;
+
+const WARNINGS: [&str; 2] = ["locality-majority", "locality-restored"];
+
+impl Situation<'_> {
+    pub(super) fn zone_majority(&self) -> Option<Alert> {
+        // Any other change is what the site has asked for.
+        let repair =
+            self.history.operations().find(|past| has_given_majority(past)).filter(|past| is_repair(past))?;
+        if self.desired.released.contains(repair.id()) {
+            return None;
+        }
+
+        let alert = Alert::ZoneMajority { goal: repair.goal(), token: repair.id().to_owned() };
+        let stands = match survives_loss_of_a_zone(self.observation) {
+            Fact::Known(survives) if deaths(self.observation).is_empty() => !survives,
+            _ => self.memory.raised.contains(&alert),
+        };
+        stands.then_some(alert)
+    }
+}
+
+fn has_given_majority(past: &Past) -> bool {
+    let ledger = past.ledger();
+    let has_changed_members = !ledger.marked.is_empty() || (!is_repair(past) && !ledger.joined.is_empty());
+    has_changed_members
+        && ledger.plan.findings.iter().any(|finding| WARNINGS.contains(&finding.check.as_str()))
+}
