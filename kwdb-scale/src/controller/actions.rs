@@ -1,5 +1,8 @@
 //! Begins the operation of each decision.
 
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
 use kwdb_scale_core::observation::HostMap;
 use kwdb_scale_core::ports::LockGuard;
 use kwdb_scale_core::topology::{HostName, NodeId};
@@ -15,7 +18,7 @@ use crate::change::Change;
 use crate::error::{Error, ErrorReason};
 use crate::history::Past;
 use crate::history::initiator::{CONTROLLER, CONTROLLER_WITHOUT_FENCE};
-use crate::operation::{Operation, ResumeOptions};
+use crate::operation::{HeldLock, Operation, ResumeOptions};
 use crate::review::SharedRows;
 
 impl Controller {
@@ -110,14 +113,11 @@ impl Controller {
         node: NodeId,
         host: &HostName,
     ) -> Result<Operation, Error> {
-        let passing = self.cluster.0.gate.enter().await?;
-        let lock = self.cluster.lock(&format!("the fence of {host}"), false).await?;
-        let fenced = self.fence_under(&*lock, look, node, host, Route::Trusted).await;
-        lock.unlock().await;
-        drop(passing);
-
-        fenced?;
-        self.cluster.resume_with(look.operation(id)?, look.resume_options().gone([node])).await
+        let fence = |lock: Arc<HeldLock>| {
+            async move { self.fence_under(&*lock, look, node, host, Route::Trusted).await }.boxed()
+        };
+        let options = look.resume_options().gone([node]);
+        self.cluster.run_again_after(look.operation(id)?, None, options, Box::new(fence)).await
     }
 
     async fn fence_under(

@@ -24,6 +24,7 @@ mod task;
 
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
+pub(crate) use lock::HeldLock;
 pub use recommission::{Recommission, Recommissioned};
 pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

@@ -38,13 +38,18 @@ impl Cluster {
         &self,
         repair: &mut CoreOperation,
         id: &str,
-        observation: &Observation,
         lock: Arc<HeldLock>,
     ) {
         let ledger = repair.ledger();
         let has_begun = ledger.cursor > 0 || ledger.attempted;
+        if has_begun || !ledger.plan.request.operation.is_repair() {
+            return;
+        }
+
+        // If the cluster cannot be read now, the preflight still refuses whatever blocks the repair.
+        let Ok(observation) = &self.observe().await else { return };
         let is_removed = |id| observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
-        if has_begun || ledger.plan.gone().iter().all(is_removed) {
+        if ledger.plan.gone().iter().all(is_removed) {
             return;
         }
 

@@ -20,6 +20,8 @@ use crate::history;
 use crate::history::{Past, Revision, Why};
 use crate::review::{CheckInputs, SharedRows};
 
+type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;
+
 /// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as it was planned.
 #[derive(Clone, Debug, Default)]
 #[must_use]
@@ -148,6 +150,17 @@ impl Cluster {
         purpose: Option<Purpose>,
         options: ResumeOptions,
     ) -> BoxFuture<'a, Result<Operation, Error>> {
+        self.run_again_after(past, purpose, options, Box::new(|_| Box::pin(async { Ok(()) })))
+    }
+
+    /// Like [`run_again`](Self::run_again), but does `work` under the lock first. If that fails, nothing is recorded.
+    pub(crate) fn run_again_after<'a>(
+        &'a self,
+        past: &'a Past,
+        purpose: Option<Purpose>,
+        options: ResumeOptions,
+        work: WorkUnderLock<'a>,
+    ) -> BoxFuture<'a, Result<Operation, Error>> {
         Box::pin(async move {
             let _passing = self.0.gate.enter().await?;
             let by = options.by.unwrap_or_else(operator);
@@ -178,11 +191,11 @@ impl Cluster {
                 lock.unlock_on_error(self.must_not_revert_newer(past)).await?;
             }
 
-            let Reopened { mut operation, ports, observation } =
+            lock.unlock_on_error(work(lock.clone())).await?;
+
+            let Reopened { mut operation, ports } =
                 lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
-            if let Some(observation) = &observation {
-                self.make_way_for_repair(&mut operation, past.id(), observation, lock.clone()).await;
-            }
+            self.make_way_for_repair(&mut operation, past.id(), lock.clone()).await;
 
             if let Some(hooks) = self.0.extras.hooks.clone() {
                 operation.set_hooks(Arc::new(hooks));
@@ -284,7 +297,7 @@ impl Cluster {
         if let Some(observation) = &observation {
             operation.see_members(observation);
         }
-        Ok(Reopened { operation, ports, observation })
+        Ok(Reopened { operation, ports })
     }
 }
 
@@ -306,5 +319,4 @@ fn current_gateways(ledger: &Ledger, observation: Option<&Observation>) -> Vec<G
 pub(crate) struct Reopened {
     pub(crate) operation: CoreOperation,
     ports: Ports,
-    observation: Option<Observation>,
 }

@@ -126,10 +126,7 @@ impl Cluster {
             awaited: Awaited::default(),
             rows: SharedRows::default(),
         }));
-        if operation.ledger().plan.request.operation.is_repair() {
-            let observation = self.observe().await?;
-            self.make_way_for_repair(&mut operation, &id, &observation, lock.clone()).await;
-        }
+        self.make_way_for_repair(&mut operation, &id, lock.clone()).await;
 
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
