@@ -609,7 +609,7 @@ static CATALOGUE: &[Check] = &[
         what: "the allocator finds a place for every replica",
         source: "gauge queue.replicate.purgatory",
         severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
-        repair: Same,
+        repair: Skipped,
         inputs: &[Cluster],
         when: &[Plan, Start],
         subject: None,
