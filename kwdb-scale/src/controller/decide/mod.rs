@@ -4,8 +4,8 @@
 //! (`operations.rs`), and about the list of members (`members.rs`). Each gives a [`Decision`]. The first action among
 //! them is taken, and each call for a person becomes an alert.
 //!
-//! `spares.rs` chooses hosts, `fence.rs` judges the plan before a fence, `withdrawal.rs` gives a bad host up, and
-//! `silence.rs` raises an alert for a node that nothing else deals with.
+//! `difference.rs` compares the list with the nodes, `spares.rs` chooses hosts, `fence.rs` judges the plan before a
+//! fence, and `withdrawal.rs` gives a bad host up. `silence.rs` and `zones.rs` only raise alerts.
 
 mod difference;
 mod fence;
@@ -25,6 +25,7 @@ use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::NodeId;
 
+use self::difference::Difference;
 pub(super) use self::fence::Fences;
 pub(super) use self::journals::is_repair;
 pub(super) use self::withdrawal::bad_hosts;
@@ -62,65 +63,30 @@ pub(super) struct Verdict {
     pub(super) unlisted: BTreeSet<NodeId>,
 }
 
+/// The answers to the three questions, before failures and a running operation delay them.
+struct Needs {
+    /// All answers, the most urgent first.
+    decisions: Vec<Decision>,
+    on_nodes: Decision,
+    /// The last answer about the list. `None` if the cluster is not at rest, so that the list has to wait.
+    on_members: Option<Decision>,
+    difference: Difference,
+    is_running: bool,
+}
+
 pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
-    let Situation { history, memory, .. } = *situation;
-    let is_running = history.operations().any(|past| past.why() == Some(Why::Running));
+    let needs = situation.find_needs();
+    let possible =
+        Vec::from_iter(needs.decisions.iter().map(|needed| situation.delay_if_failed(needed.clone())));
 
-    // The list is compared only with a cluster that is at rest.
-    let nodes = situation.decide_on_nodes();
-    let operations = situation.decide_on_operations();
-    let is_at_rest =
-        nodes == Decision::Nothing && !is_running && !situation.is_operation_in_the_way(&operations);
-    let members = if is_at_rest { situation.decide_on_members() } else { Vec::new() };
-    let difference::Difference { missing, unlisted } = situation.compare_members();
-    let members_alert = match (members.last(), &memory.members_alert) {
-        (Some(decision), _) => alert_of(decision),
-        // A list that names every node has been corrected, whatever else goes on.
-        (None, Some(Alert::TooManyRemovals { .. })) if unlisted.is_empty() => None,
-        (None, earlier) => earlier.clone(),
-    };
-
-    let way_out = situation.decide_on_way_out();
-    let needed = Vec::from_iter([nodes.clone()].into_iter().chain(way_out).chain(operations).chain(members));
-    let may_be_needed = |action: &&Decision| match action {
-        _ if is_running || needed.contains(action) => true,
-        Decision::Add(host) => !is_at_rest && missing.contains(host),
-        Decision::Remove { node, .. } => !is_at_rest && unlisted.contains(node),
-        _ => false,
-    };
-    let failed = memory.failures.iter().filter_map(|failure| failure.action.as_ref());
-    let still_failing = Vec::from_iter(failed.filter(may_be_needed).cloned());
-
-    let mut alerts = Vec::from_iter(needed.iter().filter_map(alert_of));
-    alerts.extend(members_alert.clone());
-    alerts.extend(situation.unknown_hosts());
-    alerts.extend(situation.late_joins());
-    alerts.extend(situation.zone_majority());
-    alerts.extend(situation.stuck_operation());
-    alerts.extend(still_failing.iter().filter_map(|action| memory.failure_of(Some(action))?.alert()));
-    if !alerts.iter().any(|alert| matches!(alert, Alert::FenceFailed(_))) {
-        alerts.extend(situation.fenced_without_repair());
-    }
-
-    // A repair that is due does not begin while another process has the lock.
-    let on_nodes = if is_running && nodes.is_action() { Decision::Wait(Wait::Running) } else { nodes };
-    alerts.extend(situation.alerts_for_silence(&on_nodes, &alerts));
-
-    let possible = Vec::from_iter(needed.into_iter().map(|decision| situation.delay_if_failed(decision)));
-    let is_repair_due = possible.iter().any(Decision::is_repair);
-    let decision = if is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) };
-
-    // An inventory may list only the machines that run.
-    let mut unlisted = &unlisted & &situation.observation.members();
-    unlisted.extend(situation.fence_for_silent_node().map(|(node, _)| node));
     Verdict {
-        decision,
-        alerts,
-        members_alert,
-        still_failing,
-        is_repair_due,
+        is_repair_due: possible.iter().any(Decision::is_repair),
+        decision: if needs.is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) },
+        alerts: situation.alerts(&needs),
+        members_alert: situation.members_alert(&needs),
+        still_failing: situation.still_failing(&needs),
         fences: situation.earlier_fences(),
-        unlisted,
+        unlisted: situation.nodes_due_to_go(&needs),
     }
 }
 
@@ -170,6 +136,73 @@ fn most_urgent(decisions: Vec<Decision>) -> Decision {
 }
 
 impl Situation<'_> {
+    fn find_needs(&self) -> Needs {
+        let is_running = self.history.operations().any(|past| past.why() == Some(Why::Running));
+        let on_nodes = self.decide_on_nodes();
+        let operations = self.decide_on_operations();
+
+        let is_at_rest =
+            on_nodes == Decision::Nothing && !is_running && !self.is_operation_in_the_way(&operations);
+        let members = if is_at_rest { self.decide_on_members() } else { Vec::new() };
+        let on_members = members.last().cloned();
+
+        let mut decisions = vec![on_nodes.clone()];
+        decisions.extend(self.decide_on_way_out());
+        decisions.extend(operations);
+        decisions.extend(members);
+        Needs { decisions, on_nodes, on_members, difference: self.compare_members(), is_running }
+    }
+
+    fn alerts(&self, needs: &Needs) -> Vec<Alert> {
+        let mut alerts = Vec::from_iter(needs.decisions.iter().filter_map(alert_of));
+        alerts.extend(self.members_alert(needs));
+        alerts.extend(self.unknown_hosts());
+        alerts.extend(self.late_joins());
+        alerts.extend(self.zone_majority());
+        alerts.extend(self.stuck_operation());
+
+        let failing = self.still_failing(needs);
+        alerts.extend(failing.iter().filter_map(|action| self.memory.failure_of(Some(action))?.alert()));
+        if !alerts.iter().any(|alert| matches!(alert, Alert::FenceFailed(_))) {
+            alerts.extend(self.fenced_without_repair());
+        }
+
+        // A repair that is due does not begin while another process has the lock.
+        let is_held_up = needs.is_running && needs.on_nodes.is_action();
+        let on_nodes = if is_held_up { &Decision::Wait(Wait::Running) } else { &needs.on_nodes };
+        alerts.extend(self.alerts_for_silence(on_nodes, &alerts));
+        alerts
+    }
+
+    fn members_alert(&self, needs: &Needs) -> Option<Alert> {
+        match (&needs.on_members, &self.memory.members_alert) {
+            (Some(decision), _) => alert_of(decision),
+            // A list that names every node has been corrected, whatever else goes on.
+            (None, Some(Alert::TooManyRemovals { .. })) if needs.difference.unlisted.is_empty() => None,
+            (None, earlier) => earlier.clone(),
+        }
+    }
+
+    fn still_failing(&self, needs: &Needs) -> Vec<Decision> {
+        let does_list_wait = needs.on_members.is_none();
+        let may_be_needed = |action: &&Decision| match action {
+            _ if needs.is_running || needs.decisions.contains(action) => true,
+            Decision::Add(host) => does_list_wait && needs.difference.missing.contains(host),
+            Decision::Remove { node, .. } => does_list_wait && needs.difference.unlisted.contains(node),
+            _ => false,
+        };
+
+        let failed = self.memory.failures.iter().filter_map(|failure| failure.action.as_ref());
+        failed.filter(may_be_needed).cloned().collect()
+    }
+
+    fn nodes_due_to_go(&self, needs: &Needs) -> BTreeSet<NodeId> {
+        // An inventory may list only the machines that run.
+        let mut nodes = &needs.difference.unlisted & &self.observation.members();
+        nodes.extend(self.fence_for_silent_node().map(|(node, _)| node));
+        nodes
+    }
+
     fn delay_if_failed(&self, decision: Decision) -> Decision {
         match self.memory.failure_of(Some(&decision)) {
             Some(failure) if self.memory.now < failure.retry_at => {
