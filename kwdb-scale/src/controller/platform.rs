@@ -17,7 +17,8 @@ use crate::status::NodeStatus;
 #[async_trait]
 pub trait Platform: Send + Sync {
     /// Returns the desired members. The controller calls this at least once in each round, and again just before a fence. It
-    /// waits for up to a minute.
+    /// waits for up to a minute. A round that cannot read the cluster or the journals does not call it, so renew
+    /// credentials elsewhere.
     ///
     /// All replicas of a service must give the same answer, so compute it from your inventory and from `overview`, and not
     /// from a variable in memory.
@@ -120,7 +121,8 @@ impl Desired {
     ///
     /// You need not update the list after a repair. A spare stands for the host that it has replaced, for as long as you list
     /// that host. If you list both, they count as one member, unless you have taken the spare out of
-    /// [`spares`](Self::spares): the old host is then added again, once a person has cleared it.
+    /// [`spares`](Self::spares): the old host is then added again, once a person has cleared it. Two entries never
+    /// count as one if each has a node or a replacement of its own.
     pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
         Self {
             members: hosts.into_iter().map(Into::into).collect(),
