@@ -215,3 +215,8 @@ fn stop_is_refused_if_nodes_or_ranges_are_unknown() {
     refused(&stopping(&[5], |c| c.failing.push(("Ranges", "timed out"))), "timed out");
     refused(&stopping(&[5], |c| c.failing.push(("Liveness", "timed out"))), "timed out");
 }
+
+#[test]
+fn no_range_is_said_to_keep_its_quorum_if_all_nodes_stop() {
+    assert!(!has(&stopping(&[1, 2, 3, 4, 5], |_| {}), "keep their quorum"));
+}

@@ -16,6 +16,7 @@ mod hosts;
 mod interleaving;
 mod jobs;
 mod joins;
+mod lagging;
 mod large;
 mod lock;
 mod long_history;

@@ -197,6 +197,25 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     }
 }
 
+#[test]
+fn mark_after_a_pause_needs_no_probation() {
+    let health = Health { retreats: Retreats::default(), ..healthy_at(0) };
+    let response = Phase::Withdrawn(Withdrawal::default()).advance(Input::Health(&health));
+    assert_eq!(response, Response::Recovery(Recovery::MarkAgain));
+}
+
+#[test]
+fn only_a_lower_count_is_progress() {
+    let range =
+        ShrinkingRange { range: RangeId(1), kind: RangeKind::Relational, voters: Vec::new(), need: 3 };
+    let mut phase = Phase::Counting;
+    for (second, left) in [(0, 3), (1, 2), (2, 2), (3, 3)] {
+        let count = Shrinking { concerns_a_zone: true, ranges: vec![range.clone(); left] };
+        phase.advance(Input::Count(count, time(second)));
+    }
+    assert!(matches!(phase, Phase::Dropping { lowest, .. } if lowest == (2, time(1))));
+}
+
 /// Returns a poll after the guard's first recommission.
 fn healthy_at(second: i64) -> Health {
     let mut retreats = Retreats::default();

@@ -181,3 +181,22 @@ async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
         assert!(says(&stopped, words), "{stopped:?}");
     }
 }
+
+#[tokio::test]
+async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() {
+    for is_repaired in [false, true] {
+        let mut stage = guarded(FOR_GOOD).await;
+        let died = stage.world.now() + Duration::from_secs(60);
+        stage.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
+        if is_repaired {
+            stage.world.at(died + Duration::from_secs(30), |cluster| {
+                cluster.decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
+            });
+        }
+
+        let end = stage.run(&Book::default(), &[]).await.unwrap();
+        let End::Stopped(stopped) = end else { panic!("{end:?}") };
+        let advises_repair = stopped.next.iter().any(|line| line.contains("scale-in of it with --gone"));
+        assert_eq!(advises_repair, !is_repaired, "{stopped:?}");
+    }
+}

@@ -4,6 +4,7 @@
 mod calls;
 mod cancels;
 mod certificates;
+mod clearing;
 mod crashes;
 mod events;
 mod failing_guard;

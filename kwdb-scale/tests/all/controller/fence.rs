@@ -237,3 +237,16 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!((scene.fenced(), scene.hosts().await), ("n3 n3".into(), "n1 n2 n5".into()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn fence_without_a_repair_counts_as_a_recent_one() {
+    let mut scene = Scene::new().await;
+    scene.world.cut_off("n3");
+    assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
+
+    scene.world.heal();
+    scene.world.advance(2 * HOUR);
+    scene.world.cut_off("n2");
+    scene.next_failure().await;
+    assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
+}

@@ -7,6 +7,7 @@ mod joins;
 mod overlap;
 mod owner;
 mod properties;
+mod replay;
 mod run;
 mod status;
 mod store;

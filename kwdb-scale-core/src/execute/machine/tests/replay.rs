@@ -1,0 +1,72 @@
+//! Tests what a resumed run knows from its journal alone.
+
+use super::*;
+use crate::execute::guard::may_be_live;
+use crate::journal::Purpose;
+
+const NODE: NodeId = NodeId(4);
+
+fn scale_in() -> Plan {
+    make_plan(&World::new(4), Goal::ScaleIn { nodes: vec![NodeRef::Id(NODE)] })
+}
+
+fn replay(records: &[Record]) -> Ledger {
+    let beginning = [Record::Begun { plan: Box::new(scale_in()) }, Record::Admitted];
+    Ledger::replay(beginning.iter().chain(records)).unwrap()
+}
+
+fn intent(act: Act) -> Record {
+    Record::Intent { step: 0, act }
+}
+
+fn outcome(result: ActResult) -> Record {
+    Record::Outcome { step: 0, result }
+}
+
+#[test]
+fn undo_for_a_repair_stays_one() {
+    assert_eq!(replay(&[Record::GaveWay]).purpose(), Some(Purpose::GiveWay));
+}
+
+#[test]
+fn mark_that_has_timed_out_may_still_arrive() {
+    let timeout = ActResult::Failed { kind: PortErrorKind::Deadline, message: String::new() };
+    assert!(replay(&[intent(Act::Mark { nodes: vec![NODE] }), outcome(timeout)]).has_unanswered_mark);
+}
+
+#[test]
+fn request_for_a_recommission_puts_a_mark_in_doubt() {
+    let mut ledger =
+        replay(&[intent(Act::Mark { nodes: vec![NODE] }), outcome(ActResult::Done(String::new()))]);
+    assert!(ledger.confirmed_marks.contains(&NODE));
+
+    ledger.apply(&intent(Act::Recommission { nodes: vec![NODE] })).unwrap();
+    assert!(!ledger.confirmed_marks.contains(&NODE));
+}
+
+#[test]
+fn mark_of_a_dead_node_keeps_its_count() {
+    let counted = ActResult::Counted([(NODE, 7)].into());
+    assert_eq!(
+        replay(&[intent(Act::MarkGone { nodes: vec![NODE] }), outcome(counted)]).held,
+        [(NODE, 7)].into()
+    );
+}
+
+#[test]
+fn repeated_change_of_a_setting_saves_the_last_value_of_others() {
+    let set = |old: &str| {
+        intent(Act::SetSetting { name: "rate".into(), value: "ours".into(), old: Some(old.into()) })
+    };
+
+    for (found_at_resume, saved) in [("ours", "first"), ("newer", "newer")] {
+        let ledger = replay(&[set("first"), Record::Resumed, set(found_at_resume)]);
+        assert_eq!(ledger.saved["rate"].old.as_deref(), Some(saved));
+    }
+}
+
+#[test]
+fn node_may_be_live_before_any_witness_has_answered() {
+    let state = State::new(scale_in());
+    assert!(may_be_live(&state.roster, state.witnesses.roll_call(), NODE));
+}

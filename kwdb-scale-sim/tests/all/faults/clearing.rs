@@ -1,0 +1,41 @@
+//! The cluster changes between the checks and the clearing of old data.
+
+use std::sync::Arc;
+
+use kwdb_scale_core::rows::{Answer, NodeRow, Query, Rows};
+use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
+
+use super::scene::{Book, Crash, Scene};
+
+fn show_recommission(_: &Query, answer: &mut Answer) {
+    let Rows::Liveness(rows) = &mut answer.rows else { return };
+    for row in rows {
+        row.decommissioning = Some(false);
+    }
+}
+
+fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
+    let Rows::Nodes(rows) = &mut answer.rows else { return };
+    let member = rows.first().unwrap().clone();
+    rows.push(NodeRow { node_id: NodeId(9), address: Some(SimHost::numbered(5).address), ..member });
+}
+
+#[tokio::test]
+async fn data_is_not_cleared_once_a_node_may_need_it() {
+    const ADMISSION: usize = 2;
+    let scene = Scene::come_back().await;
+
+    for (change, words) in [
+        (Fault::Falsify(Arc::new(show_recommission)), "is no longer removed"),
+        (Fault::Falsify(Arc::new(show_new_node_at_the_address)), "is live at the address"),
+    ] {
+        let mut stage = scene.stage();
+        let book = Book::crashing(ADMISSION, Crash::After);
+        stage.run(&book, &[]).await.unwrap();
+
+        let end = stage.run(&book.reopened(), &[(Call::Fetch, Which::All, change)]).await.unwrap();
+        assert!(end.to_string().contains(words), "{end}");
+        assert_eq!(stage.calls[&Call::ClearData], 0);
+    }
+}

@@ -1,0 +1,185 @@
+//! The members' answers lag behind a mark, or show a change that someone else has made.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
+use kwdb_scale::core::ports::{DecommissionControl, MockReplicateQueue, PortError, PortErrorKind, Ports};
+use kwdb_scale::core::rows::{Answer, Query, Rows};
+use kwdb_scale::core::topology::{RangeId, StoreId};
+use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Operation, Pace, StopReason};
+use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
+
+use crate::large::PATIENCE;
+
+const LEAVING: NodeId = NodeId(5);
+const LAG: Duration = Duration::from_secs(4);
+const MINUTE: Duration = Duration::from_secs(60);
+
+type Control = Arc<Faulty<dyn DecommissionControl>>;
+
+/// Returns a handle whose answers `edit` changes.
+fn editing(world: &World, edit: impl Fn(&mut Answer) + Send + Sync + 'static) -> ClusterBuilder {
+    let fault = Fault::Falsify(Arc::new(move |_: &Query, answer: &mut Answer| edit(answer)));
+    let facts = Arc::new(Faulty::new(world, world.ports().facts).with(Call::Fetch, Which::All, fault));
+    ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: facts.clone(), ..ports })
+}
+
+fn with_control(builder: ClusterBuilder, control: &Control) -> ClusterBuilder {
+    let control = control.clone();
+    builder.ports(move |ports| Ports { control: control.clone(), ..ports })
+}
+
+fn mark_in(answer: &mut Answer) -> Option<&mut bool> {
+    let Rows::Liveness(rows) = &mut answer.rows else { return None };
+    rows.iter_mut().find(|row| row.node_id == LEAVING)?.decommissioning.as_mut()
+}
+
+/// Returns an edit that keeps showing this state of the mark for some seconds after it has ended.
+fn lingering(state: bool) -> impl Fn(&mut Answer) + Send + Sync {
+    let shown_until = Mutex::new(None);
+    move |answer| {
+        let now = answer.server_time;
+        let Some(mark) = mark_in(answer) else { return };
+
+        let mut until = shown_until.lock().unwrap();
+        if *mark == state {
+            *until = Some(now + LAG);
+        } else if Some(now) < *until {
+            *mark = state;
+        }
+    }
+}
+
+fn is_marked(model: &Model) -> bool {
+    model.membership_status(LEAVING) == Some(MembershipStatus::Decommissioning)
+}
+
+async fn start(builder: ClusterBuilder, change: Change) -> Operation {
+    let cluster: Cluster = builder.build().await.unwrap();
+    cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
+}
+
+/// Returns the events of the next `time` as text.
+async fn events_within(time: Duration, world: &World, operation: &Operation) -> String {
+    let until = world.now() + time;
+    let mut events = operation.events();
+
+    let mut text = String::new();
+    while let Some(event) = events.next().await
+        && world.now() < until
+    {
+        text.push_str(&format!("{event:?}\n"));
+    }
+    text
+}
+
+#[tokio::test(start_paused = true)]
+async fn recommission_is_not_repeated_while_its_effect_spreads() {
+    let world = World::started(5);
+    world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
+    let control = Arc::new(Faulty::new(&world, world.ports().control));
+
+    let builder = with_control(editing(&world, lingering(true)), &control);
+    let operation = start(builder, Change::remove([LEAVING]).pace(Pace::Server)).await;
+    events_within(MINUTE, &world, &operation).await;
+    assert_eq!(control.count(Call::Recommission), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
+    let world = World::started(5);
+    world.kill("n5");
+    let fault = Fault::LoseAnswer(PortErrorKind::CommandFailed);
+    let control = Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::Nth(1), fault));
+
+    let builder = with_control(editing(&world, lingering(false)), &control);
+    start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
+    for does_n4_differ in [false, true] {
+        let world = World::started(5);
+        let requests = Arc::new(Mutex::new(Vec::new()));
+
+        let so_far = requests.clone();
+        let builder = editing(&world, move |answer| {
+            let differs = does_n4_differ && answer.gateway == SimHost::numbered(4).address;
+            if differs
+                && !so_far.lock().unwrap().is_empty()
+                && let Some(mark) = mark_in(answer)
+            {
+                *mark = false;
+            }
+        });
+
+        let (times, clock) = (requests.clone(), world.clone());
+        let mut queue = MockReplicateQueue::new();
+        queue.expect_enqueue().returning(move |_, _, _, _| {
+            times.lock().unwrap().push(clock.now());
+            Err(PortError::new(PortErrorKind::Unreachable, "it is only recorded"))
+        });
+        let queue = Arc::new(queue);
+
+        let builder = builder.ports(move |ports| Ports { queue: Some(queue.clone()), ..ports });
+        let operation = start(builder, Change::remove([LEAVING])).await;
+        events_within(MINUTE / 3, &world, &operation).await;
+
+        let requests = requests.lock().unwrap();
+        assert_eq!(requests.iter().all(|at| *at < requests[0] + LAG), does_n4_differ, "{requests:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_stall_time() {
+    let world = World::started(5);
+    let builder = editing(&world, |answer| {
+        let Rows::Ranges(ranges) = &mut answer.rows else { return };
+        if let Some(range) =
+            ranges.iter_mut().find(|range| range.range_id == RangeId(1) && range.replicas.len() == 3)
+        {
+            range.replicas = (1..=4).map(StoreId).collect();
+        }
+    });
+
+    let began = world.now();
+    let operation = start(builder, Change::remove([LEAVING])).await;
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Stalled));
+    assert!(world.now() >= began + operation.ledger().plan.policy.stall_after);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_sends_no_mark_that_an_upgrade_bars() {
+    let world = World::started(5);
+    world.cluster().set_upgrading(LEAVING, true);
+    world.kill("n5");
+    let control = Arc::new(Faulty::new(&world, world.ports().control));
+
+    let builder = with_control(ClusterBuilder::simulated(&world), &control);
+    start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
+    assert_eq!(control.count(Call::Mark), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    world.kill("n3");
+    world.advance(3 * MINUTE);
+
+    let rival = world.clone();
+    let builder = editing(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
+    let operation = start(builder, Change::replace(["n3"], ["n4"]).gone()).await;
+    assert!(events_within(MINUTE, &world, &operation).await.contains("someone else has raised"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_that_answers_is_not_called_silent() {
+    let world = World::started(4);
+    let operation = start(ClusterBuilder::simulated(&world), Change::remove(["n4"])).await;
+
+    let events = events_within(60 * MINUTE, &world, &operation).await;
+    assert!(events.contains("is removed") && !events.contains("does not answer"), "{events}");
+}
