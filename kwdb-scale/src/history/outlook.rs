@@ -65,7 +65,10 @@ impl History {
     ) -> Outlook {
         let mut outlook = Outlook { why, ..Outlook::default() };
         match (why, &ledger.ended) {
-            _ if ledger.is_outdated => outlook.cures.extend(manual_cures(ledger)),
+            _ if ledger.is_outdated => {
+                outlook.cures.extend(manual_cures(ledger));
+                outlook.marked = marked_nodes(ledger, observation);
+            }
             (Some(Why::Running), _) => outlook.cures.push(Cure::WAIT_FOR_RUNNING),
             (Some(why), _) => return self.outlook_of_unfinished(id, ledger, why, observation),
             // It cannot be resumed, and a new plan would be refused while another operation is unfinished.
@@ -85,9 +88,7 @@ impl History {
         observation: Option<&Observation>,
     ) -> Outlook {
         let removed = nodes_of_class(observation, NodeClass::Removed);
-        let recommissionable = &ledger.recommissionable() - &removed;
-        let marked =
-            recommissionable.into_iter().filter(|node| may_be_marked(ledger, observation, *node)).collect();
+        let marked = marked_nodes(ledger, observation);
 
         let mut obstacles = self.undo_obstacles(id, ledger);
         let is_undo_safe = obstacles.is_empty();
@@ -130,6 +131,11 @@ impl History {
         newer.any(|past| has_removed_node_added_by(past.ledger(), ledger, removed))
             || self.unfinished().iter().all(|past| past.id() != id)
     }
+}
+
+fn marked_nodes(ledger: &Ledger, observation: Option<&Observation>) -> Vec<NodeId> {
+    let recommissionable = &ledger.recommissionable() - &nodes_of_class(observation, NodeClass::Removed);
+    recommissionable.into_iter().filter(|node| may_be_marked(ledger, observation, *node)).collect()
 }
 
 /// A node that the operation has asked to recommission counts as marked until the members or the journal show otherwise.

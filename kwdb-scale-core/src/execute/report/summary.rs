@@ -134,6 +134,13 @@ pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> 
         }
         stopped.evidence.extend(describe_certificates(state));
         stopped.evidence.extend(state.ledger.short_replica_warnings().iter().map(ToString::to_string));
+    } else if state.ledger.is_outdated
+        && state.may_drop_replicas()
+        && let Some(danger) = describe_danger(state, &state.ledger)
+    {
+        stopped
+            .evidence
+            .push(format!("unless kwscale status shows that another process has resumed it, {danger}"));
     }
     End::Stopped(stopped)
 }
