@@ -80,7 +80,7 @@ async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
     facts.expect_seeds().return_const(Vec::from_iter(errors.keys().cloned()));
     facts
         .expect_fetch()
-        .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), "it fails")));
+        .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), "it fails (mend it)")));
 
     let rules = SeedRules { cluster_id: Some("ours".into()), clock: None };
     observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap_err()
@@ -93,6 +93,7 @@ async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage
     let alone = error_of_seeds(&[Authentication, Authentication]).await;
     let beside_spare = error_of_seeds(&[Authentication, Authentication, Unreachable]).await;
     assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, alone.chain()));
+    assert!(alone.chain().ends_with("(mend it)"), "{alone}");
 
     assert_eq!(error_of_seeds(&[Unreachable, Unreachable, Authentication]).await.kind(), Unreachable);
 }

@@ -80,8 +80,8 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     }
 
     let mut by_message: Vec<(&str, Vec<&str>)> = Vec::new();
-    for (address, _, text) in tried {
-        let message = bare_message(text, address);
+    for (address, kind, text) in tried {
+        let message = bare_message(text, *kind, address);
         match by_message.iter_mut().find(|(other, _)| *other == message) {
             Some((_, addresses)) => addresses.push(address.as_str()),
             None => by_message.push((message, vec![address.as_str()])),
@@ -107,10 +107,11 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     summary
 }
 
-/// Strips the gateway's address from the start of an error message, and the hint from its end.
-fn bare_message<'a>(text: &'a str, gateway: &Address) -> &'a str {
+/// Strips the gateway's address from the start of an error message. A transient error also loses the hint at its
+/// end, because the summary has one for all of them.
+fn bare_message<'a>(text: &'a str, kind: PortErrorKind, gateway: &Address) -> &'a str {
     let text = text.strip_prefix(gateway.as_str()).map_or(text, |rest| rest.trim_start_matches(": "));
-    text.split(" (").next().unwrap_or(text)
+    if kind.is_transient() { text.split(" (").next().unwrap_or(text) } else { text }
 }
 
 impl ObserveError {
