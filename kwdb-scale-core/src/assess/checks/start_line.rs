@@ -25,10 +25,10 @@ pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
             new.host,
             comma_separated(&line.join)
         );
-        let examples = comma_separated(cx.staying.iter().filter_map(|node| node.address.known()).take(3));
-        let cure = format!(
-            "unless that leads to this cluster, as a load balancer may, list members there: {examples}"
-        );
+        let staying = cx.staying.iter().filter_map(|node| node.address.known());
+        let examples = Vec::from_iter(staying.take(3).map(ToString::to_string)).join(",");
+        let cure =
+            format!("unless that leads to this cluster, as a load balancer may, write --join={examples}");
         found.push(Problem::new(message).cure(cure));
     }
     found

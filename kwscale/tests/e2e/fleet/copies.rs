@@ -101,6 +101,7 @@ fn copied_unit_is_judged(fleet: &Fleet<'_>) {
 
         let out = fleet.ops("kwscale check scale-out db4").exit(code).says(&[words]);
         assert_eq!(out.stdout.contains("host-join"), words.contains("host-join"), "{out}");
+        assert!(!words.contains("host-join") || out.stdout.contains(":26257,10.77.5."), "{out}");
     }
     fleet.root("db4", "[ ! -e /tmp/started ]");
     fleet.edit_db4("s/--join=.*/--join=10.77.5.11:26257/");
