@@ -671,11 +671,27 @@ fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), 
                 "stopping after the current action, and once no range is dropping replicas; nodes stay \
                  marked, and data keeps moving{unless} (press Ctrl-C again to exit at once)",
             ));
+            let operation = operation.clone();
             tokio::spawn(async move { operation.stop().await });
         }
 
         signals.next().await;
+        warn_of_unguarded_marks(&ui, &operation.ledger());
         std::process::exit(i32::from(Exit::Stopped as u8));
     });
     Ok(())
+}
+
+/// Says what an immediate exit leaves behind. There is no time to ask the cluster.
+fn warn_of_unguarded_marks(ui: &Ui, ledger: &Ledger) {
+    let marked = Vec::from_iter(ledger.guarded_marks().iter().map(ToString::to_string));
+    if marked.is_empty() {
+        return;
+    }
+
+    ui.say(format_args!(
+        "warning: nothing guards the mark of {} now: if ranges are shrinking while any member is down, KWDB \
+         drops live replicas; keep every member up, and run `kwscale resume` at once",
+        marked.join(", ")
+    ));
 }
