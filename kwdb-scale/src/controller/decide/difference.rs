@@ -29,7 +29,8 @@ impl Situation<'_> {
         let mut hosts = Vec::from_iter(BTreeSet::from_iter(&self.desired.members));
         // If entries compete for a node, the host that had a node last gets it.
         hosts.sort_by_cached_key(|host| Reverse(self.nodes_ever_on(host).first().map(|node| node.id)));
-        let entries = Vec::from_iter(hosts.into_iter().map(|host| self.entry_for(host)));
+        let mut entries = Vec::from_iter(hosts.into_iter().map(|host| self.entry_for(host)));
+        entries.extend(self.repeated_entries());
 
         let mut assigned = BTreeMap::new();
         for entry in &entries {
@@ -49,6 +50,19 @@ impl Situation<'_> {
     fn entry_for<'a>(&self, host: &'a HostName) -> Entry<'a> {
         let ever_there = self.nodes_ever_on(host).into_iter();
         Entry { host, nodes: ever_there.filter_map(|node| Some(self.succession(node)?.pop()?.id)).collect() }
+    }
+
+    /// A reused machine can be listed once for itself, and again for the spare that has replaced it earlier.
+    fn repeated_entries(&self) -> Vec<Entry<'_>> {
+        let mut seen = BTreeSet::new();
+        let repeated = self.desired.members.iter().filter(|host| !seen.insert(*host));
+
+        let mut entries = Vec::from_iter(repeated.map(|host| self.entry_for(host)));
+        for entry in &mut entries {
+            let own = self.nodes_ever_on(entry.host);
+            entry.nodes.retain(|node| own.iter().all(|own| own.id != *node));
+        }
+        entries
     }
 
     /// Returns the nodes that a host has had, newest first.

@@ -108,3 +108,17 @@ async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_rele
     scene.run_for(MINUTE).await;
     assert_eq!(scene.controller.alerts(), []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
+    let mut scene = Scene::new().await;
+    scene.world.kill("n3");
+    scene.run_for(70 * MINUTE).await;
+
+    scene.return_with_empty_disk("n3");
+    scene.site.state().members = vec!["n1", "n2", "n3", "n4", "n3"];
+    scene.run_for(2 * HOUR).await;
+
+    assert!(scene.hosts().await.contains("n5"));
+    assert_eq!(scene.cluster.status().await.unwrap().members, 5);
+}
