@@ -45,8 +45,8 @@ impl Site {
             let mut state = self.state();
             let is_lost = state.down_since.get(&node.id).is_some_and(|since| *since <= lost_before);
             let is_surplus = !state.members.contains(&node.machine()) && live >= state.members.len();
-            if !is_lost && !(is_surplus && state.has_needless_spare) && !state.dispensable.contains(&node.id)
-            {
+            let is_needless = is_surplus && state.has_needless_spare;
+            if !is_lost && !is_needless && !state.dispensable.contains(&node.id) {
                 return Err(format!("2: {} on {} is removed without a reason", node.id, node.host.name));
             }
             state.dispensable.insert(node.id);
