@@ -33,9 +33,13 @@ impl Probe {
     }
 
     /// Checks an ending that no journal has, because the journal has failed.
-    pub(crate) fn check_unrecorded_stop(&self, stopped: &Stopped) {
+    pub(crate) fn check_unrecorded_stop(&self, journal: &str, stopped: &Stopped) {
         let Some((id, operation)) = self.record().last_writer() else { return };
-        self.check_stop(&id, &operation, stopped);
+
+        // A run can fail before its first record.
+        if id.1 == journal {
+            self.check_stop(&id, &operation, stopped);
+        }
     }
 
     /// Checks the nodes that an ending or a status lists as marked.

@@ -334,7 +334,7 @@ impl Scene {
         {
             // A run that has lost its lock cannot know what the next holder has changed.
             if matches!(how, Interruption::JournalFails) {
-                self.probe.check_unrecorded_stop(stopped);
+                self.probe.check_unrecorded_stop(&operation.id(), stopped);
             }
 
             let outcome = match how {
