@@ -67,9 +67,13 @@ impl Situation<'_> {
     /// Returns `true` if a node has run since its repair began, and is not marked. That repair would remove it at its
     /// next reboot.
     pub(super) fn has_lost_node_returned(&self, past: &Past) -> bool {
+        // The cluster's clock may be ahead of ours. A lag is ignored, because a slow reading looks the same.
+        let lead = self.observation.server_time.known().map(|time| time.duration_since(self.now));
+        let began = later(past.began(), lead.and_then(|lead| lead.try_into().ok()).unwrap_or_default());
+
         let gone = past.ledger().plan.gone();
         gone.iter().filter_map(|id| self.observation.nodes.get(id)).any(|node| {
-            let has_run = node.expiration.known().is_some_and(|end| *end > past.began());
+            let has_run = node.expiration.known().is_some_and(|end| *end > began);
             has_run && node.decommissioning == Fact::Known(false)
         })
     }
