@@ -152,13 +152,13 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
     fs::write(&file, text.replace("[policy]\n", "[policy]\nstart_deadline = \"5s\"\n")).unwrap();
     let before: Vec<_> = (1..=5).map(|n| files(&lab, &format!("n{n}"))).collect();
 
-    // A host whose `ssh` setting leads to a machine without the host's addresses is refused.
+    // A host whose `ssh` setting leads to another node's machine is refused.
     let other =
         lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
     lab.with(&other, &["check", "scale-out", "n5"]).exit(3).says(&[
-        "host-listen-address",
-        "that machine has no such address",
-        "reach the right machine",
+        "host-facts",
+        "reach another machine, that of node 4",
+        "correct transport or ssh of host n5",
     ]);
     fs::remove_file(other).unwrap();
 
