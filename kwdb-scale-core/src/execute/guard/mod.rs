@@ -42,7 +42,7 @@
 //! | `exposure.rs` | which marks may need the guard, by the journal alone |
 //! | `recovery.rs` | when a recommissioned node is marked again |
 //!
-//! This folder has the rules, and neither polls nor acts. `steps/support/guarding.rs` passes it the facts of each
+//! This folder has the rules, and neither polls nor acts. `steps/marks/guarding.rs` passes it the facts of each
 //! poll, and turns its responses into requests, actions and messages. `io/watch.rs` takes roll calls beside a slow call.
 
 mod exposure;

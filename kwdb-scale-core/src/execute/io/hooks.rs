@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use crate::execute::aftermath::owed::hook_node;
-use crate::execute::steps::support::names;
+use crate::execute::steps::vocabulary::names;
 use crate::hook::{Hook, HookNode};
 use crate::journal::Ledger;
 use crate::ports::HookRunner;

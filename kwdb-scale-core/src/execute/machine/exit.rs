@@ -9,9 +9,9 @@
 use jiff::Timestamp;
 
 use crate::execute::state::{Stage, State};
+use crate::execute::steps::marks::retreat;
 use crate::execute::steps::stages::recheck;
-use crate::execute::steps::support::retreat;
-use crate::execute::steps::support::verdict::{Ctx, Verdict};
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 

@@ -10,7 +10,7 @@ use super::fence::Failure;
 use crate::execute::event::Look;
 use crate::execute::members::roll_call;
 use crate::execute::state::State;
-use crate::execute::steps::support::names::name;
+use crate::execute::steps::vocabulary::names::name;
 use crate::fact::Fact;
 use crate::journal::{End, StopReason};
 use crate::observation::gone::is_down;

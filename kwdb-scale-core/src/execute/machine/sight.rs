@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use crate::execute::event::{Look, Looked, scans_ranges, with_address};
 use crate::execute::members::roll_call::{self, Role, RollCall};
 use crate::execute::state::{Stage, State};
-use crate::execute::steps::support::names::{name, names, verb};
+use crate::execute::steps::vocabulary::names::{name, names, verb};
 use crate::journal::{StopReason, Stopped};
 use crate::observation::{Observation, Reply};
 use crate::plan::Step;

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::event::{Look, Looked};
 use crate::execute::state::State;
-use crate::execute::steps::support::names::host;
+use crate::execute::steps::vocabulary::names::host;
 use crate::fact::Fact;
 use crate::ports::ProcessState;
 

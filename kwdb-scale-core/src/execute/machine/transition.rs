@@ -22,10 +22,10 @@ use crate::execute::state::ending::{Course, Halt};
 use crate::execute::state::{Occasion, Rest, Stage, State};
 use crate::execute::steps;
 use crate::execute::steps::hook;
-use crate::execute::steps::support::guarding;
-use crate::execute::steps::support::limits;
-use crate::execute::steps::support::names::name;
-use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::marks::guarding;
+use crate::execute::steps::vocabulary::names::name;
+use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::waits::limits;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -172,7 +172,7 @@ impl Transition<'_> {
         }
 
         let mut look = steps::build_poll(state, self.at);
-        look.begun.extend(steps::support::interrupted::checks_to_poll(state, self.at));
+        look.begun.extend(steps::waits::interrupted::checks_to_poll(state, self.at));
         look.longest_scan = state.schedule.longest_scan();
         sight::add_roll_call(state, self.at, &mut look);
         silent_hosts::limit_searches(state, self.at, &mut look);
@@ -286,9 +286,9 @@ impl Transition<'_> {
             notify: &mut events,
             records: &mut records,
         };
-        steps::support::restarts::watch(&mut ctx);
+        steps::new_nodes::restarts::watch(&mut ctx);
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
-            .or_else(|| steps::support::interrupted::await_ends(&mut ctx))
+            .or_else(|| steps::waits::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
         let verdict = exit::clear_the_way(&mut ctx, verdict);
 

@@ -4,8 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::execute::state::work::{Removal, Work};
 use crate::execute::state::{Stage, State, scan_pause};
-use crate::execute::steps::support::interrupted;
-use crate::execute::steps::support::limits;
+use crate::execute::steps::waits::interrupted;
+use crate::execute::steps::waits::limits;
 use crate::journal::{StopReason, Stopped};
 use crate::plan::Step;
 use crate::util::time::later;

@@ -3,7 +3,7 @@
 use crate::execute::guard::may_be_live;
 use crate::execute::state::State;
 use crate::execute::state::work::Work;
-use crate::execute::steps::support::names::{name, names};
+use crate::execute::steps::vocabulary::names::{name, names};
 use crate::hook::Hook;
 use crate::journal::{Act, Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;

@@ -1,4 +1,4 @@
-//! What polls have shown of actions without an outcome. See `steps::support::interrupted`.
+//! What polls have shown of actions without an outcome. See `steps::waits::interrupted`.
 
 use jiff::Timestamp;
 

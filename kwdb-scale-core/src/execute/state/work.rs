@@ -97,7 +97,7 @@ pub(in crate::execute) struct Joining {
     pub moves: Moves,
 }
 
-/// A node that was started and has not appeared in the cluster. See `steps::support::started`.
+/// A node that was started and has not appeared in the cluster. See `steps::new_nodes::started`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Started {
     pub polls: u32,
@@ -126,7 +126,7 @@ pub(in crate::execute) struct Balancing {
     pub share: Option<u64>,
 }
 
-/// The rounds of requests that move ranges to new nodes. See `steps::support::spread`.
+/// The rounds of requests that move ranges to new nodes. See `steps::balance::spread`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Rounds {
     /// Requests were allowed at the last poll.
@@ -241,7 +241,7 @@ impl Moves {
     }
 }
 
-/// The pace of the counts and requests that are made for the guard. See `steps::support::guarding`.
+/// The pace of the counts and requests that are made for the guard. See `steps::marks::guarding`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Errands {
     pub next_count: Option<Timestamp>,
@@ -254,7 +254,7 @@ pub(in crate::execute) struct Errands {
     pub is_explained: bool,
 }
 
-/// Marks that another operation or a person has set. See `steps::support::rivals`.
+/// Marks that another operation or a person has set. See `steps::marks::rivals`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Rivals {
     /// Time when they were first seen.

@@ -10,16 +10,16 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::support::full_disks;
-use super::support::names::name;
-use super::support::sickness;
-use super::support::spread;
-use super::support::stall;
-use super::support::targets::{
+use super::balance::spread;
+use super::balance::targets::{
     RANGE_TOLERANCE, Threshold, count_by_factor, need_factors, target_range_counts,
 };
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::poll_gateways;
+use super::new_nodes::full_disks;
+use super::vocabulary::names::name;
+use super::vocabulary::sickness;
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::poll_gateways;
+use super::waits::stall;
 use crate::execute::event::{Look, Progress, WaitReason};
 use crate::execute::moves::copies::Copies;
 use crate::execute::state::work::Balancing;

@@ -2,14 +2,14 @@
 
 use jiff::Timestamp;
 
-use super::support::emptiness::{self, Count, Counts, planned_stores};
-use super::support::guarding;
-use super::support::names::{name, names, verb};
-use super::support::rivals;
-use super::support::sickness;
-use super::support::stall;
-use super::support::verdict::{Ctx, Verdict};
-use super::support::view::{gateway_views, health_queries, poll_gateways, remaining_members};
+use super::leaving_nodes::emptiness::{self, Count, Counts, planned_stores};
+use super::marks::guarding;
+use super::marks::rivals;
+use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::sickness;
+use super::vocabulary::verdict::{Ctx, Verdict};
+use super::vocabulary::view::{gateway_views, health_queries, poll_gateways, remaining_members};
+use super::waits::stall;
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::{MAX_LISTED, Moving};
 use crate::execute::state::State;

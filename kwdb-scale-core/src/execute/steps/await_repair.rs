@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::support::emptiness::{self, Count, Counts, planned_stores};
-use super::support::names::{name, names, verb};
-use super::support::sickness;
-use super::support::stall;
-use super::support::verdict::{Ctx, Verdict};
-use super::support::view::{describe_missing_nodes, health_queries, remaining_members};
+use super::leaving_nodes::emptiness::{self, Count, Counts, planned_stores};
+use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::sickness;
+use super::vocabulary::verdict::{Ctx, Verdict};
+use super::vocabulary::view::{describe_missing_nodes, health_queries, remaining_members};
+use super::waits::stall;
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::moves::permission::is_being_copied;

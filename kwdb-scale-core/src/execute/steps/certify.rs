@@ -5,8 +5,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::support::limits;
-use super::support::verdict::{self, Ctx, Verdict};
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::waits::limits;
 use crate::certificate::ARCHIVE;
 use crate::execute::event::Look;
 use crate::execute::state::State;

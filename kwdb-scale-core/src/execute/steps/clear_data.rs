@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::support::names::{names, verb};
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::{MarkState, gateway_views, mark_state, poll_gateways};
+use super::vocabulary::names::{names, verb};
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::{MarkState, gateway_views, mark_state, poll_gateways};
 use crate::assess::safety::directory_objections;
 use crate::execute::event::Look;
 use crate::execute::state::State;

@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 
+use super::leaving_nodes::down::count_expired_views;
 use super::stop::{block_unless_empty, build_precondition_poll, check_preconditions};
-use super::support::down::count_expired_views;
-use super::support::names::name;
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::gateway_views;
+use super::vocabulary::names::name;
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::gateway_views;
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::state::work::Gate;

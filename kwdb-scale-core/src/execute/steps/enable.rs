@@ -1,6 +1,6 @@
 //! Enables the unit of a node that has joined.
 
-use super::support::verdict::{self, Ctx, Verdict};
+use super::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::journal::{Act, ActResult, Ledger};
 use crate::topology::HostName;
 use crate::warning::{Warning, WarningKind};

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use super::leaving_nodes::emptiness::planned_stores;
+use super::new_nodes::restarts;
 use super::stop;
-use super::support::emptiness::planned_stores;
-use super::support::names::{address, name};
-use super::support::restarts;
-use super::support::verdict::{Ctx, Verdict};
-use super::support::view::poll_gateways;
+use super::vocabulary::names::{address, name};
+use super::vocabulary::verdict::{Ctx, Verdict};
+use super::vocabulary::view::poll_gateways;
 use crate::execute::aftermath::owed::Owed;
 use crate::execute::event::Look;
 use crate::execute::state::State;

@@ -1,6 +1,6 @@
 //! Installs KWDB on a bare host, checks the result before the first start, and removes it in an undo.
 
-use super::support::verdict::{self, Ctx, Verdict};
+use super::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
 use crate::execute::event::{Checks, Progress};
 use crate::execute::state::State;

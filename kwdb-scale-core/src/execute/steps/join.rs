@@ -10,16 +10,16 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::install;
-use super::support::inbound;
-use super::support::restarts;
-use super::support::sickness;
-use super::support::stall;
-use super::support::started::{self, find_new_node};
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::{
+use super::new_nodes::inbound;
+use super::new_nodes::restarts;
+use super::new_nodes::started::{self, find_new_node};
+use super::vocabulary::sickness;
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::{
     count_usable_members, describe_replication, gateway_views, health_queries, poll_gateways,
     range_problems_with_ids,
 };
+use super::waits::stall;
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
 use crate::execute::event::Look;
@@ -185,7 +185,7 @@ fn start_node(
         .or_else(|| stop_if_join_list_stale(ctx, host, join))
         .or_else(|| block_if_flags_conflict(ctx, facts))
         .or_else(|| install::stop_if_refused(ctx, host))
-        .or_else(|| super::support::streams::block_if_enabled(ctx))
+        .or_else(|| super::workload::streams::block_if_enabled(ctx))
         .unwrap_or_else(|| verdict::attempt(ctx, act, &format!("starting the node on host {host}")))
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::support::arrivals;
-use super::support::emptiness::{self, stop_for_recommission};
-use super::support::names::{name, names, verb};
-use super::support::restarts;
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways};
+use super::leaving_nodes::emptiness::{self, stop_for_recommission};
+use super::marks::arrivals;
+use super::new_nodes::restarts;
+use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways};
 use crate::execute::event::Look;
 use crate::execute::members::late_calls::Call;
 use crate::execute::state::State;

@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::await_repair::{self, describe_last_unaware_member, majority_problems};
+use super::leaving_nodes::emptiness::block_if_recommissioned;
 use super::mark::changed_identity;
 use super::restore_setting;
 use super::set_setting;
-use super::support::emptiness::block_if_recommissioned;
-use super::support::names::{name, names, verb};
-use super::support::setting;
-use super::support::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
-use super::support::view::{
+use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::setting;
+use super::vocabulary::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
+use super::vocabulary::view::{
     MarkState, health_queries, mark_state, member_problems, poll_gateways, successor,
 };
 use crate::assess::mark_lowers_need;

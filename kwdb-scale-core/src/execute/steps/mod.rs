@@ -1,7 +1,8 @@
 //! The logic of the steps, each in the file of its name. For each step, `build_poll` lists what to read, and `decide`
 //! turns the results into a verdict.
 //!
-//! [`stages`] has the preflight, the pause and the undo. [`support`] has what several of these share.
+//! [`stages`] has the preflight, the pause and the undo. [`vocabulary`] has the types and helpers that all of
+//! these use. Each other folder has the rules of one subject.
 
 mod await_balance;
 mod await_empty;
@@ -19,8 +20,16 @@ mod restore_setting;
 mod set_setting;
 pub(super) mod stages;
 mod stop;
-pub(super) mod support;
 mod verify;
+
+// What the steps and the stages share.
+pub(super) mod balance;
+pub(super) mod leaving_nodes;
+pub(super) mod marks;
+pub(super) mod new_nodes;
+pub(super) mod vocabulary;
+pub(super) mod waits;
+pub(super) mod workload;
 
 use jiff::Timestamp;
 
@@ -30,8 +39,8 @@ use super::state::work::Work;
 use super::state::{Stage, State};
 use crate::plan::Step;
 use stages::{preflight, recheck, suspend, undo};
-use support::setting;
-use support::verdict::{Ctx, Verdict};
+use vocabulary::setting;
+use vocabulary::verdict::{Ctx, Verdict};
 
 pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     let mut look = look_for_step(state, at);

@@ -1,7 +1,7 @@
 //! Restores a cluster setting, if it still has our value.
 
-use super::support::setting::current_value;
-use super::support::verdict::{self, Ctx, Verdict};
+use super::vocabulary::setting::current_value;
+use super::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::journal::{Act, ActResult};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::warning::{Warning, WarningKind};

@@ -1,8 +1,8 @@
 //! Changes a cluster setting.
 
-use super::support::setting::current_value;
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::gateway_views;
+use super::vocabulary::setting::current_value;
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::gateway_views;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::policy::{RATE_SETTINGS, is_default};
 use crate::version::Version;

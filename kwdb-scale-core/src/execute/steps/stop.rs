@@ -6,14 +6,14 @@
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
-use super::support::boot;
-use super::support::down::{self, count_expired_views};
-use super::support::emptiness::{planned_stores, stop_for_recommission};
-use super::support::names::name;
-use super::support::restarts;
-use super::support::sickness;
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::{
+use super::leaving_nodes::boot;
+use super::leaving_nodes::down::{self, count_expired_views};
+use super::leaving_nodes::emptiness::{planned_stores, stop_for_recommission};
+use super::new_nodes::restarts;
+use super::vocabulary::names::name;
+use super::vocabulary::sickness;
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::{
     MarkState, address_problem, gateway_views, health_problems, health_queries, mark_state, marked_so_far,
     poll_gateways, successor,
 };
@@ -361,7 +361,7 @@ pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: Node
         gate.reads_health = true;
         return Some(Verdict::Again);
     }
-    if let Some(verdict) = super::support::jobs::await_transfers(ctx) {
+    if let Some(verdict) = super::workload::jobs::await_transfers(ctx) {
         return Some(verdict);
     }
 
@@ -375,7 +375,7 @@ pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: Node
         why.push(format!("whether an import or an export is running is unknown: {reason}"));
     }
     if why.is_empty() {
-        super::support::streams::block_if_enabled(ctx)
+        super::workload::streams::block_if_enabled(ctx)
     } else {
         Some(verdict::await_preconditions(ctx, why))
     }

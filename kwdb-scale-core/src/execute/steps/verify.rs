@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::support::full_disks;
-use super::support::names::{name, names, short_name, verb};
-use super::support::shares;
-use super::support::verdict::{self, Ctx, Verdict};
-use super::support::view::{
+use super::balance::shares;
+use super::new_nodes::full_disks;
+use super::vocabulary::names::{name, names, short_name, verb};
+use super::vocabulary::verdict::{self, Ctx, Verdict};
+use super::vocabulary::view::{
     GatewayView, MarkState, count_usable_members, describe_replication, gateway_views, health_problems,
     health_queries, mark_state, poll_gateways, successor,
 };
@@ -100,7 +100,7 @@ pub(super) fn decide(
         ctx.state.notes.say_at_end([warning.to_string()]);
         ctx.warn_without_note(warning);
     }
-    super::support::streams::record_gaps(ctx);
+    super::workload::streams::record_gaps(ctx);
     Verdict::Done(describe_end_state(ctx, &views, left, finish))
 }
 

@@ -10,9 +10,9 @@ use crate::details::Details;
 use crate::execute::event::{Checks, Look};
 use crate::execute::state::{Occasion, State};
 use crate::execute::steps::clear_data::difference_from_consent;
-use crate::execute::steps::support::names::host;
-use crate::execute::steps::support::verdict::{self, Ctx, Verdict};
-use crate::execute::steps::support::view::gateway_views;
+use crate::execute::steps::vocabulary::names::host;
+use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::gateway_views;
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
 use crate::journal::StopReason;
@@ -55,7 +55,7 @@ pub(in crate::execute) fn checks(state: &State) -> Checks {
 /// Returns a poll that reads the whole cluster for `checks`.
 pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
     let first = [full_survey(), Details::QUERIES.into()].concat();
-    let mut look = crate::execute::steps::support::view::poll_gateways(state, at, &first, &view_survey());
+    let mut look = crate::execute::steps::vocabulary::view::poll_gateways(state, at, &first, &view_survey());
     let plan = &state.ledger.plan;
     look.hosts = hosts_to_inspect(plan);
     look.checks = Some(Box::new(checks));
@@ -94,7 +94,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
             return Verdict::Again;
         }
 
-        crate::execute::steps::support::streams::record_gaps(ctx);
+        crate::execute::steps::workload::streams::record_gaps(ctx);
         ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }

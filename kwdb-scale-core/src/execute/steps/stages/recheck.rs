@@ -6,7 +6,7 @@
 use crate::assess::When;
 use crate::execute::event::Checks;
 use crate::execute::state::State;
-use crate::execute::steps::support::verdict::{Ctx, Verdict};
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::observation::Observation;

@@ -14,9 +14,9 @@ use crate::execute::state::work::Work;
 use crate::execute::state::{Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
 use crate::execute::steps::set_setting::ensure_set;
-use crate::execute::steps::support::setting::{current_value, queries, unless_done};
-use crate::execute::steps::support::verdict::{Ctx, Verdict};
-use crate::execute::steps::support::view::{
+use crate::execute::steps::vocabulary::setting::{current_value, queries, unless_done};
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::{
     GatewayView, MarkState, gateway_views, mark_state, poll_gateways,
 };
 use crate::journal::{Act, StopReason};

@@ -12,16 +12,16 @@ use crate::execute::state::work::{Undoing, Work};
 use crate::execute::steps::certify;
 use crate::execute::steps::hook;
 use crate::execute::steps::install;
+use crate::execute::steps::leaving_nodes::emptiness::planned_stores;
+use crate::execute::steps::marks::arrivals;
+use crate::execute::steps::marks::retreat;
+use crate::execute::steps::new_nodes::started::find_new_node;
 use crate::execute::steps::restore_setting;
 use crate::execute::steps::stop;
-use crate::execute::steps::support::arrivals;
-use crate::execute::steps::support::emptiness::planned_stores;
-use crate::execute::steps::support::names::{name, names, verb};
-use crate::execute::steps::support::retreat;
-use crate::execute::steps::support::sickness;
-use crate::execute::steps::support::started::find_new_node;
-use crate::execute::steps::support::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
-use crate::execute::steps::support::view::{
+use crate::execute::steps::vocabulary::names::{name, names, verb};
+use crate::execute::steps::vocabulary::sickness;
+use crate::execute::steps::vocabulary::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::{
     GatewayView, MarkState, gateway_views, mark_state, poll_gateways, successor,
 };
 use crate::hook::Hook;

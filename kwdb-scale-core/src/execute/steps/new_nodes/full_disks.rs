@@ -1,8 +1,8 @@
 //! Finds new nodes whose disks have filled since the checks passed.
 
-use super::names::name;
-use super::verdict::Ctx;
 use crate::assess::{Disk, REBALANCE_LIMIT};
+use crate::execute::steps::vocabulary::names::name;
+use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::warning::{Warning, WarningKind};
 
 /// Returns a warning for each store of a new node that is too full to take its share of the ranges.

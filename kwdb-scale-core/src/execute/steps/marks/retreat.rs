@@ -2,8 +2,8 @@
 
 use jiff::SignedDuration;
 
-use super::names::{name, names};
-use super::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::vocabulary::names::{name, names};
+use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::ports::PortErrorKind;
 use crate::topology::NodeId;

@@ -223,12 +223,12 @@ pub(in crate::execute) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdic
 }
 
 /// Returns the time for which an action is retried.
-pub(super) fn usual_patience(ctx: &Ctx<'_>) -> SignedDuration {
+pub(in crate::execute) fn usual_patience(ctx: &Ctx<'_>) -> SignedDuration {
     ctx.state.policy().act_deadline.saturating_mul(4)
 }
 
 /// Returns the verdict to repeat a failed action, or to wait until that is due.
-pub(super) fn retry_after_pause(ctx: &Ctx<'_>, act: Act, what: &str, message: &str) -> Verdict {
+pub(in crate::execute) fn retry_after_pause(ctx: &Ctx<'_>, act: Act, what: &str, message: &str) -> Verdict {
     let Some(doublings) = ctx.state.timers.failures().checked_sub(TRIES) else { return Verdict::Act(act) };
     let pause = FIRST_PAUSE.saturating_mul(1 << doublings.min(DOUBLINGS));
     if !ctx.has_acted_within(pause) {

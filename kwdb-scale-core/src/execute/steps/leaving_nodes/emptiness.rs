@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::names::{name, names, verb};
-use super::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
-use super::view::{self, MarkState, gateway_views, mark_state};
 use crate::execute::event::{Look, Progress};
 use crate::execute::moves::nudge::{self, MAX_LISTED};
 use crate::execute::state::work::Removal;
 use crate::execute::state::{State, scan_pause};
+use crate::execute::steps::vocabulary::names::{name, names, verb};
+use crate::execute::steps::vocabulary::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::{self, MarkState, gateway_views, mark_state};
 use crate::journal::StopReason;
 use crate::observation::volume::{Logical, mixed_speed};
 use crate::plan::{Plan, Step};

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::names::names;
-use super::verdict::{self, Ctx, Verdict};
-use super::view::{MarkState, gateway_views, mark_state};
 use crate::execute::state::work::Rivals;
+use crate::execute::steps::vocabulary::names::names;
+use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::{MarkState, gateway_views, mark_state};
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 use crate::util::time::later;

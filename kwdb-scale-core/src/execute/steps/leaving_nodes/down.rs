@@ -3,9 +3,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::verdict::Ctx;
-use super::view::{gateway_views, successor};
 use crate::execute::state::Down;
+use crate::execute::steps::vocabulary::verdict::Ctx;
+use crate::execute::steps::vocabulary::view::{gateway_views, successor};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult};
 use crate::ports::ProcessState;

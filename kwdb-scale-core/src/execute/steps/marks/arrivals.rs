@@ -2,9 +2,9 @@
 
 use jiff::SignedDuration;
 
-use super::names::names;
-use super::verdict::{Ctx, Verdict};
 use crate::execute::members::late_calls::Call;
+use crate::execute::steps::vocabulary::names::names;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::verdict::{Ctx, Verdict};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::state::work::Joining;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, PortState};
 use crate::observation::{Reach, Service};

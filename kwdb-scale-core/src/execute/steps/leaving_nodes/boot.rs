@@ -1,9 +1,9 @@
 //! Asks systemd whether a removed node will start again. `systemctl disable` succeeds even where it has no effect.
 
-use super::names::name;
-use super::verdict::{Ctx, Verdict};
 use crate::execute::event::Look;
 use crate::execute::state::State;
+use crate::execute::steps::vocabulary::names::name;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::topology::{HostName, NodeId};
 use crate::warning::{Warning, WarningKind};

@@ -2,8 +2,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::verdict::{self, Ctx, Verdict};
 use crate::assess::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
+use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::{Record, StopReason, StreamGap};
 use crate::rows::StreamRow;

@@ -1,8 +1,8 @@
 //! Waits for imports and exports before a drain or a stop. They may use any node, and fail if it stops.
 
-use super::names::name;
-use super::verdict::{Ctx, Verdict};
-use super::view::remaining_members;
+use crate::execute::steps::vocabulary::names::name;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::remaining_members;
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::rows::JobRow;

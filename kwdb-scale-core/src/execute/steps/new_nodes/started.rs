@@ -1,9 +1,9 @@
 //! Finds a node that was started in the cluster, and watches its process and its log until then.
 
-use super::verdict::Ctx;
 use crate::execute::event::{Begun, Look};
 use crate::execute::state::State;
 use crate::execute::state::work::Started;
+use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::fact::Fact;
 use crate::journal::Act;
 use crate::plan::Step;

@@ -10,12 +10,12 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::limits;
-use super::names::{name, names};
-use super::started::find_new_node;
-use super::verdict::{Ctx, Verdict};
-use super::view::gateway_views;
 use crate::execute::event::{ACT_MARGIN, Begun};
 use crate::execute::state::{Stage, State};
+use crate::execute::steps::new_nodes::started::find_new_node;
+use crate::execute::steps::vocabulary::names::{name, names};
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
+use crate::execute::steps::vocabulary::view::gateway_views;
 use crate::fact::Fact;
 use crate::journal::{Act, Record, StopReason};
 use crate::plan::Step;

@@ -2,12 +2,12 @@
 
 use jiff::SignedDuration;
 
-use super::names::names;
-use super::sickness;
-use super::verdict::{Ctx, Verdict};
 use crate::execute::event::WaitReason;
 use crate::execute::moves::copies::Copies;
 use crate::execute::state::work::Moves;
+use crate::execute::steps::vocabulary::names::names;
+use crate::execute::steps::vocabulary::sickness;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::policy::TS_DEAD_REBALANCE;

@@ -2,9 +2,9 @@
 //!
 //! KWDB balances the number of ranges, so a balanced cluster can still be uneven in bytes and in queries.
 
-use super::names::short_name;
-use super::verdict::Ctx;
 use crate::execute::moves::nudge::listed_moves;
+use crate::execute::steps::vocabulary::names::short_name;
+use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::observation::Node;
 use crate::observation::volume::sample_query;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};

@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use super::targets::{Threshold, count_by_factor, target_range_counts};
-use super::verdict::Ctx;
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::{Moving, listed_moves};
 use crate::execute::moves::permission::is_balancing_series;
 use crate::execute::moves::receivers::Speed;
 use crate::execute::state::work::{Balancing, Rounds};
 use crate::execute::state::{State, scan_pause};
+use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::fact::Fact;
 use crate::observation::volume::shuffled;
 use crate::observation::{Node, Observation};
