@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::config::SshLimits;
 use crate::error::{HandshakeError, sanitize};
-use crate::host_check::HostCheck;
+use crate::host_keys::HostCheck;
 
 /// Number of unanswered keepalives after which the connection counts as lost.
 pub(crate) const MAX_UNANSWERED_KEEPALIVES: usize = 3;

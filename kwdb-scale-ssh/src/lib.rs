@@ -96,41 +96,24 @@
 
 #![deny(clippy::match_bool)]
 
-mod agent;
 mod client;
+mod commands;
 mod config;
 mod connection;
-mod detached;
-mod ecdsa;
 mod error;
-mod exchange;
-mod files;
-mod host_check;
 mod host_keys;
-mod keys;
-mod known_hosts;
-mod link;
 mod local;
-mod lockout;
 mod login;
-mod paths;
-mod pool;
-mod probe;
 #[cfg(test)]
 mod property;
-mod run;
-mod running;
-mod script;
 #[cfg(test)]
 mod shellcheck;
 mod ssh_config;
-mod stream;
-mod sudo;
 mod transport;
 
+pub use config::host_key_policy::HostKeyPolicy;
 pub use config::{AddressFamily, Agent, Answer, KeyFile, Login, Privilege, SshHost, SshLimits};
 pub use error::SshFault;
-pub use host_keys::HostKeyPolicy;
 /// Wrapper for passwords and passphrases that prints as `[redacted]`.
 pub use kwdb_scale_core::secret::Secret;
 pub use ssh_config::SshConfig;

@@ -11,11 +11,11 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::{Address, HostName};
 
+use crate::commands::{detached, files, probe, run};
 use crate::config::{Answer, SshHost, SshLimits};
+use crate::connection::pool::Pool;
 use crate::error::config_error;
-use crate::lockout::Lockout;
-use crate::pool::Pool;
-use crate::{detached, files, probe, run};
+use crate::login::lockout::Lockout;
 
 /// Runs commands, transfers files and probes ports on hosts over SSH. Clones share their connections, which
 /// close when the last clone is dropped.
@@ -180,8 +180,8 @@ mod tests {
     use kwdb_scale_core::secret::Secret;
 
     use super::*;
+    use crate::config::host_key_policy::HostKeyPolicy;
     use crate::config::{Agent, Privilege};
-    use crate::host_keys::HostKeyPolicy;
 
     /// Returns a transport to a closed port, so that any call that gets past validation fails as
     /// `Unreachable`.

@@ -72,7 +72,7 @@ fn parse_with_padded_scalar(mut section: &[u8]) -> Option<PrivateKey> {
 mod tests {
     use super::*;
 
-    const SHORT: &str = include_str!("../tests/data/ecdsa-short");
+    const SHORT: &str = include_str!("../../tests/data/ecdsa-short");
 
     #[test]
     fn a_short_private_scalar_is_padded_with_zeros() {

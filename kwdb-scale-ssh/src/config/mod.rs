@@ -1,5 +1,7 @@
 //! Connection settings of a host: address, login, host key, jump host and privilege.
 
+pub(crate) mod host_key_policy;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,7 +11,7 @@ use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::secret::Secret;
 
 use crate::error::{KEY_FOR_PASSWORD, config_error};
-use crate::host_keys::HostKeyPolicy;
+use host_key_policy::HostKeyPolicy;
 
 /// A host and how to reach it.
 ///

@@ -10,13 +10,13 @@ use std::time::Duration;
 use kwdb_scale_core::ports::{Detached, PortError, PortErrorKind, Spawned};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::exchange::{ChannelState, Exchange, ExecRequest};
+use super::run::no_program_error;
+use super::script::{self, WrapperStatus};
 use crate::config::SshHost;
+use crate::connection::link::Link;
+use crate::connection::pool::Pool;
 use crate::error::config_error;
-use crate::exchange::{ChannelState, Exchange, ExecRequest};
-use crate::link::Link;
-use crate::pool::Pool;
-use crate::run::no_program_error;
-use crate::script::{self, WrapperStatus};
 
 /// Timeout for starting the command, not counting the wait for its exit.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use kwdb_scale_core::secret::Secret;
 
-use crate::lockout::{Offer, Verdict};
+use crate::login::lockout::{Offer, Verdict};
 
 #[derive(Default)]
 pub(crate) enum SudoDialogue {

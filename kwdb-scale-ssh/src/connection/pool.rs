@@ -9,13 +9,13 @@ use kwdb_scale_core::ports::PortError;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::link::Link;
+use super::running_commands::Running;
 use crate::config::{SshHost, SshLimits};
 use crate::connection::{self, Connection, OpenError, Session};
 use crate::error::{NotConnected, config_error, unreachable_error};
-use crate::keys::KeyCache;
-use crate::link::Link;
-use crate::lockout::{Lockout, Offer, Purpose};
-use crate::running::Running;
+use crate::login::keys::KeyCache;
+use crate::login::lockout::{Lockout, Offer, Purpose};
 
 /// Time after which a pending TCP connect releases its handshake permit, so that hosts that are down do not
 /// delay the others.

@@ -1,5 +1,10 @@
 //! One connection to one host: handshake, login, channels.
 
+pub(crate) mod link;
+pub(crate) mod pool;
+mod running_commands;
+mod stream;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,11 +22,11 @@ use crate::client::{
 };
 use crate::config::{SshHost, SshLimits};
 use crate::error::{NotConnected, blocking, unreachable_error};
-use crate::host_check::HostCheck;
-use crate::keys::KeyCache;
-use crate::lockout::Lockout;
+use crate::host_keys::HostCheck;
+use crate::login::keys::KeyCache;
+use crate::login::lockout::Lockout;
 use crate::login::log_in;
-use crate::stream::{FirstBytes, QuickAckStream, RecordingStream};
+use stream::{FirstBytes, QuickAckStream, RecordingStream};
 
 /// Number of sessions reserved for terminating commands, in case commands occupy all the others.
 const SPARE_SESSIONS: usize = 2;

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use crate::connection::{Connection, OpenError, Session};
+use super::{Connection, OpenError, Session};
 
 pub(crate) type InputPipe = Pin<Box<dyn AsyncWrite + Send>>;
 

@@ -8,11 +8,11 @@ use kwdb_scale_core::ports::{Command, PortError, PortErrorKind, PortState};
 use kwdb_scale_core::topology::Address;
 use tokio::time::timeout;
 
+use super::run::run;
 use crate::config::SshHost;
+use crate::connection::pool::Pool;
 use crate::connection::{Forwarding, OpenError};
 use crate::error::{config_error, unreachable_error};
-use crate::pool::Pool;
-use crate::run::run;
 
 pub(crate) async fn probe(
     pool: &Arc<Pool>,
@@ -98,7 +98,7 @@ mod tests {
     use kwdb_scale_core::ports::PortErrorKind;
 
     use super::*;
-    use crate::host_keys::HostKeyPolicy;
+    use crate::config::host_key_policy::HostKeyPolicy;
 
     #[test]
     fn connect_error_messages_map_to_port_states() {

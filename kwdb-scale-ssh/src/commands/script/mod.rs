@@ -65,25 +65,25 @@ const STARTUP_VARIABLES: [&str; 3] = ["IFS", "PATH", "PWD"];
 /// A group that the script leads also counts as its own, because sudo with I/O logging may create one. If the
 /// script is the session leader, it only checks that a group with its id exists, since no other process can
 /// have created it. That avoids reading /proc, which costs a system call per byte.
-const FIND_GROUP: &str = include_str!("script/identity.sh");
+const FIND_GROUP: &str = include_str!("identity.sh");
 
 /// Second part: unsets the `KWBASE_*` variables and sets the locale. It runs `env` and `sed` only if there is
 /// something to unset. The subshell that lists the environment also starts the watcher (at `WATCH`), because
 /// forking is the main cost here.
-const ENVIRONMENT: &str = include_str!("script/environment.sh");
+const ENVIRONMENT: &str = include_str!("environment.sh");
 
 /// Checks that the program exists on the command's `PATH`. The shell's failure to start it would be
 /// indistinguishable from the program exiting with 127.
-const PROGRAM: &str = include_str!("script/program.sh");
+const PROGRAM: &str = include_str!("program.sh");
 
 /// The *watcher*: a background subshell that terminates the process group at the deadline, even if the host
 /// is unreachable by then. It checks once a second whether the command still runs. It is an orphan, and
 /// shares neither file descriptors nor variables with the command. It stays in the group, so that the group
 /// id cannot be reused meanwhile.
-const WATCHER: &str = include_str!("script/watcher.sh");
+const WATCHER: &str = include_str!("watcher.sh");
 /// Makes the watcher of a command without input block on the session's input before it starts counting. That
 /// input closes when the command exits, when the connection is lost, or when the client closes it because the
-/// command runs long ([`crate::exchange`]). A short command thus starts no `sleep` on the host.
+/// command runs long ([`crate::commands::exchange`]). A short command thus starts no `sleep` on the host.
 const AWAIT_EOF: [&str; 2] = ["exec 3<&0", "read -r c <&3\n"];
 
 /// Prints the marker line, which separates the output of login scripts from that of the command.
@@ -93,7 +93,7 @@ const PRINT_START_STDERR: &str = r#"printf '%s\n' "$1" >&2
 "#;
 
 /// Terminates a command. `$3` is its process id, and `$4` its group id or 0.
-const TERMINATE: &str = include_str!("script/end.sh");
+const TERMINATE: &str = include_str!("end.sh");
 
 /// Generates the *mark* of one command: a random token that no other output contains by accident.
 pub(crate) fn mark() -> String {
@@ -373,5 +373,4 @@ pub(crate) fn find_stderr_mark(bytes: &[u8], mark: &str) -> Option<usize> {
 }
 
 #[cfg(test)]
-#[path = "script_tests.rs"]
 mod tests;

@@ -1,6 +1,6 @@
 //! Runs one command line in one SSH session: sends its input, and collects its output and exit status.
 //!
-//! A wrapper script (see `script.rs`) prints a line with a random *mark* just before it starts the command.
+//! A wrapper script (see the module `script`) prints a line with a random *mark* just before it starts the command.
 //! Output before that line is *noise* from login scripts or sudo.
 
 use std::time::Duration;
@@ -10,14 +10,14 @@ use kwdb_scale_core::secret::Secret;
 use russh::{ChannelMsg, Sig};
 use tokio::sync::mpsc;
 
-use crate::config::{Answer, Privilege};
-use crate::connection::Session;
-use crate::link::{InputPipe, Messages};
-use crate::lockout::Offer;
-use crate::script::{
+use super::script::{
     Process, WrapperStatus, ends_in_partial_start_line, find_status, find_stderr_mark, prompt, without_prompt,
 };
-use crate::sudo::SudoDialogue;
+use super::sudo::SudoDialogue;
+use crate::config::{Answer, Privilege};
+use crate::connection::Session;
+use crate::connection::link::{InputPipe, Messages};
+use crate::login::lockout::Offer;
 
 /// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
 const MAX_NOISE: usize = 64 << 10;

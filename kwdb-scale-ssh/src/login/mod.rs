@@ -1,5 +1,10 @@
 //! Authentication: tries each configured login method that the server offers, in order.
 
+mod agent;
+mod ecdsa;
+pub(crate) mod keys;
+pub(crate) mod lockout;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +17,12 @@ use russh::keys::{Algorithm, Certificate, HashAlg, PrivateKey, PrivateKeyWithHas
 use russh::{AgentAuthError, MethodKind, MethodSet};
 use tokio::time::timeout;
 
-use crate::agent::{AgentSigner, agent_timeout_error, connect_agent};
 use crate::client::{Client, Loss, SharedLoss};
 use crate::config::{Answer, KeyFile, Login, SshHost};
 use crate::error::{KEY_FOR_PASSWORD, sanitize, unreachable_error};
-use crate::keys::{KeyCache, KeySigner, LoadedCertificate};
-use crate::lockout::{Lockout, Offer, Purpose, Verdict};
+use agent::{AgentSigner, agent_timeout_error, connect_agent};
+use keys::{KeyCache, KeySigner, LoadedCertificate};
+use lockout::{Lockout, Offer, Purpose, Verdict};
 
 /// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
 /// password.

@@ -10,11 +10,11 @@ use kwdb_scale_core::ports::{Command, CommandEnd, CommandOutput, PortError, Port
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use super::exchange::{ChannelState, Exchange, ExecRequest};
+use super::script::{self, Backstop, Input, Process, WrapperStatus};
 use crate::config::{Answer, SshHost};
-use crate::exchange::{ChannelState, Exchange, ExecRequest};
-use crate::link::Link;
-use crate::pool::Pool;
-use crate::script::{self, Backstop, Input, Process, WrapperStatus};
+use crate::connection::link::Link;
+use crate::connection::pool::Pool;
 
 /// Time to wait for EOF on the outputs after the command has exited.
 const PIPE_GRACE: Duration = Duration::from_secs(2);

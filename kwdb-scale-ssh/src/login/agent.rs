@@ -12,9 +12,9 @@ use russh::keys::ssh_key::public::KeyData;
 use russh::keys::{Certificate, HashAlg};
 use tokio::time::timeout;
 
+use super::keys::{certificate, public_key};
 use crate::config::Agent;
 use crate::error::{KEY_FOR_PASSWORD, blocking, config_error};
-use crate::keys::{certificate, public_key};
 
 /// An agent client with a timeout for signing.
 pub(crate) struct AgentSigner {

@@ -7,11 +7,11 @@ use kwdb_scale_core::canonical::hex;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use sha2::{Digest, Sha256};
 
+use super::run::{Finished, run_transfer};
+use super::script::mark;
 use crate::config::SshHost;
+use crate::connection::pool::Pool;
 use crate::error::config_error;
-use crate::pool::Pool;
-use crate::run::{Finished, run_transfer};
-use crate::script::mark;
 
 /// Timeout for one transfer. The files that we transfer are small.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -21,21 +21,21 @@ const READ_ATTEMPTS: usize = 3;
 const MAX_HEADER: usize = 256;
 
 /// Shell function `sum`: sets `h` to the SHA-256 of standard input, or to `-` if the host has no tool for it.
-const SHA: &str = include_str!("files/sum.sh");
+const SHA: &str = include_str!("sum.sh");
 
 /// Shell function `absent`: succeeds only if the file certainly does not exist. `[ ! -e … ]` is also true if
 /// a parent directory is inaccessible, so this checks the error message of `ls`.
-const ABSENT: &str = include_str!("files/absent.sh");
+const ABSENT: &str = include_str!("absent.sh");
 
 /// Script that writes a file. Arguments: `$1` path, `$2` mode, `$3` owner or empty, `$4` size, `$5` SHA-256,
 /// `$6` a unique name for the temporary file. It compares the size if the host cannot compute the hash.
 ///
 /// Starting programs dominates the cost, so it starts only one each to write and sync, hash, set the mode,
 /// rename, and sync the directory.
-const PUT: &[&str] = &[ABSENT, SHA, include_str!("files/put.sh")];
+const PUT: &[&str] = &[ABSENT, SHA, include_str!("put.sh")];
 
 /// Script that reads a file. Arguments: `$1` path, `$2` size limit.
-const GET: &[&str] = &[ABSENT, SHA, include_str!("files/get.sh")];
+const GET: &[&str] = &[ABSENT, SHA, include_str!("get.sh")];
 
 /// Writes a file; `owner` is `user`, `user:group` or `:group`.
 pub(crate) async fn put(

@@ -16,8 +16,8 @@ use russh::keys::ssh_key::{self, Signature};
 use russh::keys::{Certificate, HashAlg, PrivateKey, PublicKey};
 use tokio::sync::Mutex;
 
+use super::ecdsa::parse_short_scalar_key;
 use crate::config::{KeyFile, KeySource};
-use crate::ecdsa::parse_short_scalar_key;
 use crate::error::{SshFault, blocking, config_error, local_file_error};
 use crate::local;
 

@@ -1,5 +1,7 @@
 //! Host key verification.
 
+mod known_hosts;
+
 use std::fs::OpenOptions;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -11,10 +13,10 @@ use russh::keys::ssh_key::public::KeyData;
 use russh::keys::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKeyOrCertificate};
 
 use crate::config::SshHost;
+use crate::config::host_key_policy::HostKeyPolicy;
 use crate::error::{config_error, local_file_error};
-use crate::host_keys::HostKeyPolicy;
-use crate::known_hosts::{self, KnownKeys, Verdict, lookup_name};
 use crate::local;
+use known_hosts::{KnownKeys, Verdict, lookup_name};
 
 /// The host key policy for one handshake, with the known_hosts entries read at its start.
 #[derive(Debug)]
@@ -279,5 +281,4 @@ fn append_line(file: &Path, line: &str) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "host_keys_tests.rs"]
 mod tests;

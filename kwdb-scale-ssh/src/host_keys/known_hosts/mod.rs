@@ -1,6 +1,6 @@
 //! Parses known_hosts files by the rules of OpenSSH (sshd(8), "SSH_KNOWN_HOSTS FILE FORMAT").
 //!
-//! Only [`read`] does I/O. `known_hosts_tests.rs` compares the matching with `ssh-keygen -F`.
+//! Only [`read`] does I/O. `tests.rs` compares the matching with `ssh-keygen -F`.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -327,5 +327,4 @@ fn matches_glob(mut pattern: &[u8], mut text: &[u8]) -> bool {
 }
 
 #[cfg(test)]
-#[path = "known_hosts_tests.rs"]
 mod tests;

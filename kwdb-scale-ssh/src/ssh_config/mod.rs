@@ -1,5 +1,7 @@
 //! Reads a user's ssh_config through `ssh -G`, so that OpenSSH itself resolves `Host`, `Match` and `Include`.
 
+mod paths;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -9,11 +11,11 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::config::host_key_policy::HostKeyPolicy;
 use crate::config::{AddressFamily, Agent, KeyFile, Login, SshHost};
 use crate::error::{SshFault, blocking, config_error, local_file_kind};
-use crate::host_keys::HostKeyPolicy;
-use crate::keys::{is_public_key_file, public_key};
-use crate::paths::{expand, split_home, split_paths};
+use crate::login::keys::{is_public_key_file, public_key};
+use paths::{expand, split_home, split_paths};
 
 const SSH: &str = "ssh";
 /// Timeout for `ssh -G`, which may run any command through `Match exec`.
