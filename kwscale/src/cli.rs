@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, FromArgMatches as _, Parser, Subcommand};
 use jiff::SignedDuration;
 
-use crate::ui::Format;
+use crate::terminal::Format;
 use request::wait;
 
 #[cfg(feature = "bench")]

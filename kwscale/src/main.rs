@@ -2,24 +2,18 @@
 
 #![deny(clippy::match_bool)]
 
-mod actions;
-mod advice;
-mod choices;
 mod cli;
 mod commands;
 mod failure;
 #[cfg(feature = "lab")]
 mod lab;
 mod open;
-mod outcome;
-mod progress;
 #[cfg(test)]
 mod property;
-mod report;
 mod run;
 mod screen;
 mod signals;
-mod ui;
+mod terminal;
 mod when;
 
 use std::process::ExitCode;

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::cli::{self, Cli, Command};
 use crate::commands;
 use crate::failure::{Exit, Failure};
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// Parses the command line, runs the subcommand, and prints the error if it fails.
 pub(crate) fn main() -> ExitCode {

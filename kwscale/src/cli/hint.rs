@@ -6,8 +6,8 @@ use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::topology::{Address, PORT};
 
 use super::{Cli, Command};
-use crate::screen::wrap;
-use crate::ui::terminal_size;
+use crate::terminal::terminal_size;
+use crate::terminal::text::wrap;
 
 /// Flags of `apply`, `kwbase` and other tools that are dropped from a suggested `plan` command.
 const IRRELEVANT_FLAGS: [&str; 8] =

@@ -23,16 +23,16 @@ use super::plan::{
 use super::unfinished::{self, Survey};
 use super::until;
 use super::watch;
-use crate::actions::Actions;
-use crate::advice::{command, command_in};
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs, RunArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{
     JournalPlace, configured_journal_dir, directory_of, open_with, operation_of, prepare_journal_dir,
 };
-use crate::outcome::{self, exit_of, nothing_to_do};
+use crate::screen::next_steps::Actions;
+use crate::screen::outcome::{self, exit_of, nothing_to_do};
+use crate::screen::suggested_commands::{command, command_in};
 use crate::signals::{StopSignal, StopSignals};
-use crate::ui::Ui;
+use crate::terminal::Ui;
 use crate::when::clock;
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {

@@ -22,7 +22,7 @@ use crate::cli::{BenchArgs, BenchCommand};
 use crate::failure::{Exit, Failure};
 use crate::lab;
 use crate::signals::StopSignals;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 use load::Percentiles;
 use rig::Rig;
 

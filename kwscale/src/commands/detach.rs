@@ -14,11 +14,11 @@ use rustix::process::{Pid, Signal, kill_process, setsid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{configured_journal_dir, directory_of};
-use crate::ui::Ui;
+use crate::screen::suggested_commands::command_in;
+use crate::terminal::Ui;
 
 /// The log of the background process. Each detached operation overwrites it.
 const LOG_FILE: &str = "operation.log";

@@ -19,7 +19,7 @@ use super::hosts_file::{self, Target};
 use crate::cli::{ExecArgs, Global};
 use crate::failure::{Exit, Failure};
 use crate::signals::StopSignals;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// The environment variable with the passphrase of a key file. It is not an option, because other users can
 /// read command lines.

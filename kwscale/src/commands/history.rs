@@ -12,14 +12,14 @@ use kwdb_scale_core::topology::{ClusterId, HostName};
 use serde::Serialize;
 
 use super::unfinished::Survey;
-use crate::actions::{Actions, PATIENCE};
-use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
-use crate::outcome::{exit_of, stop_causes};
-use crate::screen::{Size, cut, width};
-use crate::ui::{Ui, column_width, table};
+use crate::screen::next_steps::{Actions, PATIENCE};
+use crate::screen::outcome::{exit_of, stop_causes};
+use crate::screen::suggested_commands::command_in;
+use crate::terminal::text::{Size, cut, width};
+use crate::terminal::{Ui, column_width, table};
 use crate::when::{clock, date_and_time};
 
 /// An operation in JSON.

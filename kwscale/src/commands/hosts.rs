@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::open;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 #[derive(Serialize)]
 struct Report<'a> {

@@ -13,10 +13,10 @@ use kwdb_scale_core::topology::HostName;
 use serde_json::json;
 
 use super::status::must_have_directory;
-use crate::advice::command;
 use crate::cli::{Cli, CompletionsArgs, Global, InitArgs};
 use crate::failure::{Exit, Failure};
-use crate::ui::Ui;
+use crate::screen::suggested_commands::command;
+use crate::terminal::Ui;
 
 pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Exit, Failure> {
     let file = global.cluster.as_path();

@@ -11,9 +11,9 @@ use serde_json::json;
 use crate::cli::{HostsArg, LabAdd, LabCommand, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
 use crate::failure::{Exit, Failure};
 use crate::lab;
-use crate::screen::quoted;
 use crate::signals::StopSignals;
-use crate::ui::Ui;
+use crate::terminal::Ui;
+use crate::terminal::text::quoted;
 
 impl From<LabError> for Failure {
     fn from(error: LabError) -> Self {

@@ -13,7 +13,7 @@ use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -57,7 +57,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     Ok(match &past.ledger().ended {
         Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => Exit::Done,
-        Some(end) => crate::outcome::exit_of(end),
+        Some(end) => crate::screen::outcome::exit_of(end),
         None => Exit::Stopped,
     })
 }

@@ -13,14 +13,15 @@ use serde::Serialize;
 
 use super::history::{Record, describe_running};
 use super::status::{must_have_directory, write_atomically};
-use crate::advice::{self, command, commands};
-use crate::choices::with_options;
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
-use crate::screen::quoted;
-use crate::screen::{self, Checked, Names, cluster_name, render_to_fit};
-use crate::ui::Ui;
+use crate::screen::suggested_commands::{self, command, commands};
+use crate::screen::suggested_options::with_options;
+use crate::screen::{self, Checked, Names, cluster_name};
+use crate::terminal::Ui;
+use crate::terminal::text::quoted;
+use crate::terminal::text::render_to_fit;
 
 /// The output of `check --format json`, and of `plan --format json` after a refusal.
 #[derive(Debug, Serialize)]
@@ -200,7 +201,9 @@ pub(crate) async fn commands_after_refusal(
             return cures;
         }
     }
-    Vec::from_iter(advice::plan(global, cluster, change, review.assessment.rows, Some(file)).await)
+    Vec::from_iter(
+        suggested_commands::plan(global, cluster, change, review.assessment.rows, Some(file)).await,
+    )
 }
 
 pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {

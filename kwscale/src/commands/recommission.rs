@@ -4,11 +4,11 @@ use kwdb_scale::{Cluster, Cure, Error, NodeId, NodeRef, Recommission, Recommissi
 use serde::Serialize;
 
 use super::apply;
-use crate::advice::{command_in, plan};
 use crate::cli::{Global, RecommissionArgs, names_in};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, prepare_journal_dir};
-use crate::ui::Ui;
+use crate::screen::suggested_commands::{command_in, plan};
+use crate::terminal::Ui;
 
 pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
@@ -75,7 +75,7 @@ fn undo_and_result_texts(undone: &[String], recommissioned: &[NodeId]) -> [Optio
     [
         (!undone.is_empty()).then(|| format!("the stopped operation was undone: {}", undone.join("; "))),
         (!recommissioned.is_empty())
-            .then(|| format!("recommissioned: {}", crate::report::ids(recommissioned))),
+            .then(|| format!("recommissioned: {}", crate::screen::status::ids(recommissioned))),
     ]
 }
 

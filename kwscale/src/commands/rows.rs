@@ -6,7 +6,7 @@ use kwdb_scale::{Cluster, RowStatus};
 
 use crate::failure::{Exit, Failure};
 use crate::screen::Names;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 

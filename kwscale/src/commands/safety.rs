@@ -9,7 +9,7 @@ use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::open;
 use crate::screen::{self, Names};
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// The output of `--format json`.
 #[derive(Debug, Serialize)]

@@ -18,9 +18,9 @@ use super::{rows, unwatched};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{configured_journal_dir, open, open_with};
-use crate::report::{Report, ids};
 use crate::screen::Names;
-use crate::ui::Ui;
+use crate::screen::status::{Report, ids};
+use crate::terminal::Ui;
 
 /// The parts of a status that are read only on request.
 #[derive(Clone, Copy)]

@@ -6,12 +6,12 @@ use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why}
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
 
-use crate::actions::{Actions, PATIENCE};
-use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::open::JournalPlace;
-use crate::ui::Ui;
+use crate::screen::next_steps::{Actions, PATIENCE};
+use crate::screen::suggested_commands::command_in;
+use crate::terminal::Ui;
 
 /// Returns the error for an unreadable journal.
 pub(crate) fn damaged_journal_failure(journal: &Damaged) -> Failure {

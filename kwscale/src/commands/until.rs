@@ -5,7 +5,7 @@ use kwdb_scale_core::plan::Plan;
 
 use crate::cli::RunArgs;
 use crate::failure::Failure;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 use crate::when::clock;
 
 pub(super) fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {

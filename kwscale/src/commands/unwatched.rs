@@ -8,9 +8,9 @@ use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::NodeId;
 
 use super::unfinished::Survey;
-use crate::advice::{command, command_in, recommission};
 use crate::cli::Global;
-use crate::report::ids;
+use crate::screen::status::ids;
+use crate::screen::suggested_commands::{command, command_in, recommission};
 
 /// The way to finish a decommission.
 #[derive(Clone, Copy)]

@@ -8,9 +8,9 @@ use super::history::{Record, describe_running};
 use crate::cli::{EventsArg, Global, WatchArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
-use crate::outcome::{self, exit_of};
-use crate::progress;
-use crate::ui::Ui;
+use crate::screen::outcome::{self, exit_of};
+use crate::screen::progress;
+use crate::terminal::Ui;
 
 /// Shows the events of an operation until it ends.
 pub(crate) async fn show(ui: &Ui, mut events: Events, form: Option<EventsArg>) {

@@ -5,9 +5,9 @@ use std::path::Path;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::plan::Plan;
 
+use super::Names;
 use super::findings::{add_what_fits, omitted_notes_line, render_finding};
-use super::text::quoted;
-use super::{Names, Size, fits, render_to_fit};
+use crate::terminal::text::{Size, fits, quoted, render_to_fit, wrap};
 
 /// The default label of a cluster. It is never shown.
 pub(crate) const NO_LABEL: &str = "cluster";
@@ -58,7 +58,7 @@ pub(crate) fn question(
     let question = format!("{first}{}?", letters.as_str());
 
     let question_lines =
-        size.map_or(1, |size| super::wrap(&format!("{question} [y/N] "), size.columns).lines().count());
+        size.map_or(1, |size| wrap(&format!("{question} [y/N] "), size.columns).lines().count());
     // Reserve one more line, so that the user's command stays on the screen.
     let reserved = question_lines + 1;
     let size = if verbose { None } else { size };

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use kwdb_scale_core::forecast::{DiskUse, Role};
 
-use super::text::{cut, safe, width};
+use crate::terminal::text::{cut, safe, width};
 
 const MOST_LINES: usize = 6;
 const BAR: usize = 30;

@@ -3,7 +3,8 @@
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::safety::Answer;
 
-use super::{Names, Size, fits};
+use super::Names;
+use crate::terminal::text::{Size, fits};
 
 /// Maximum lines of evidence for an informational finding, unless the output is verbose.
 const INFO_EVIDENCE: usize = 2;

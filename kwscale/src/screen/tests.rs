@@ -14,8 +14,9 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::*;
 use crate::cli::Global;
-use crate::report::Report;
-use crate::ui::Format;
+use crate::screen::status::Report;
+use crate::terminal::Format;
+use crate::terminal::text::{Size, render_to_fit, safe, width, wrap};
 
 /// The smallest terminal that the output must fit without scrolling, and a wide one.
 const SIZES: [Size; 2] = [Size { columns: 80, lines: 24 }, Size { columns: 120, lines: 40 }];

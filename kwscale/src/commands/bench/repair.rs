@@ -14,7 +14,7 @@ use super::rig::Rig;
 use super::{POLL, compare, latencies, ratio, seconds};
 use crate::commands::lab::blocking;
 use crate::failure::Failure;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// The time for which the members run before the death, so that all have heard of every store.
 const UPTIME: Duration = Duration::from_secs(60);

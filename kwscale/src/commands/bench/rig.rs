@@ -23,7 +23,7 @@ use crate::cli::{BenchArgs, change_line};
 use crate::commands::lab::blocking;
 use crate::failure::Failure;
 use crate::lab;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// A passing refusal must not end a benchmark that has run for minutes.
 const REVIEW_PATIENCE: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use super::program::Finished;
 use super::rig::Rig;
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::failure::Failure;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// Once at most this many replicas are left, the ranges are polled at this shorter interval.
 const CLOSE: (u64, Duration) = (32, Duration::from_millis(200));

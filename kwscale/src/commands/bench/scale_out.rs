@@ -14,7 +14,7 @@ use super::load::Percentiles;
 use super::rig::{Rig, settle};
 use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::failure::Failure;
-use crate::ui::Ui;
+use crate::terminal::Ui;
 
 /// The data counts as spread when the new node has this fraction of its even share of the replicas.
 const SPREAD: f64 = 0.9;

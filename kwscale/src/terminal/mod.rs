@@ -1,5 +1,7 @@
 //! Writes results to standard output, and messages to standard error.
 
+pub(crate) mod text;
+
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -11,7 +13,7 @@ use rustix::termios::{QueueSelector, tcflush, tcgetwinsize};
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::screen::{Size, safe, width, wrap};
+use text::{Size, safe, width, wrap};
 
 /// The form of results.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, ValueEnum)]

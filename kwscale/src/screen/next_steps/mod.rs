@@ -11,7 +11,7 @@ use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::NodeRef;
 
-use crate::advice::{command_in, recommission};
+use super::suggested_commands::{command_in, recommission};
 use crate::cli::Global;
 
 /// Deadline for reading the cluster when the command can also work without the result.

@@ -7,8 +7,8 @@ use kwdb_scale::{Event, EventFilter, Events};
 use kwdb_scale_core::execute::{Act, Progress};
 use kwdb_scale_core::installation::InstallAction;
 
-use crate::screen::{cut, safe, width, wrap};
-use crate::ui::Ui;
+use crate::terminal::Ui;
+use crate::terminal::text::{cut, safe, width, wrap};
 
 /// Columns reserved for the numbers beside the bar, so that the bar's width stays constant.
 const CAPTION_COLUMNS: usize = 60;

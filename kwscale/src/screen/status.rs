@@ -9,10 +9,11 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_core::version::Version;
 use kwdb_scale_core::words::size;
 
-use crate::advice::command;
+use super::NO_LABEL;
+use super::suggested_commands::command;
 use crate::cli::Global;
-use crate::screen::{NO_LABEL, safe, width, wrap};
-use crate::ui::{stdout_size, table};
+use crate::terminal::text::{safe, width, wrap};
+use crate::terminal::{stdout_size, table};
 
 /// The columns of the table of nodes.
 const COLUMNS: [&str; 13] = [

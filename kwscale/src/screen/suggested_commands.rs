@@ -13,7 +13,7 @@ use kwdb_scale_core::request::{Certificates, OldData, Options, Redistribution, R
 use kwdb_scale_core::topology::NodeId;
 
 use crate::cli::{Global, change_line, effective_options};
-use crate::screen::quoted;
+use crate::terminal::text::quoted;
 
 /// Appended to a suggested `plan` command if the cluster is still recovering.
 const WAIT_OPTION: &str = " --wait-healthy 10m";

@@ -7,10 +7,11 @@ use kwdb_scale::{NodeId, Operation, Plan, Snapshot, Warning, in_words};
 use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
 use serde::Serialize;
 
-use crate::actions::Actions;
+use super::next_steps::Actions;
+use super::{MORE_EVIDENCE, Names};
 use crate::failure::{Exit, Failure};
-use crate::screen::{MORE_EVIDENCE, Names, render_to_fit};
-use crate::ui::Ui;
+use crate::terminal::Ui;
+use crate::terminal::text::render_to_fit;
 
 /// The output of `apply --format json` and `resume --format json`.
 #[derive(Debug, Serialize)]

@@ -1,0 +1,19 @@
+//! What `kwscale` prints. Each file is named by what it shows, and [`crate::terminal`] writes the text.
+
+mod change;
+mod disks;
+mod findings;
+mod names;
+pub(crate) mod next_steps;
+pub(crate) mod outcome;
+pub(crate) mod progress;
+pub(crate) mod status;
+pub(crate) mod suggested_commands;
+pub(crate) mod suggested_options;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub(crate) use change::{NO_LABEL, cluster_name, plan, question};
+pub(crate) use disks::disks;
+pub(crate) use findings::{Checked, MORE_EVIDENCE, answer};
+pub(crate) use names::Names;
