@@ -1,7 +1,7 @@
 //! Support for the unit tests.
 
+mod damaged_input;
 pub(crate) mod mutation;
-mod parser_tests;
 pub(crate) mod programs;
 pub(crate) mod property;
 pub(crate) mod shellcheck;

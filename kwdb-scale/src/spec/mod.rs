@@ -289,8 +289,6 @@ pub(crate) fn directory_of(file: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
-mod compat_tests;
-#[cfg(test)]
 mod tests;
 
 /// Validates the policy of a simulation, which has no other configuration.

@@ -8,7 +8,7 @@ use kwdb_scale::{ClusterSpec, Rate};
 use kwdb_scale_core::words::{about, in_words, parse_size, size};
 use proptest::prelude::*;
 
-use super::{Cli, Command, change_line, request};
+use crate::cli::{Cli, Command, change_line, request};
 use crate::property;
 use crate::when::{clock, date_and_time, until};
 

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Reach, Resolved, read};
+use crate::spec::{Reach, Resolved, read};
 
 /// The `cluster.json` beside each file holds the values that the old version resolved from it.
 #[test]

@@ -8,9 +8,9 @@ mod init;
 #[cfg(feature = "lab")]
 mod lab;
 mod operation;
-#[cfg(test)]
-mod printed_tests;
 mod request;
+#[cfg(test)]
+mod tests;
 
 use std::path::PathBuf;
 
@@ -282,133 +282,4 @@ fn parse_at_once(text: &str) -> Result<usize, String> {
 pub(crate) fn parse() -> Cli {
     let parsed = help::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
     parsed.unwrap_or_else(|error| hint::explain(error).exit())
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::CommandFactory;
-    use kwdb_scale_core::request::{Goal, NodeRef, OldData};
-
-    use super::*;
-    use crate::failure::Exit;
-
-    #[test]
-    fn clap_definition_is_valid() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn accepts_options_before_or_after_the_subcommand() {
-        let line =
-            "kwscale plan scale-in 4 n2 -o p.json --wait-healthy 30s --format json --cluster c.toml --drain";
-        let cli = Cli::try_parse_from(line.split(' ')).unwrap();
-        assert_eq!(cli.global.format, Format::Json);
-        let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-        assert_eq!(options.wait_healthy, Some(SignedDuration::from_secs(30)));
-        assert!(options.drain && options.options().await_balance);
-        let Goal::ScaleIn { nodes } = change.operation() else { panic!("not a scale-in") };
-        assert_eq!(nodes, [NodeRef::parse("4"), NodeRef::Host("n2".into())]);
-        let cli = Cli::try_parse_from("kwscale plan scale-out --wipe-old-data n5".split(' ')).unwrap();
-        let Command::Plan { options, .. } = cli.command else { panic!("not a plan") };
-        assert_eq!(options.options().old_data, OldData::MoveAside);
-        assert!(Cli::try_parse_from("kwscale --cluster c.toml plan replace 4 --with n5".split(' ')).is_ok());
-    }
-
-    #[test]
-    fn rejects_options_that_have_no_effect_on_the_change() {
-        let refusal = |change: &str, option: &str| {
-            let cli =
-                Cli::try_parse_from(format!("kwscale plan {change} {option}").split_whitespace()).unwrap();
-            let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-            options.reject_ineffective(&change).err().map(|failure| (failure.exit, failure.message))
-        };
-        let joining =
-            ["--certificates issue", "--certificates archive", "--wipe-old-data", "--no-await-balance"];
-        let leaving = ["--finish leave-drained", "--drain", "--batch 2"];
-        for (change, why, senseless) in [
-            ("scale-in 4", "scale-in, in which no host joins", &joining[..]),
-            ("scale-out n5", "scale-out, in which no node leaves", &leaving[..]),
-        ] {
-            for option in senseless {
-                let (exit, message) = refusal(change, option).unwrap();
-                let name = option.split(' ').next().unwrap();
-                assert_eq!(exit, Exit::Usage);
-                assert!(
-                    message.starts_with(&format!("{name} has no effect")) && message.contains(why),
-                    "{message}"
-                );
-            }
-        }
-        let (_, message) = refusal("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
-        assert!(message.starts_with("--certificates and --wipe-old-data have no effect"), "{message}");
-        // The options are accepted where they have an effect, and their default values everywhere.
-        for option in joining.iter().chain(&leaving) {
-            assert_eq!(refusal("replace 4 --with n5", option), None);
-        }
-        joining.iter().for_each(|option| assert_eq!(refusal("scale-out n5", option), None));
-        leaving.iter().for_each(|option| assert_eq!(refusal("scale-in 4", option), None));
-        let both = "--redistribution off --pace full --certificates present --finish stop";
-        assert_eq!((refusal("scale-in 4", both), refusal("scale-out n5", both)), (None, None));
-    }
-
-    #[test]
-    fn formatting_a_parsed_change_gives_the_same_arguments() {
-        for line in [
-            "scale-in 4 n5 --finish leave-drained --drain --redistribution off --pace server --batch 2",
-            "scale-in 4 --gone --redistribution off-during --pace full --rate 128MiB",
-            "scale-out n5 n6 --certificates issue --wipe-old-data --no-await-balance",
-            "replace 4 --with n5 --gone --certificates archive --wipe-old-data=delete",
-            "replace 3 4 --with n5 n6 --one-by-one",
-            "reach n1 n2 n3 --one-by-one",
-        ] {
-            let cli = Cli::try_parse_from(format!("kwscale plan {line}").split(' ')).unwrap();
-            let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-            assert_eq!(change_line(&options.goal(&change), options.options()), line);
-        }
-    }
-
-    #[test]
-    fn invalid_batch_size_reports_the_valid_range() {
-        for batch in ["0", "-1", "x", "4294967296"] {
-            let line = ["kwscale", "plan", "scale-in", "4", &format!("--batch={batch}")];
-            let error = Cli::try_parse_from(line).unwrap_err().to_string();
-            assert!(
-                error.contains("--batch") && error.contains("expected a number of nodes from 1 to"),
-                "{error}"
-            );
-        }
-    }
-
-    #[test]
-    fn rejects_invalid_command_lines() {
-        for line in [
-            "kwscale",
-            "kwscale plan scale-in",
-            "kwscale plan replace 4",
-            "kwscale plan scale-out n5 --finish vanish",
-            "kwscale lab up --dir d",
-            "kwscale lab up --dir d --nodes 0",
-            "kwscale recommission",
-            "kwscale status --wait-healthy",
-            "kwscale plan scale-in 4 --wait-healthy -5s",
-            "kwscale plan scale-in 4 --wait-healthy 99999999999h",
-            "kwscale plan scale-in 4 --wait-healthy soon",
-            "kwscale plan scale-out n5 --wipe-old-data=all",
-            "kwscale plan scale-in 4 --rate 128",
-            "kwscale plan scale-in 4 --rate 0MiB",
-            "kwscale resume --undo --until 4h",
-            "kwscale ok-to-stop",
-            "kwscale exec",
-            "kwscale exec --hosts-file h",
-            "kwscale exec --script s --command true",
-            "kwscale exec --script s --to x",
-            "kwscale exec --put f",
-            "kwscale exec --script s --user u",
-            "kwscale exec --script s --rounds 0",
-            "kwscale exec --script s --at-once 0",
-            "kwscale exec --script s --deadline 0s",
-        ] {
-            assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");
-        }
-    }
 }

@@ -1,3 +1,5 @@
+mod compat;
+
 use kwdb_scale_core::kwbase::Security;
 use kwdb_scale_core::owner::Owner;
 
@@ -326,8 +328,8 @@ fn common_typos_get_a_suggested_correction() {
 
 #[test]
 fn mutated_files_cause_no_panic() {
-    let by_hand = include_str!("../../tests/data/c5fa08c/by-hand/cluster.toml");
-    let lab = include_str!("../../tests/data/c5fa08c/lab/cluster.toml");
+    let by_hand = include_str!("../../../tests/data/c5fa08c/by-hand/cluster.toml");
+    let lab = include_str!("../../../tests/data/c5fa08c/lab/cluster.toml");
     let newer = format!(
         "{SECURE}[hooks]\njoined = [\"a\"]\ndeadline = \"1m\"\n[store]\nname = \"n\"\naddress = \"db:1\"\ntls = false\n"
     );
