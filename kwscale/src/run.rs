@@ -110,7 +110,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
 
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,
         Command::Pause(args) => commands::pause::pause(ui, global, args).await,
-        Command::Resume(args) => commands::apply::resume(ui, global, args).await,
+        Command::Resume(args) => commands::resume::resume(ui, global, args).await,
         Command::Exec(args) => commands::exec::exec(ui, global, args).await,
         Command::Watch(args) => commands::watch::watch(ui, global, args).await,
         Command::History(args) => commands::history::history(ui, global, args).await,

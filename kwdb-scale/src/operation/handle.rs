@@ -1,166 +1,28 @@
-//! A running operation and its result.
+//! The handle by which a caller follows, stops, pauses or undoes a running operation.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use kwdb_scale_core::execute::{
-    Cancel, Canceller, End, Ledger, Operation as CoreOperation, Progress, StopReason, Stopped as CoreStopped,
-};
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::ports::{Clock, Means};
+use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason, Stopped as CoreStopped};
+use kwdb_scale_core::ports::Means;
 use kwdb_scale_core::warning::Warning;
-use serde_json::{Value, json};
-use tokio::sync::{OnceCell, mpsc, watch};
-use tracing::Instrument as _;
+use tokio::sync::{OnceCell, mpsc};
 
-use super::lock::HeldLock;
-use super::pause_request::{self, may_suspend};
-use super::task::Task;
+use super::outcome::{Proof, Stopped};
+use super::pause_request::may_suspend;
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
-use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{Outlook, Why};
-use crate::progress::{self, Backlog, Event, Events, LiveProgress, SharedRun, Snapshot};
-
-/// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Proof {
-    lines: Vec<String>,
-    is_undo: bool,
-    warnings: Vec<Warning>,
-}
-
-impl Proof {
-    /// Returns the evidence, one fact per line.
-    pub fn lines(&self) -> &[String] {
-        &self.lines
-    }
-
-    /// Returns the [warnings](Operation::warnings) of the operation.
-    pub fn warnings(&self) -> &[Warning] {
-        &self.warnings
-    }
-
-    /// Returns a JSON object with `undone`, `lines` and `warnings`.
-    pub fn to_json(&self) -> Value {
-        json!({ "undone": self.is_undo, "lines": self.lines, "warnings": self.warnings })
-    }
-}
-
-impl fmt::Display for Proof {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = if self.is_undo { "undone" } else { "done" };
-        match self.lines.as_slice() {
-            [] => write!(f, "{what}: there was nothing to do"),
-            lines => write!(f, "{what}:\n  {}", lines.join("\n  ")),
-        }
-    }
-}
-
-/// An operation that did not reach its end state.
-///
-/// `Display` prints the reason and what a person must do on one line. The details are in [`evidence`](Self::evidence).
-#[derive(Clone)]
-pub struct Stopped {
-    id: String,
-    end: End,
-    outlook: Arc<Outlook>,
-    warnings: Arc<[Warning]>,
-    /// The error that kept an undo from starting.
-    cause: Option<Arc<Error>>,
-}
-
-impl Stopped {
-    /// Returns the id of the operation's journal.
-    pub fn id(&self) -> &str {
-        &self.id
-    }
-
-    /// Returns how the operation ended.
-    pub fn end(&self) -> &End {
-        &self.end
-    }
-
-    /// Returns the reason for the stop. Returns `None` if the operation was undone, or completed before it could be undone.
-    pub fn reason(&self) -> Option<StopReason> {
-        match &self.end {
-            End::Stopped(stopped) => Some(stopped.reason),
-            End::Done(_) | End::Undone(_) => None,
-        }
-    }
-
-    /// Returns the facts behind the stop and what the operation has changed, one per line. After an undo, returns what was restored.
-    pub fn evidence(&self) -> &[String] {
-        match &self.end {
-            End::Stopped(stopped) => &stopped.evidence,
-            End::Done(lines) | End::Undone(lines) => lines,
-        }
-    }
-
-    /// Returns the error that kept an undo from beginning.
-    pub fn error(&self) -> Option<&Error> {
-        self.cause.as_deref()
-    }
-
-    /// Returns the possible actions. If a person has to act before the operation can continue, that comes first.
-    pub fn cures(&self) -> Vec<Cure> {
-        self.cause.as_ref().map_or_else(|| self.outlook.cures.clone(), |cause| cause.cures())
-    }
-
-    /// Returns the state of the operation and the possible actions, as of the time when it stopped.
-    pub fn outlook(&self) -> &Outlook {
-        &self.outlook
-    }
-
-    /// Returns the [warnings](Operation::warnings) of the operation.
-    pub fn warnings(&self) -> &[Warning] {
-        &self.warnings
-    }
-
-    /// Returns a JSON object with `id`, `message`, `cures`, `end` and `warnings`.
-    pub fn to_json(&self) -> Value {
-        json!({
-            "id": self.id,
-            "message": self.to_string(),
-            "cures": self.cures(),
-            "end": self.end,
-            "warnings": self.warnings(),
-        })
-    }
-}
-
-impl fmt::Display for Stopped {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.cause, &self.end) {
-            (Some(cause), _) => write!(f, "the undo did not begin: {cause}"),
-            (None, End::Done(_)) => f.write_str("the operation was done before it could be undone"),
-            (None, End::Stopped(stopped)) => CoreStopped { evidence: Vec::new(), ..stopped.clone() }.fmt(f),
-            (None, end) => fmt::Display::fmt(end, f),
-        }
-    }
-}
-
-/// Prints the readable message, because an error returned from `main` is printed with `Debug`.
-impl fmt::Debug for Stopped {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl std::error::Error for Stopped {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.error().map(|cause| cause as _)
-    }
-}
+use crate::progress::{Event, Events, SharedRun, Snapshot};
 
 /// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does not stop it.
 ///
 /// Call [`Cluster::close`] before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
 /// the next start, and does so after a crash too.
 ///
-/// Core's [`Operation`](CoreOperation) of the same name is the executor inside this task. A service does not need it.
+/// Core's [`Operation`](kwdb_scale_core::execute::Operation) of the same name is the executor inside this task. A service does not need it.
 #[derive(Clone)]
 pub struct Operation(Arc<Handle>);
 
@@ -184,132 +46,20 @@ impl fmt::Debug for Operation {
     }
 }
 
-/// An operation that is about to run as a task.
-pub(crate) struct Run {
-    /// The id of its journal.
-    pub(crate) id: String,
-    pub(crate) operation: CoreOperation,
-    pub(crate) lock: Arc<HeldLock>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) means: Option<Means>,
-    /// The time of its first start. Resuming does not change it.
-    pub(crate) began: Timestamp,
-    /// The time of its last progress.
-    pub(crate) progressed: Timestamp,
-    pub(crate) by: String,
-    /// Messages to publish before the operation's first event.
-    pub(crate) notes: Vec<Progress>,
-}
-
 impl Operation {
-    fn new(shared: Arc<SharedRun>, cluster: &Cluster) -> Self {
+    pub(super) fn new(shared: Arc<SharedRun>, cluster: &Cluster) -> Self {
         Self(Arc::new(Handle { shared, cluster: cluster.clone(), outlook: OnceCell::new() }))
-    }
-
-    /// Spawns the operation's task. Other processes can follow it through the event log in the journal
-    /// directory.
-    pub(crate) fn spawn(run: Run, cluster: &Cluster) -> Self {
-        let Run { id, operation, lock, clock, means, began, progressed, by, notes } = run;
-        let ledger = Arc::new(operation.ledger().clone());
-        let is_undo = ledger.cancel == Some(Cancel::Undo);
-        let snapshot = Snapshot {
-            step: ledger.cursor,
-            by: Some(by),
-            undoing: is_undo,
-            last_progress: Some(progressed),
-            ..Snapshot::new(id, &ledger.plan, began, clock.now())
-        };
-
-        let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
-        tracing::info!(
-            parent: &span,
-            operation = %snapshot.id,
-            goal = %snapshot.goal,
-            by = snapshot.by,
-            %began,
-            "an operation runs"
-        );
-
-        let mut recorders = Vec::new();
-        let local_log = cluster.journal_directory().map(|directory| {
-            // A request to pause that is still there was meant for an earlier run.
-            pause_request::remove_request_file(directory);
-            let events = add_recorder(&mut recorders);
-            tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
-        });
-        let shared_log = cluster.store().map(|store| {
-            let events = add_recorder(&mut recorders);
-            tokio::spawn(progress::remote::record(store.clone(), snapshot.clone(), events))
-        });
-
-        let (end, ended) = watch::channel(None);
-        let shared = Arc::new(SharedRun {
-            live: Mutex::new(LiveProgress {
-                backlog: Some(Backlog { beginning: snapshot.clone(), events: Vec::new() }),
-                snapshot,
-                ledger,
-                listeners: Vec::new(),
-                recorders,
-            }),
-            canceller: operation.canceller(),
-            means,
-            ended,
-            task: Mutex::default(),
-            is_undo,
-        });
-
-        let task = Task {
-            operation,
-            lock,
-            clock,
-            shared: shared.clone(),
-            cluster: cluster.clone(),
-            local_log,
-            shared_log,
-        };
-        let task = tokio::spawn(task.drive(notes, end).instrument(span));
-        *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
-        cluster.0.last.set(&shared);
-        Self::new(shared, cluster)
     }
 
     /// Aborts the task, and waits until it has released the lock.
     #[cfg(feature = "sim")]
     pub(crate) async fn abort(&self) {
-        let task = self.0.shared.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let task = self.0.shared.task.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
         if let Some(task) = task {
             task.abort();
             let _ = task.await;
         }
         self.0.shared.live().listeners.clear();
-    }
-
-    /// Returns an operation that is already done, for an empty plan.
-    pub(crate) fn already_done(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
-        let end = End::Done(Vec::new());
-        let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
-        snapshot.apply(now, &Progress::Ended { end: end.clone() });
-
-        let mut ledger = Ledger::new(plan);
-        ledger.ended = Some(end.clone());
-
-        let (_, ended) = watch::channel(Some(end));
-        let live = Mutex::new(LiveProgress {
-            snapshot,
-            ledger: Arc::new(ledger),
-            listeners: Vec::new(),
-            recorders: Vec::new(),
-            backlog: None,
-        });
-        let shared = Arc::new(SharedRun {
-            live,
-            canceller: Canceller::default(),
-            means: None,
-            ended,
-            task: Mutex::default(),
-            is_undo: false,
-        });
-        Self::new(shared, cluster)
     }
 
     /// Returns the id of its journal.
@@ -575,11 +325,4 @@ impl Operation {
             })
         })
     }
-}
-
-/// Adds a channel for an event log, and returns its receiving end.
-fn add_recorder(recorders: &mut Vec<mpsc::UnboundedSender<Event>>) -> mpsc::UnboundedReceiver<Event> {
-    let (sender, events) = mpsc::unbounded_channel();
-    recorders.push(sender);
-    events
 }

@@ -11,20 +11,22 @@ mod pause;
 
 mod close;
 mod leftovers;
-mod marks;
+mod recommission;
 
 mod follow;
 mod handle;
 mod lock;
 mod lost;
+mod outcome;
 mod pause_request;
-mod recommission;
 mod repair;
+mod spawn;
 mod task;
 
-pub use handle::{Operation, Proof, Stopped};
+pub use handle::Operation;
 pub use leftovers::Leftover;
 pub(crate) use lock::HeldLock;
+pub use outcome::{Proof, Stopped};
 pub use recommission::{Recommission, Recommissioned};
 pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

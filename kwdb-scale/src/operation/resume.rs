@@ -11,9 +11,10 @@ use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_local::operator;
 
-use super::handle::{Operation, Run};
+use super::handle::Operation;
 use super::lock::HeldLock;
 use super::lost::check_gone;
+use super::spawn::Run;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;

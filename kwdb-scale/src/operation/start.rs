@@ -15,8 +15,9 @@ use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
 
-use super::handle::{Operation, Run};
+use super::handle::Operation;
 use super::lock::HeldLock;
+use super::spawn::Run;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};

@@ -1,5 +1,6 @@
 //! The implementations of the subcommands.
 
+mod afterwards;
 pub(crate) mod apply;
 #[cfg(feature = "bench")]
 pub(crate) mod bench;
@@ -14,7 +15,9 @@ pub(crate) mod lab;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod recommission;
+pub(crate) mod resume;
 mod rows;
+mod running;
 pub(crate) mod safety;
 pub(crate) mod status;
 pub(crate) mod unfinished;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kwdb_scale::{Cluster, Past, Why};
 use kwdb_scale_core::execute::{End, StopReason};
 
-use super::apply;
 use super::history::Record;
+use super::running;
 use super::unfinished::Survey;
 use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
@@ -42,7 +42,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         wait_until_idle(ui, &cluster).await?;
     } else {
         prepare_journal_dir(&cluster, global, journal)?;
-        apply::run(ui, &cluster.suspend(&past).await?, None, None).await?;
+        running::run(ui, &cluster.suspend(&past).await?, None, None).await?;
     }
 
     // Read the journal again, to report how the pause has ended.

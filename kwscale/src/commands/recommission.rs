@@ -3,7 +3,7 @@
 use kwdb_scale::{Cluster, Cure, Error, NodeId, NodeRef, Recommission, Recommissioned};
 use serde::Serialize;
 
-use super::apply;
+use super::running;
 use crate::cli::{Global, RecommissionArgs, names_in};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, prepare_journal_dir};
@@ -34,7 +34,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     }
 
     if let Some(undo) = recommission.start_undo().await? {
-        apply::follow_undo(ui, global, &undo, args.journal.as_deref()).await?;
+        running::follow_undo(ui, global, &undo, args.journal.as_deref()).await?;
     }
     let result = recommission.run().await?;
     print_result(ui, &result)?;

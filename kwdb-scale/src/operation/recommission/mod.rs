@@ -1,5 +1,7 @@
 //! Recommissions nodes, and undoes the operation that has marked them.
 
+mod marks;
+
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::execute::Ledger;
@@ -12,12 +14,12 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::Serialize;
 
 use super::handle::Operation;
-use super::marks::{is_marked, list_ids};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past};
 use crate::journals::damage_error;
 use crate::progress::trace_warning;
+use marks::{is_marked, list_ids};
 
 /// Keeps nodes that are being decommissioned, as `kwscale recommission` does.
 ///

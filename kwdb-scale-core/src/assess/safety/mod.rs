@@ -1,0 +1,201 @@
+//! Checks whether nodes can be stopped, and whether their disks can be wiped. These are different questions,
+//! and each answer comes with evidence. An unknown fact makes the answer no.
+//!
+//! [`ok_to_stop`] checks that every range would keep its quorum if the nodes stopped now. Their data may
+//! still be needed afterwards.
+//!
+//! [`safe_to_wipe_with`] checks that the nodes are removed, so that the cluster needs nothing on their disks.
+//! Only their hosts can report what runs there now, so also call [`Answer::with_process`] and
+//! [`Answer::with_directories`].
+
+mod directories;
+mod stop;
+mod wipe;
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Finding, Retry, Severity};
+use crate::details::Details;
+use crate::fact::Fact;
+use crate::host_facts::{HostFacts, ProcessState};
+use crate::observation::{Node, Observation};
+use crate::topology::{HostName, NodeClass, NodeId};
+
+pub(crate) use directories::{IN_USE_CURE, KEEP_EXPORTS, directory_objections, exports_message};
+pub use stop::{ok_to_stop, ok_to_stop_with};
+pub use wipe::safe_to_wipe_with;
+pub(crate) use wipe::{KEEP_LAST_COPY, last_copies, safe_to_move};
+
+/// The question that an [`Answer`] answers.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Question {
+    /// [`ok_to_stop`].
+    OkToStop,
+    /// [`safe_to_wipe_with`].
+    SafeToWipe,
+}
+
+/// The answer to a [`Question`]. It is yes if there are no objections.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Answer {
+    /// The question.
+    pub question: Question,
+    /// The nodes that the question is about.
+    pub nodes: Vec<NodeId>,
+    /// The reasons why the answer is no, each with its cure.
+    pub objections: Vec<Finding>,
+    /// The facts that were checked, one per line.
+    pub evidence: Vec<String>,
+}
+
+impl Answer {
+    /// Returns `true` if there are no objections.
+    pub fn is_yes(&self) -> bool {
+        self.objections.is_empty()
+    }
+
+    /// Adds the state of a node's process, as its host reports it. The members cannot know this: a node that
+    /// is only cut off from the network looks removed to them, and may return.
+    #[must_use]
+    pub fn with_process(mut self, node: NodeId, host: &HostName, process: ProcessState) -> Self {
+        let fact = format!("process of {node}");
+        match process {
+            ProcessState::Running => self.add_objection(
+                format!("{node} is still running on host {host}"),
+                "stop its process permanently, and try again",
+                Retry::WhenFactChanges(fact),
+            ),
+            ProcessState::Stopped => self.evidence.push(format!("{node} is not running on host {host}")),
+            ProcessState::Unknown => self.add_objection(
+                format!("cannot determine if {node} is still running: host {host} does not report it"),
+                "make the host reachable; if it is gone for good, remove it from the configuration and \
+                 try again",
+                Retry::WhenFactChanges(fact),
+            ),
+        }
+        self
+    }
+
+    /// Adds objections if a process or another node now uses the directories of the nodes' host, if they
+    /// hold exports, or if a node would start there by itself. The members cannot know this.
+    #[must_use]
+    pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
+        let mut answer = self.with_users(observation, host);
+        for (path, why_unknown) in host.exports() {
+            let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
+            answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
+        }
+
+        if let Some(start) = host.certain_autostart() {
+            let name = &host.host;
+            let message =
+                format!("on host {name}, {}: with an empty disk, it would join as a new member", start.cause);
+            answer.add_objection(
+                message,
+                &start.cure,
+                Retry::WhenFactChanges(format!("owner of host {name}")),
+            );
+        }
+        answer
+    }
+
+    /// The part of [`with_directories`](Self::with_directories) that must hold even if the data is only moved aside.
+    pub(crate) fn with_users(mut self, observation: &Observation, host: &HostFacts) -> Self {
+        let objections = directory_objections(observation, &self.nodes, host);
+        if objections.is_empty() {
+            self.evidence.push(format!("no process uses the directories of host {}", host.host));
+        }
+        for (message, cure) in objections {
+            self.add_objection(message, cure, Retry::WhenFactChanges(format!("store of host {}", host.host)));
+        }
+        self
+    }
+
+    fn new(question: Question, nodes: &[NodeId]) -> Self {
+        let unique: BTreeSet<NodeId> = nodes.iter().copied().collect();
+        Self { question, nodes: unique.into_iter().collect(), objections: Vec::new(), evidence: Vec::new() }
+    }
+
+    fn add_objection(&mut self, message: impl Into<String>, cure: &str, retry: Retry) {
+        let name = self.question.name();
+        self.objections.push(Finding::new(name, Severity::Refuse, message).cure(cure).retry(retry));
+    }
+
+    fn object_to_unknown(&mut self, what: &str, why: &str) {
+        self.add_objection(
+            format!("{what} is unknown: {why}"),
+            "try again when that can be read",
+            Retry::WhenFactChanges(what.to_owned()),
+        );
+    }
+
+    /// Looks up the nodes of the question. Adds an objection for each id that the cluster does not have.
+    fn look_up_nodes<'a>(&mut self, obs: &'a Observation) -> Vec<&'a Node> {
+        if let Fact::Unknown(why) = &obs.membership {
+            self.object_to_unknown("membership", why);
+            return Vec::new();
+        }
+        if self.nodes.is_empty() {
+            self.add_objection("no node was named", "name at least one node id", Retry::Never);
+        }
+
+        let mut found = Vec::new();
+        for id in self.nodes.clone() {
+            match obs.nodes.get(&id) {
+                Some(node) => found.push(node),
+                None => {
+                    let valid: Vec<String> = obs.nodes.keys().map(|id| id.0.to_string()).collect();
+                    let cure = format!("name one of {}", valid.join(", "));
+                    self.add_objection(format!("{id} was never in this cluster"), &cure, Retry::Never);
+                }
+            }
+        }
+        found
+    }
+}
+
+impl Question {
+    /// Returns `ok-to-stop` or `safe-to-wipe`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::OkToStop => "ok-to-stop",
+            Self::SafeToWipe => "safe-to-wipe",
+        }
+    }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let answer = if self.is_yes() { "yes" } else { "no" };
+        let nodes: Vec<String> = self.nodes.iter().map(NodeId::to_string).collect();
+        writeln!(f, "{} {}: {answer}", self.question.name(), nodes.join(", "))?;
+        for objection in &self.objections {
+            writeln!(f, "  {}", objection.to_string().replace('\n', "\n  "))?;
+        }
+        for line in &self.evidence {
+            writeln!(f, "  {line}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Like [`safe_to_wipe_with`], but assumes that no node was stopped gracefully.
+#[deprecated(note = "use `safe_to_wipe_with`")]
+#[doc(hidden)]
+pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
+    safe_to_wipe_with(obs, &Details::default(), nodes)
+}
+
+fn describe_class(node: &Node) -> &'static str {
+    match node.class {
+        NodeClass::Member => "a live member",
+        NodeClass::Leaving => "leaving",
+        NodeClass::Removed => "removed",
+        NodeClass::Dead => "down",
+        NodeClass::Unknown => "in an unknown state",
+    }
+}

@@ -1,0 +1,193 @@
+//! Answers from the members' facts whether the cluster needs anything on the disks of nodes.
+
+use std::collections::BTreeSet;
+
+use super::{Answer, Question, describe_class};
+use crate::assess::Retry;
+use crate::details::Details;
+use crate::diagnosis::{Diagnosis, diagnose};
+use crate::fact::Fact;
+use crate::health::range_health;
+use crate::observation::{Node, Observation};
+use crate::policy::SYNC_PERIOD;
+use crate::rows::RangeRow;
+use crate::topology::{NodeClass, NodeId};
+
+/// Answers yes if the cluster needs nothing on the disks of `nodes`. Every queried gateway must see each node
+/// as removed (marked as decommissioning, liveness expired), no range may have a replica on its stores, and
+/// every range of the cluster must have a quorum.
+///
+/// Two gateways must have answered if at least two members are left. While `ts.raft_log.sync_period` is above
+/// zero, the answer is no for a node that is not in [`Details::stopped`], because its disk may hold the only
+/// copy of time-series rows.
+pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
+    let mut answer = safe_to_move(obs, nodes);
+    for message in last_copies(obs, Some(details), &answer.nodes.clone()) {
+        answer.add_objection(message, KEEP_LAST_COPY, Retry::NeedsPerson);
+    }
+    answer
+}
+
+pub(crate) const KEEP_LAST_COPY: &str =
+    "keep its data; clear it yourself once you have found those rows in the cluster, or given them up";
+
+/// Returns a message for each removed node in `nodes` whose disk may hold the only copy of time-series rows,
+/// because it may have died instead of stopping gracefully.
+///
+/// A node that stopped gracefully has drained, and a lease is transferred only after all its writes
+/// (cmd_lease_transfer.go). The `draining` bit alone does not prove that, because KWDB sets it before it
+/// transfers the leases (server/drain.go).
+pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
+    if !obs.has_series() {
+        return Vec::new();
+    }
+    let why = match obs.sync_period() {
+        Fact::Known(None) => return Vec::new(),
+        Fact::Known(Some(period)) => format!("{SYNC_PERIOD} is {period}"),
+        Fact::Unknown(why) => format!("{SYNC_PERIOD} is unknown: {why}"),
+    };
+
+    obs.of_class(NodeClass::Removed)
+        .filter(|node| nodes.contains(&node.id) && !stopped_gracefully(node, details))
+        .map(|node| {
+            format!(
+                "no journal records a graceful stop of {}, so it may hold the only copy of its last \
+                 time-series rows: {why}",
+                node.id
+            )
+        })
+        .collect()
+}
+
+fn stopped_gracefully(node: &Node, details: Option<&Details>) -> bool {
+    node.draining == Fact::Known(true) && details.is_some_and(|details| details.stopped.contains(&node.id))
+}
+
+/// The part of [`safe_to_wipe_with`] that must hold even if the data is only moved aside.
+pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
+    let mut answer = Answer::new(Question::SafeToWipe, nodes);
+    for node in answer.look_up_nodes(obs) {
+        require_removed(&mut answer, obs, node);
+    }
+
+    let members = obs.of_class(NodeClass::Member).count();
+    let views = obs.other_views.iter().filter(|v| v.liveness.known().is_some()).count();
+    if members > 1 && views == 0 {
+        answer.object_to_unknown("what a second member sees", "only one gateway answered");
+    }
+
+    // If any range has lost its quorum, recovery may need any of the old disks.
+    match range_health(obs, obs.counted_members(), &BTreeSet::new()) {
+        Fact::Unknown(why) => answer.object_to_unknown("range health", &why),
+        Fact::Known(health) => {
+            if !health.unavailable.is_empty() || !health.unmapped.is_empty() {
+                answer.add_objection(
+                    format!(
+                        "{} ranges have no live quorum and {} have replicas on unknown stores: an old \
+                         disk may be the last copy",
+                        health.unavailable.len(),
+                        health.unmapped.len()
+                    ),
+                    "repair the cluster first",
+                    Retry::WhenFactChanges("range health".to_owned()),
+                );
+            }
+            answer.evidence.push(format!(
+                "{} ranges checked, {} of them under-replicated",
+                health.total,
+                health.under_replicated.len()
+            ));
+        }
+    }
+    answer
+}
+
+/// Objects unless a node is removed, has no replica, and the other gateways agree.
+fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
+    let id = node.id;
+    if node.class != NodeClass::Removed {
+        let cure = match node.class {
+            NodeClass::Member => "scale it in first",
+            NodeClass::Leaving if node.is_live == Fact::Known(false) => {
+                "wait until its replicas are replaced, and try again"
+            }
+            NodeClass::Leaving => "wait until it is empty, stop it, and try again",
+            NodeClass::Dead => &format!(
+                "{}; a dead node's data may be needed until it is removed",
+                diagnose(obs, id, None).unwrap_or(Diagnosis::Unknown).cure()
+            ),
+            NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
+        };
+        answer.add_objection(
+            format!("{id} is {}, not removed", describe_class(node)),
+            cure,
+            Retry::WhenFactChanges(format!("class of {id}")),
+        );
+        return;
+    }
+
+    let expired = match (&node.expiration, &obs.server_time) {
+        (Fact::Known(end), Fact::Known(now)) => end <= now,
+        _ => false,
+    };
+    if node.decommissioning == Fact::Known(true) && expired {
+        answer.evidence.push(format!("{id} is marked, and its liveness has expired, by {}", obs.gateway));
+    } else {
+        answer.object_to_unknown(
+            &format!("whether {id} is removed"),
+            "its class and its liveness contradict each other",
+        );
+    }
+
+    require_no_replica(answer, obs, node);
+    require_gateways_agree(answer, obs, id);
+}
+
+/// Objects unless both the node's replica count and the list of ranges show no replica on its stores.
+fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
+    let id = node.id;
+    if node.stores.is_empty() {
+        answer.object_to_unknown(&format!("which stores {id} had"), "no status row of it is left");
+        return;
+    }
+
+    let is_on_node =
+        |range: &&RangeRow| range.replicas.iter().chain(&range.learners).any(|s| node.stores.contains_key(s));
+    let named = obs.ranges.as_ref().map(|all| all.iter().filter(is_on_node).count() as u64);
+    match (&node.replicas, named) {
+        (Fact::Known(0), Fact::Known(0)) => {
+            let stores: Vec<String> = node.stores.keys().map(|s| s.0.to_string()).collect();
+            answer
+                .evidence
+                .push(format!("no range has a replica on a store of {id} ({})", stores.join(", ")));
+        }
+        (Fact::Unknown(why), _) => answer.object_to_unknown(&format!("how many replicas {id} holds"), why),
+        (_, Fact::Unknown(why)) => answer.object_to_unknown(&format!("how many replicas {id} holds"), &why),
+        (Fact::Known(counted), Fact::Known(named)) => answer.add_objection(
+            format!("{} ranges have a replica on {id}", named.max(*counted)),
+            "wait until it holds no data",
+            Retry::WhenFactChanges(format!("replicas of {id}")),
+        ),
+    }
+}
+
+/// Objects for each other gateway that answered, but does not see the node as marked and expired.
+fn require_gateways_agree(answer: &mut Answer, obs: &Observation, id: NodeId) {
+    for view in &obs.other_views {
+        let Fact::Known(rows) = &view.liveness else { continue };
+        let Fact::Known(now) = &view.server_time else { continue };
+
+        let row = rows.iter().find(|r| r.node_id == id);
+        let agrees =
+            row.is_some_and(|r| r.decommissioning == Some(true) && r.expiration.is_some_and(|e| e <= *now));
+        if agrees {
+            answer.evidence.push(format!("{} confirms that for {id}", view.gateway));
+        } else {
+            answer.add_objection(
+                format!("{} does not consider {id} removed", view.gateway),
+                "try again when all members agree",
+                Retry::WhenFactChanges(format!("liveness of {id}")),
+            );
+        }
+    }
+}

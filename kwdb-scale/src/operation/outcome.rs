@@ -1,0 +1,143 @@
+//! The result of an operation: its proof, or why it has stopped.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kwdb_scale_core::execute::{End, StopReason, Stopped as CoreStopped};
+use kwdb_scale_core::warning::Warning;
+use serde_json::{Value, json};
+
+use crate::cure::Cure;
+use crate::error::Error;
+use crate::history::Outlook;
+
+/// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Proof {
+    pub(super) lines: Vec<String>,
+    pub(super) is_undo: bool,
+    pub(super) warnings: Vec<Warning>,
+}
+
+impl Proof {
+    /// Returns the evidence, one fact per line.
+    pub fn lines(&self) -> &[String] {
+        &self.lines
+    }
+
+    /// Returns the [warnings](crate::Operation::warnings) of the operation.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
+    /// Returns a JSON object with `undone`, `lines` and `warnings`.
+    pub fn to_json(&self) -> Value {
+        json!({ "undone": self.is_undo, "lines": self.lines, "warnings": self.warnings })
+    }
+}
+
+impl fmt::Display for Proof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = if self.is_undo { "undone" } else { "done" };
+        match self.lines.as_slice() {
+            [] => write!(f, "{what}: there was nothing to do"),
+            lines => write!(f, "{what}:\n  {}", lines.join("\n  ")),
+        }
+    }
+}
+
+/// An operation that did not reach its end state.
+///
+/// `Display` prints the reason and what a person must do on one line. The details are in [`evidence`](Self::evidence).
+#[derive(Clone)]
+pub struct Stopped {
+    pub(super) id: String,
+    pub(super) end: End,
+    pub(super) outlook: Arc<Outlook>,
+    pub(super) warnings: Arc<[Warning]>,
+    /// The error that kept an undo from starting.
+    pub(super) cause: Option<Arc<Error>>,
+}
+
+impl Stopped {
+    /// Returns the id of the operation's journal.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns how the operation ended.
+    pub fn end(&self) -> &End {
+        &self.end
+    }
+
+    /// Returns the reason for the stop. Returns `None` if the operation was undone, or completed before it could be undone.
+    pub fn reason(&self) -> Option<StopReason> {
+        match &self.end {
+            End::Stopped(stopped) => Some(stopped.reason),
+            End::Done(_) | End::Undone(_) => None,
+        }
+    }
+
+    /// Returns the facts behind the stop and what the operation has changed, one per line. After an undo, returns what was restored.
+    pub fn evidence(&self) -> &[String] {
+        match &self.end {
+            End::Stopped(stopped) => &stopped.evidence,
+            End::Done(lines) | End::Undone(lines) => lines,
+        }
+    }
+
+    /// Returns the error that kept an undo from beginning.
+    pub fn error(&self) -> Option<&Error> {
+        self.cause.as_deref()
+    }
+
+    /// Returns the possible actions. If a person has to act before the operation can continue, that comes first.
+    pub fn cures(&self) -> Vec<Cure> {
+        self.cause.as_ref().map_or_else(|| self.outlook.cures.clone(), |cause| cause.cures())
+    }
+
+    /// Returns the state of the operation and the possible actions, as of the time when it stopped.
+    pub fn outlook(&self) -> &Outlook {
+        &self.outlook
+    }
+
+    /// Returns the [warnings](crate::Operation::warnings) of the operation.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
+    /// Returns a JSON object with `id`, `message`, `cures`, `end` and `warnings`.
+    pub fn to_json(&self) -> Value {
+        json!({
+            "id": self.id,
+            "message": self.to_string(),
+            "cures": self.cures(),
+            "end": self.end,
+            "warnings": self.warnings(),
+        })
+    }
+}
+
+impl fmt::Display for Stopped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.cause, &self.end) {
+            (Some(cause), _) => write!(f, "the undo did not begin: {cause}"),
+            (None, End::Done(_)) => f.write_str("the operation was done before it could be undone"),
+            (None, End::Stopped(stopped)) => CoreStopped { evidence: Vec::new(), ..stopped.clone() }.fmt(f),
+            (None, end) => fmt::Display::fmt(end, f),
+        }
+    }
+}
+
+/// Prints the readable message, because an error returned from `main` is printed with `Debug`.
+impl fmt::Debug for Stopped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for Stopped {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.error().map(|cause| cause as _)
+    }
+}

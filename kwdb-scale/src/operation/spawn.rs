@@ -1,0 +1,138 @@
+//! Creates an operation's task, its event logs and its handle.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use jiff::Timestamp;
+use kwdb_scale_core::execute::{Cancel, Canceller, End, Ledger, Operation as CoreOperation, Progress};
+use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::ports::{Clock, Means};
+use tokio::sync::{mpsc, watch};
+use tracing::Instrument as _;
+
+use super::handle::Operation;
+use super::lock::HeldLock;
+use super::pause_request;
+use super::task::Task;
+use crate::cluster::Cluster;
+use crate::progress::{self, Backlog, Event, LiveProgress, SharedRun, Snapshot};
+
+/// An operation that is about to run as a task.
+pub(crate) struct Run {
+    /// The id of its journal.
+    pub(crate) id: String,
+    pub(crate) operation: CoreOperation,
+    pub(crate) lock: Arc<HeldLock>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) means: Option<Means>,
+    /// The time of its first start. Resuming does not change it.
+    pub(crate) began: Timestamp,
+    /// The time of its last progress.
+    pub(crate) progressed: Timestamp,
+    pub(crate) by: String,
+    /// Messages to publish before the operation's first event.
+    pub(crate) notes: Vec<Progress>,
+}
+
+impl Operation {
+    /// Spawns the operation's task. Other processes can follow it through the event log in the journal
+    /// directory.
+    pub(crate) fn spawn(run: Run, cluster: &Cluster) -> Self {
+        let Run { id, operation, lock, clock, means, began, progressed, by, notes } = run;
+        let ledger = Arc::new(operation.ledger().clone());
+        let is_undo = ledger.cancel == Some(Cancel::Undo);
+        let snapshot = Snapshot {
+            step: ledger.cursor,
+            by: Some(by),
+            undoing: is_undo,
+            last_progress: Some(progressed),
+            ..Snapshot::new(id, &ledger.plan, began, clock.now())
+        };
+
+        let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
+        tracing::info!(
+            parent: &span,
+            operation = %snapshot.id,
+            goal = %snapshot.goal,
+            by = snapshot.by,
+            %began,
+            "an operation runs"
+        );
+
+        let mut recorders = Vec::new();
+        let local_log = cluster.journal_directory().map(|directory| {
+            // A request to pause that is still there was meant for an earlier run.
+            pause_request::remove_request_file(directory);
+            let events = add_recorder(&mut recorders);
+            tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
+        });
+        let shared_log = cluster.store().map(|store| {
+            let events = add_recorder(&mut recorders);
+            tokio::spawn(progress::remote::record(store.clone(), snapshot.clone(), events))
+        });
+
+        let (end, ended) = watch::channel(None);
+        let shared = Arc::new(SharedRun {
+            live: Mutex::new(LiveProgress {
+                backlog: Some(Backlog { beginning: snapshot.clone(), events: Vec::new() }),
+                snapshot,
+                ledger,
+                listeners: Vec::new(),
+                recorders,
+            }),
+            canceller: operation.canceller(),
+            means,
+            ended,
+            task: Mutex::default(),
+            is_undo,
+        });
+
+        let task = Task {
+            operation,
+            lock,
+            clock,
+            shared: shared.clone(),
+            cluster: cluster.clone(),
+            local_log,
+            shared_log,
+        };
+        let task = tokio::spawn(task.drive(notes, end).instrument(span));
+        *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        cluster.0.last.set(&shared);
+        Self::new(shared, cluster)
+    }
+
+    /// Returns an operation that is already done, for an empty plan.
+    pub(crate) fn already_done(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
+        let end = End::Done(Vec::new());
+        let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
+        snapshot.apply(now, &Progress::Ended { end: end.clone() });
+
+        let mut ledger = Ledger::new(plan);
+        ledger.ended = Some(end.clone());
+
+        let (_, ended) = watch::channel(Some(end));
+        let live = Mutex::new(LiveProgress {
+            snapshot,
+            ledger: Arc::new(ledger),
+            listeners: Vec::new(),
+            recorders: Vec::new(),
+            backlog: None,
+        });
+        let shared = Arc::new(SharedRun {
+            live,
+            canceller: Canceller::default(),
+            means: None,
+            ended,
+            task: Mutex::default(),
+            is_undo: false,
+        });
+        Self::new(shared, cluster)
+    }
+}
+
+/// Adds a channel for an event log, and returns its receiving end.
+fn add_recorder(recorders: &mut Vec<mpsc::UnboundedSender<Event>>) -> mpsc::UnboundedReceiver<Event> {
+    let (sender, events) = mpsc::unbounded_channel();
+    recorders.push(sender);
+    events
+}

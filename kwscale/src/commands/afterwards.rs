@@ -1,0 +1,83 @@
+//! What follows a successful `apply` or `resume`: the warning about lost machines, and the clean-up.
+
+use kwdb_scale::{Cluster, Error, HostName};
+use kwdb_scale_core::host_facts::CONTAINER;
+use kwdb_scale_core::plan::Plan as CorePlan;
+
+use super::unfinished::Survey;
+use crate::cli::Global;
+use crate::failure::Exit;
+use crate::open::JournalPlace;
+use crate::terminal::Ui;
+
+/// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with
+/// `--gone`.
+pub(super) fn describe_gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
+    let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
+    hosts.filter_map(|name| describe_services_and_stores(cluster, &name)).collect()
+}
+
+fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<String> {
+    let host = cluster.hosts().iter().find(|host| host.name == *name)?;
+    let uses_deploy_script =
+        cluster.deploy_script().is_some_and(|(_, hosts)| hosts.iter().any(|host| host.name == *name));
+
+    let mut what = match &host.owner {
+        _ if uses_deploy_script => vec!["unit kaiwudb".to_owned()],
+        owner if owner.is_service() => vec![owner.to_string()],
+        _ => Vec::new(),
+    };
+    // Docker restarts the installer's container without its unit.
+    if host.has_program_in_image() {
+        what.push(format!("container {CONTAINER}"));
+    }
+    what.extend(host.stores.iter().map(|store| format!("store {}", store.path)));
+    Some(format!("host {name}: {}", what.join(", ")))
+}
+
+/// After a successful removal with `--gone`, names the services and stores that must never be started again.
+pub(super) fn warn_never_start_again(ui: &Ui, exit: Exit, machines: &[String]) {
+    if exit == Exit::Done {
+        for line in machines {
+            ui.say(format_args!("never start again: {line}"));
+        }
+    }
+}
+
+/// After a successful operation, cleans up and reports the certificate files that older operations left on
+/// hosts. The operation's own result covers only its own files.
+pub(super) async fn tidy_after_success(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    journals: &JournalPlace,
+    exit: Exit,
+) {
+    if exit != Exit::Done {
+        return;
+    }
+    if let Err(e) = tidy_and_report(ui, global, cluster, journals).await {
+        ui.say(format_args!("warning: cannot check for certificate files that older operations left: {e}"));
+    }
+}
+
+async fn tidy_and_report(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    journals: &JournalPlace,
+) -> Result<(), Error> {
+    let leftovers = cluster.tidy().await?;
+    if leftovers.is_empty() {
+        return Ok(());
+    }
+
+    let survey = Survey::read(global, cluster, journals.clone()).await?;
+    for leftover in leftovers {
+        match leftover.why {
+            None => ui.say(&leftover),
+            Some(_) => ui.say(format_args!("{leftover}{}", survey.explain(&leftover.by))),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,193 @@
+//! Runs an operation in the foreground, for every command that starts or continues one.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use kwdb_scale::{Cluster, Operation, Outlook, WarningKind};
+use kwdb_scale_core::execute::{End, Ledger, StopReason};
+use kwdb_scale_core::plan::Plan as CorePlan;
+use kwdb_scale_core::ports::Means;
+
+use super::history;
+use super::watch;
+use crate::cli::{EventsArg, Global, RunArgs};
+use crate::failure::{Exit, Failure};
+use crate::open::{JournalPlace, open_with};
+use crate::screen::next_steps::Actions;
+use crate::screen::outcome::{self, exit_of};
+use crate::screen::suggested_commands::{command, command_in};
+use crate::signals::{StopSignal, StopSignals};
+use crate::terminal::Ui;
+use crate::when::clock;
+
+/// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
+/// follow it.
+pub(super) async fn must_be_idle(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
+    // If the progress cannot be read, the lock decides, and its error says what can still be done.
+    let Ok(Some(running)) = cluster.progress().await else { return Ok(()) };
+    let lease =
+        if cluster.store().is_some() { "\n  if its process has just died, try again in 20 s" } else { "" };
+    Err(Failure::new(
+        Exit::Refused,
+        format!(
+            "another operation is running: {}; follow it with {}{lease}",
+            history::describe_running(&running),
+            command(global, "watch")
+        ),
+    ))
+}
+
+/// Opens the cluster, with the journals that `--journal` names.
+pub(super) async fn open_with_journals(
+    global: &Global,
+    given: Option<&Path>,
+) -> Result<(Cluster, JournalPlace), Failure> {
+    let cluster = open_with(global, given).await?;
+    // This decides where the journals are. It must not refuse a repair, and the library refuses anything
+    // else.
+    let _ = cluster.check_store().await;
+    let journals = JournalPlace::new(&cluster, given);
+    Ok((cluster, journals))
+}
+
+/// Shows the progress of an undo until it ends.
+///
+/// # Errors
+/// Fails with exit code 4 or 5 if the undo stops early.
+pub(crate) async fn follow_undo(
+    ui: &Ui,
+    global: &Global,
+    undo: &Operation,
+    journal: Option<&Path>,
+) -> Result<(), Failure> {
+    let (end, outlook) = run(ui, undo, None, None).await?;
+    let End::Stopped(stopped) = &end else { return Ok(()) };
+
+    let lines = Actions::new(global, journal, &undo.ledger().plan, &outlook).lines();
+    Err(Failure::new(exit_of(&end), format!("the undo stopped: {}{lines}", stopped.message)))
+}
+
+/// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`.
+pub(crate) async fn run(
+    ui: &Ui,
+    operation: &Operation,
+    events: Option<EventsArg>,
+    until: Option<Timestamp>,
+) -> Result<(End, Outlook), Failure> {
+    if let Some(until) = until {
+        operation.suspend_at(until)?;
+    }
+    if let Some(means) = operation.means()
+        && ui.verbose
+    {
+        ui.say(describe_means(&operation.ledger().plan, means));
+    }
+
+    watch_signals(*ui, operation.clone(), until.is_some())?;
+    watch::show(ui, operation.events(), events).await;
+
+    match operation.wait().await {
+        Ok(proof) => {
+            let end = operation.snapshot().end.unwrap_or_else(|| End::Done(proof.lines().to_vec()));
+            Ok((end, Outlook::default()))
+        }
+        Err(stopped) => Ok((stopped.end().clone(), stopped.outlook().clone())),
+    }
+}
+
+/// Runs the operation and reports its result. `given` is the journal or directory that the command line
+/// names.
+pub(super) async fn run_and_report(
+    ui: &Ui,
+    global: &Global,
+    journals: &JournalPlace,
+    operation: Operation,
+    given: Option<&Path>,
+    args: RunArgs,
+) -> Result<Exit, Failure> {
+    let (end, outlook) = run(ui, &operation, args.events, args.until).await?;
+    let exit = exit_of(&end);
+
+    if args.events.is_some() {
+        watch::print_exit_event(ui, exit, Some(&operation.snapshot()));
+    } else {
+        let actions = Actions::new(global, given, &operation.ledger().plan, &outlook);
+        outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &actions)?;
+    }
+
+    if let Some(until) = args.until
+        && let End::Stopped(stopped) = &end
+        && operation.warnings().iter().any(|warning| warning.kind == WarningKind::PauseMissed)
+    {
+        let when =
+            if stopped.reason == StopReason::Journal { "once the journal can be written," } else { "now" };
+        ui.say(format_args!(
+            "warning: the pause at {} will not happen, so data can keep moving after that time\n  pause \
+             {when} with {}",
+            clock(until),
+            command_in(global, given, "pause")
+        ));
+    }
+    Ok(exit)
+}
+
+/// Handles signals. The first asks the operation to stop, which leaves its nodes decommissioning. The second
+/// exits.
+///
+/// A pause scheduled with `--until` needs this process. If the terminal closes before that time, the
+/// operation therefore pauses at once.
+fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), Failure> {
+    let mut signals = StopSignals::watch()?;
+    tokio::spawn(async move {
+        let first = signals.next().await;
+        if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
+            ui.say("pausing now, because the terminal has closed before the time of --until");
+        } else {
+            let unless = if operation.ledger().plan.marks_dead_nodes() {
+                ""
+            } else {
+                " unless you use the pause command"
+            };
+            ui.say(format_args!(
+                "stopping after the current action, and once no range is dropping replicas; nodes stay \
+                 marked, and data keeps moving{unless} (press Ctrl-C again to exit at once)",
+            ));
+            let operation = operation.clone();
+            tokio::spawn(async move { operation.stop().await });
+        }
+
+        signals.next().await;
+        warn_of_unguarded_marks(&ui, &operation.ledger());
+        std::process::exit(i32::from(Exit::Stopped as u8));
+    });
+    Ok(())
+}
+
+/// Says what an immediate exit leaves behind. There is no time to ask the cluster.
+fn warn_of_unguarded_marks(ui: &Ui, ledger: &Ledger) {
+    let marked = Vec::from_iter(ledger.guarded_marks().iter().map(ToString::to_string));
+    if marked.is_empty() {
+        return;
+    }
+
+    ui.say(format_args!(
+        "warning: nothing guards the mark of {} now: if ranges are shrinking while any member is down, KWDB \
+         drops live replicas; keep every member up, and run `kwscale resume` at once",
+        marked.join(", ")
+    ));
+}
+
+/// Returns a sentence about the method that decommissions and stops the plan's nodes, or checks that new
+/// nodes are ready.
+fn describe_means(plan: &CorePlan, means: &Means) -> String {
+    match means {
+        Means::AdminRpc { .. } if plan.leaving.is_empty() => {
+            format!("new nodes report their readiness through {means}")
+        }
+        Means::CommandLine { why, .. } if plan.leaving.is_empty() => {
+            format!("whether new nodes are ready is judged by SQL ({why})")
+        }
+        _ if plan.marks_dead_nodes() => format!("dead nodes are marked and counted by {means}"),
+        _ => format!("nodes are marked and counted by {means}"),
+    }
+}
