@@ -25,8 +25,8 @@ use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 
 use crate::access::{Access, no_journal};
+use crate::admission::Admission;
 use crate::error::Error;
-use crate::gate::Gate;
 use crate::history::FinishedOperations;
 use crate::hooks::Runner;
 use crate::progress::LastStarted;
@@ -76,7 +76,7 @@ pub(crate) struct Inner {
     pub(crate) journals: Arc<dyn Journals>,
     pub(crate) extras: Extras,
     pub(crate) last: LastStarted,
-    pub(crate) gate: Gate,
+    pub(crate) admission: Admission,
     /// The cache of [`Cluster::recent_history`].
     pub(crate) finished: Mutex<Arc<FinishedOperations>>,
 }
@@ -97,7 +97,7 @@ impl Cluster {
             journals,
             extras,
             last: LastStarted::default(),
-            gate: Gate::default(),
+            admission: Admission::default(),
             finished: Mutex::default(),
         }))
     }

@@ -265,6 +265,7 @@ mod rows;
 mod safety;
 
 mod access;
+mod admission;
 mod change;
 mod cluster;
 mod compat;
@@ -272,7 +273,6 @@ pub mod controller;
 mod cure;
 mod draft;
 mod error;
-mod gate;
 mod history;
 mod hooks;
 mod identity;

@@ -16,7 +16,7 @@ use crate::config::SshHost;
 use crate::config::host_key_policy::HostKeyPolicy;
 use crate::error::{config_error, local_file_error};
 use crate::local;
-use known_hosts::{KnownKeys, Verdict, lookup_name};
+use known_hosts::{KeyStatus, KnownKeys, lookup_name};
 
 /// The host key policy for one handshake, with the known_hosts entries read at its start.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl HostCheck {
 
     fn check_key(&self, key: &KeyData) -> Result<(), PortError> {
         match (self.known.verdict_on(key), &self.policy) {
-            (Verdict::Revoked(place), _) => {
+            (KeyStatus::Revoked(place), _) => {
                 Err(self.rejected_key_error(key, &format!("which {place} revokes: {REVOKED_ADVICE}")))
             }
 
@@ -111,10 +111,10 @@ impl HostCheck {
                 Err(self.rejected_key_error(key, "which is not one of those pinned: if it is right, pin it"))
             }
 
-            (Verdict::Trusted, _) => Ok(()),
+            (KeyStatus::Trusted, _) => Ok(()),
             // As in OpenSSH, trust a key that is listed for the host without a port.
-            (Verdict::Unknown, _) if self.portless.verdict_on(key) == Verdict::Trusted => Ok(()),
-            (Verdict::Changed(place), _) => Err(self.rejected_key_error(
+            (KeyStatus::Unknown, _) if self.portless.verdict_on(key) == KeyStatus::Trusted => Ok(()),
+            (KeyStatus::Changed(place), _) => Err(self.rejected_key_error(
                 key,
                 &format!(
                     "but {place} has a different one: this may be a man-in-the-middle attack; if the key was \
@@ -122,17 +122,17 @@ impl HostCheck {
                 ),
             )),
 
-            (Verdict::Unknown, policy) if policy.discards_new_keys() => {
+            (KeyStatus::Unknown, policy) if policy.discards_new_keys() => {
                 Err(self.rejected_key_error(key, DEV_NULL_ADVICE))
             }
-            (Verdict::Unknown, HostKeyPolicy::AcceptNew { file, hashed, .. }) => {
+            (KeyStatus::Unknown, HostKeyPolicy::AcceptNew { file, hashed, .. }) => {
                 self.record_new_key(file, *hashed, key)
             }
-            (Verdict::Unknown, HostKeyPolicy::Strict { files }) => {
+            (KeyStatus::Unknown, HostKeyPolicy::Strict { files }) => {
                 let files: Vec<String> = files.iter().map(|f| f.display().to_string()).collect();
                 Err(self.unknown_key_error(key, &files.join(" nor in ")))
             }
-            (Verdict::Unknown, HostKeyPolicy::Known { .. }) => Err(self.unknown_key_error(key, GIVEN_KEYS)),
+            (KeyStatus::Unknown, HostKeyPolicy::Known { .. }) => Err(self.unknown_key_error(key, GIVEN_KEYS)),
         }
     }
 

@@ -8,7 +8,7 @@ use kwdb_scale_core::ports::LockGuard;
 use kwdb_scale_core::topology::{HostName, NodeId};
 use kwdb_scale_local::operator;
 
-use super::look::Look;
+use super::appraisal::Appraisal;
 use super::machine::Route;
 use super::memory::only_death;
 use super::reader::inspect;
@@ -22,42 +22,42 @@ use crate::operation::{HeldLock, Operation, ResumeOptions};
 use crate::review::SharedRows;
 
 impl Controller {
-    pub(super) async fn resume(&self, look: &Look, id: &str) -> Result<Operation, Error> {
-        let past = look.operation(id)?;
-        let mut options = look.resume_options();
+    pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Error> {
+        let past = appraisal.operation(id)?;
+        let mut options = appraisal.resume_options();
         if past.withdrawn_at.is_some() {
-            options = options.gone(self.hosts_to_leave(look, past).await);
+            options = options.gone(self.hosts_to_leave(appraisal, past).await);
         }
         self.cluster.resume_with(past, options).await
     }
 
     pub(super) async fn withdraw(
         &self,
-        look: &Look,
+        appraisal: &Appraisal,
         id: &str,
         others: &[HostName],
     ) -> Result<Operation, Error> {
-        let past = look.operation(id)?;
+        let past = appraisal.operation(id)?;
         let lost = past.ledger().plan.gone();
         let rows = &SharedRows::default();
         let planned = repair::plan_with_any(others, |host| {
             let change =
                 if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
             async move {
-                let request = self.cluster.request_for(look.desired.with_options(change))?;
+                let request = self.cluster.request_for(appraisal.desired.with_options(change))?;
                 self.cluster.review_once(&request, rows).await?.into_plan()
             }
         });
-        drop(self.unless_outdated(look, planned.await).await?);
+        drop(self.unless_outdated(appraisal, planned.await).await?);
 
-        let options = look.resume_options().gone(self.hosts_to_leave(look, past).await);
+        let options = appraisal.resume_options().gone(self.hosts_to_leave(appraisal, past).await);
         self.cluster.undo_with(past, options).await
     }
 
     /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and does not join.
-    async fn hosts_to_leave(&self, look: &Look, past: &Past) -> Vec<HostName> {
+    async fn hosts_to_leave(&self, appraisal: &Appraisal, past: &Past) -> Vec<HostName> {
         let plan = &past.ledger().plan;
-        let hosts = HostMap::new(&look.observation, &plan.request.inventory);
+        let hosts = HostMap::new(&appraisal.observation, &plan.request.inventory);
 
         let mut left = Vec::new();
         for host in plan.change.add.iter().filter(|host| hosts.nodes_on(host).is_empty()) {
@@ -70,35 +70,41 @@ impl Controller {
         left
     }
 
-    pub(super) async fn start_change(&self, look: &Look, change: Change) -> Result<Operation, Error> {
+    pub(super) async fn start_change(
+        &self,
+        appraisal: &Appraisal,
+        change: Change,
+    ) -> Result<Operation, Error> {
         let cluster = &self.cluster;
-        let plan = cluster.plan(look.desired.with_options(change)).await;
-        let plan = self.unless_outdated(look, plan).await?;
+        let plan = cluster.plan(appraisal.desired.with_options(change)).await;
+        let plan = self.unless_outdated(appraisal, plan).await?;
         self.reporter.report_warnings(&plan);
 
         let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
-        cluster.start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&look.revision)).await
+        cluster
+            .start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&appraisal.revision))
+            .await
     }
 
     pub(super) async fn start_repair(
         &mut self,
-        look: &Look,
+        appraisal: &Appraisal,
         node: NodeId,
         host: &HostName,
         spares: &[HostName],
     ) -> Result<Operation, Error> {
-        let loss = Loss { node, host, fences: &look.verdict.fences };
-        let planned = loss.plan(&self.cluster, &look.desired, spares).await;
-        let Repair { plan, still_runs, route } = self.unless_outdated(look, planned).await?;
+        let loss = Loss { node, host, fences: &appraisal.conclusion.fences };
+        let planned = loss.plan(&self.cluster, &appraisal.desired, spares).await;
+        let Repair { plan, still_runs, route } = self.unless_outdated(appraisal, planned).await?;
         self.reporter.report_warnings(&plan);
 
         let cluster = self.cluster.clone();
         let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
-            self.fence_under(&*lock, look, node, host, route).await?;
-            self.memory.last_fence = only_death(&look.observation).map(|death| (death, self.now()));
+            self.fence_under(&*lock, appraisal, node, host, route).await?;
+            self.memory.last_fence = only_death(&appraisal.observation).map(|death| (death, self.now()));
 
             // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
-            if still_runs && self.cluster.is_running(&look.observation, node).await == Some(true) {
+            if still_runs && self.cluster.is_running(&appraisal.observation, node).await == Some(true) {
                 return Err(repair::ineffective_fence_error(host));
             }
             Ok(())
@@ -108,22 +114,22 @@ impl Controller {
 
     pub(super) async fn finish_removal(
         &self,
-        look: &Look,
+        appraisal: &Appraisal,
         id: &str,
         node: NodeId,
         host: &HostName,
     ) -> Result<Operation, Error> {
         let fence = |lock: Arc<HeldLock>| {
-            async move { self.fence_under(&*lock, look, node, host, Route::Trusted).await }.boxed()
+            async move { self.fence_under(&*lock, appraisal, node, host, Route::Trusted).await }.boxed()
         };
-        let options = look.resume_options().gone([node]);
-        self.cluster.run_again_after(look.operation(id)?, None, options, Box::new(fence)).await
+        let options = appraisal.resume_options().gone([node]);
+        self.cluster.run_again_after(appraisal.operation(id)?, None, options, Box::new(fence)).await
     }
 
     async fn fence_under(
         &self,
         lock: &dyn LockGuard,
-        look: &Look,
+        appraisal: &Appraisal,
         node: NodeId,
         host: &HostName,
         route: Route,
@@ -131,23 +137,23 @@ impl Controller {
         let Some(fence) = &self.fence else {
             return Err(Alert::NoFence(host.clone()).into_error(ErrorReason::FenceFailed));
         };
-        self.cluster.must_have_revision(&look.revision).await?;
+        self.cluster.must_have_revision(&appraisal.revision).await?;
 
-        let overview = self.overview(&look.observation, &look.history);
+        let overview = self.overview(&appraisal.observation, &appraisal.history);
         service::must_not_be_in_maintenance(&*self.platform, &overview, host).await?;
-        repair::fence(&self.cluster, &**fence, lock, &look.observation, node, host, route).await
+        repair::fence(&self.cluster, &**fence, lock, &appraisal.observation, node, host, route).await
     }
 
     /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.
-    async fn unless_outdated<T>(&self, look: &Look, planned: Result<T, Error>) -> Result<T, Error> {
+    async fn unless_outdated<T>(&self, appraisal: &Appraisal, planned: Result<T, Error>) -> Result<T, Error> {
         if planned.is_err() {
-            self.cluster.must_have_revision(&look.revision).await?;
+            self.cluster.must_have_revision(&appraisal.revision).await?;
         }
         planned
     }
 }
 
-impl Look {
+impl Appraisal {
     fn operation(&self, id: &str) -> Result<&Past, Error> {
         self.history.get(id).ok_or_else(|| Error::Ended(format!("the journal {id} is gone")))
     }

@@ -11,9 +11,9 @@ use kwdb_scale_core::topology::ClusterId;
 use tokio::sync::watch;
 
 use super::{Alert, Decision};
+use crate::admission::Admission;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::gate::Gate;
 use crate::operation::Operation;
 
 /// Reads the state of a running [`Controller`](super::Controller), and gives it new hosts or credentials.
@@ -38,7 +38,7 @@ struct Shared {
     created: Timestamp,
     newest: watch::Sender<Cluster>,
     /// Closes when the controller exits.
-    gate: Gate,
+    admission: Admission,
     state: Mutex<State>,
 }
 
@@ -94,14 +94,14 @@ impl Handle {
     /// Fails with [`ErrorReason::Closed`](crate::ErrorReason::Closed) if it is closed, or the controller has exited. The
     /// controller then keeps the old handle.
     pub async fn set_cluster(&self, cluster: Cluster) -> Result<(), Error> {
-        drop(cluster.0.gate.enter().await?);
+        drop(cluster.0.admission.enter().await?);
         match self.cluster_id().await {
             Some(id) => cluster.must_be_cluster(&id).await?,
             // The old credentials have never worked.
             None => drop(cluster.id().await?),
         }
 
-        let _passing = self.0.gate.enter().await?;
+        let _passing = self.0.admission.enter().await?;
         let mut state = self.state();
         state.older.push(self.0.newest.send_replace(cluster));
         Ok(())
@@ -113,7 +113,7 @@ impl Handle {
             created: clock.now(),
             clock,
             newest,
-            gate: Gate::default(),
+            admission: Admission::default(),
             state: Mutex::default(),
         }))
     }
@@ -155,13 +155,13 @@ impl Handle {
             tokio::select! {
                 biased;
                 _ = newest.changed() => {}
-                () = cluster.0.gate.closed() => return,
+                () = cluster.0.admission.closed() => return,
             }
         }
     }
 
     pub(super) async fn close(&self) {
-        self.0.gate.close().await;
+        self.0.admission.close().await;
         join_all(self.clusters().iter().map(Cluster::close)).await;
     }
 }

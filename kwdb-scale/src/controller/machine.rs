@@ -27,9 +27,9 @@ pub(super) async fn find_other_user(
 ) -> Option<Objection> {
     let inventory = cluster.inventory();
     let hosts = HostMap::new(observation, &inventory);
-    let mut machine = Machine::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
+    let mut machine = MachineSigns::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
     if route == Route::Wrong {
-        machine = Machine { login: None, is_local: false, ..machine };
+        machine = MachineSigns { login: None, is_local: false, ..machine };
     }
 
     // In a lab or a simulation, each host stands for a machine.
@@ -39,7 +39,7 @@ pub(super) async fn find_other_user(
 
     for node in observation.nodes.values().filter(|node| node.id != lost && node.class != NodeClass::Removed)
     {
-        if machine.is_same(&Machine::of(cluster, &hosts, node).await) {
+        if machine.is_same(&MachineSigns::of(cluster, &hosts, node).await) {
             return Some(Objection::LiveNode(node.id));
         }
     }
@@ -47,7 +47,7 @@ pub(super) async fn find_other_user(
 }
 
 /// The signs by which two nodes are found to share a machine. A lost machine cannot be asked.
-struct Machine {
+struct MachineSigns {
     /// The name or IP address that the node advertises.
     name: Option<String>,
     addresses: BTreeSet<IpAddr>,
@@ -57,7 +57,7 @@ struct Machine {
     is_local: bool,
 }
 
-impl Machine {
+impl MachineSigns {
     async fn of(cluster: &Cluster, hosts: &HostMap<'_>, node: &Node) -> Self {
         let name = node.address.known().map(|address| address.host().trim_matches(['[', ']']).to_owned());
         let addresses = match &name {
@@ -96,8 +96,8 @@ impl Machine {
 mod tests {
     use super::*;
 
-    fn machine(name: &str, address: [u8; 4]) -> Machine {
-        Machine {
+    fn machine(name: &str, address: [u8; 4]) -> MachineSigns {
+        MachineSigns {
             name: Some(name.to_owned()),
             addresses: [address.into()].into(),
             login: None,
@@ -115,7 +115,7 @@ mod tests {
     fn machine_is_ours_by_its_address_or_its_transport() {
         let foreign = machine("db2", [203, 0, 113, 9]);
         assert!(!foreign.is_ours());
-        assert!(Machine { is_local: true, ..foreign }.is_ours());
+        assert!(MachineSigns { is_local: true, ..foreign }.is_ours());
         assert!(machine("db1", [127, 0, 0, 1]).is_ours());
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Memory {
     pub(super) last_fence: Option<(Death, Timestamp)>,
     /// The time since which each of these nodes has been due to go: it is live and missing from every list, or emptied and silent.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
-    pub(super) failures: Vec<Failure>,
+    pub(super) failures: Vec<FailureStreak>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
     /// The alerts that were reported, and have not cleared.
@@ -168,7 +168,7 @@ impl Memory {
         }
     }
 
-    pub(super) fn failure_of(&self, action: Option<&Decision>) -> Option<&Failure> {
+    pub(super) fn failure_of(&self, action: Option<&Decision>) -> Option<&FailureStreak> {
         self.failures.iter().find(|failure| failure.action.as_ref() == action)
     }
 
@@ -194,7 +194,7 @@ impl Memory {
         let was_alert = self.failure_of(action).is_some_and(|last| last.alert.is_some());
         let has_lasted = now >= later(since, limits.alert_after);
         let is_alert = was_alert || has_lasted || !error.is_transient();
-        let failure = Failure {
+        let failure = FailureStreak {
             action: action.cloned(),
             since,
             count: earlier + 1,
@@ -212,7 +212,7 @@ impl Memory {
 
 /// Consecutive failures of one action.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(super) struct FailureStreak {
     /// `None` stands for reading.
     pub(super) action: Option<Decision>,
     since: Timestamp,
@@ -222,7 +222,7 @@ pub(super) struct Failure {
     alert: Option<Alert>,
 }
 
-impl Failure {
+impl FailureStreak {
     /// Returns its alert, once that is due.
     pub(super) fn alert(&self) -> Option<Alert> {
         self.alert.clone()

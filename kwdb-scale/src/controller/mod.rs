@@ -32,12 +32,12 @@
 
 mod actions;
 mod alert;
+mod appraisal;
 mod decide;
 mod decision;
 mod downtime;
 mod handle;
 mod limits;
-mod look;
 mod machine;
 mod memory;
 mod objection;
@@ -207,7 +207,7 @@ impl Controller {
     /// # Errors
     /// Fails if the cluster, the journals or the desired members cannot be read.
     pub async fn decide(&mut self) -> Result<Decision, Error> {
-        Ok(self.look().await?.unless_incomplete()?.verdict.decision)
+        Ok(self.appraise().await?.unless_incomplete()?.conclusion.decision)
     }
 
     /// Returns the alerts that were raised and have not cleared.

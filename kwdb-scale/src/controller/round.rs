@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use kwdb_scale_core::execute::End;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
+use super::appraisal::Appraisal;
 use super::limits::later;
-use super::look::Look;
 use super::memory::only_death;
 use super::{Alert, Controller, Decision, Report, Wait};
 use crate::change::Change;
@@ -26,11 +26,11 @@ impl Controller {
         Box::pin(async move {
             let mut decisions = 0;
             loop {
-                let look = self.look_and_alert().await?;
-                let decision = look.verdict.decision.clone();
+                let appraisal = self.appraise_and_alert().await?;
+                let decision = appraisal.conclusion.decision.clone();
                 self.reporter.report_decision(&decision);
 
-                let error = match Box::pin(self.act(&look)).await {
+                let error = match Box::pin(self.act(&appraisal)).await {
                     Ok(()) => return Ok(decision),
                     Err(error) => error,
                 };
@@ -50,35 +50,35 @@ impl Controller {
     }
 
     /// Decides, brings the alerts up to date, and clears the way for a repair.
-    async fn look_and_alert(&mut self) -> Result<Look, Error> {
-        let look = self.look().await;
+    async fn appraise_and_alert(&mut self) -> Result<Appraisal, Error> {
+        let appraisal = self.appraise().await;
         self.handle.state().last_round = Some(self.now());
-        let look = look.inspect_err(|error| self.note_failure(None, error))?;
-        let verdict = &look.verdict;
+        let appraisal = appraisal.inspect_err(|error| self.note_failure(None, error))?;
+        let conclusion = &appraisal.conclusion;
 
         let memory = &mut self.memory;
-        memory.members_alert.clone_from(&verdict.members_alert);
+        memory.members_alert.clone_from(&conclusion.members_alert);
         memory.failures.retain(|failure| match &failure.action {
-            Some(action) => verdict.still_failing.contains(action),
-            None => look.unknown.is_some(),
+            Some(action) => conclusion.still_failing.contains(action),
+            None => appraisal.unknown.is_some(),
         });
-        self.reporter.update_alerts(&mut memory.raised, verdict.alerts.clone());
+        self.reporter.update_alerts(&mut memory.raised, conclusion.alerts.clone());
 
-        if let Some(error) = &look.unknown {
+        if let Some(error) = &appraisal.unknown {
             self.note_failure(None, error);
-            if matches!(verdict.decision, Decision::Wait(_) | Decision::CallPerson(_)) {
-                self.reporter.report_decision(&verdict.decision);
+            if matches!(conclusion.decision, Decision::Wait(_) | Decision::CallPerson(_)) {
+                self.reporter.report_decision(&conclusion.decision);
             }
         }
 
         // An operation may wait for a member for hours, and it holds the lock meanwhile.
-        if verdict.is_repair_due
+        if conclusion.is_repair_due
             && let Some(running) = self.handle.running_here()
             && !running.ledger().plan.request.operation.is_repair()
         {
             let _ = running.shutdown().await;
         }
-        look.unless_incomplete()
+        appraisal.unless_incomplete()
     }
 
     fn note_failure(&mut self, action: Option<&Decision>, error: &Error) {
@@ -98,20 +98,26 @@ impl Controller {
     }
 
     /// Carries out a decision, and waits until its operation has ended or stopped.
-    async fn act(&mut self, look: &Look) -> Result<(), Error> {
-        let decision = &look.verdict.decision;
+    async fn act(&mut self, appraisal: &Appraisal) -> Result<(), Error> {
+        let decision = &appraisal.conclusion.decision;
         // These futures are large, and would otherwise fill the stack of a debug build.
         let starting = match decision {
             Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_) => return Ok(()),
-            Decision::Resume(id) => self.resume(look, id).boxed(),
-            Decision::Withdraw { operation, others, .. } => self.withdraw(look, operation, others).boxed(),
-            Decision::FinishRemoval { operation, node, host } => {
-                self.finish_removal(look, operation, *node, host).boxed()
+            Decision::Resume(id) => self.resume(appraisal, id).boxed(),
+            Decision::Withdraw { operation, others, .. } => {
+                self.withdraw(appraisal, operation, others).boxed()
             }
-            Decision::Add(host) => self.start_change(look, Change::add([host.clone()])).boxed(),
-            Decision::Remove { node, .. } => self.start_change(look, Change::remove([*node])).boxed(),
-            Decision::Retire { node, .. } => self.start_change(look, Change::remove([*node]).gone()).boxed(),
-            Decision::Repair { node, host, spares } => self.start_repair(look, *node, host, spares).boxed(),
+            Decision::FinishRemoval { operation, node, host } => {
+                self.finish_removal(appraisal, operation, *node, host).boxed()
+            }
+            Decision::Add(host) => self.start_change(appraisal, Change::add([host.clone()])).boxed(),
+            Decision::Remove { node, .. } => self.start_change(appraisal, Change::remove([*node])).boxed(),
+            Decision::Retire { node, .. } => {
+                self.start_change(appraisal, Change::remove([*node]).gone()).boxed()
+            }
+            Decision::Repair { node, host, spares } => {
+                self.start_repair(appraisal, *node, host, spares).boxed()
+            }
         };
         let result = match starting.await {
             Ok(operation) => Box::pin(self.follow(&operation, decision)).await,
@@ -121,7 +127,7 @@ impl Controller {
         // The next round may be unable to read anything, so this alert cannot wait for it.
         if let (Err(error), Decision::Repair { host, .. }) = (&result, decision)
             && error.reason() != Some(ErrorReason::FenceFailed)
-            && only_death(&look.observation).is_some_and(|death| self.memory.has_fenced(death))
+            && only_death(&appraisal.observation).is_some_and(|death| self.memory.has_fenced(death))
         {
             self.reporter.raise(&mut self.memory.raised, Alert::Fenced(host.clone()));
         }
@@ -132,7 +138,7 @@ impl Controller {
     async fn follow(&mut self, operation: &Operation, action: &Decision) -> Result<(), Error> {
         let interval = self.limits.interval;
         let mut events = operation.events();
-        let mut next_look = later(self.now(), interval);
+        let mut next_appraisal = later(self.now(), interval);
 
         loop {
             match tokio::time::timeout(interval, events.next()).await {
@@ -141,13 +147,13 @@ impl Controller {
                 Err(_) => {}
             }
 
-            if self.now() >= next_look && operation.snapshot().end.is_none() {
+            if self.now() >= next_appraisal && operation.snapshot().end.is_none() {
                 if operation.ledger().admitted {
                     self.memory.forget_failure(Some(action));
                 }
                 // The failure is already reported, and does not concern the operation.
-                let _ = self.look_and_alert().await;
-                next_look = later(self.now(), interval);
+                let _ = self.appraise_and_alert().await;
+                next_appraisal = later(self.now(), interval);
             }
         }
 

@@ -19,7 +19,7 @@ impl Cluster {
     /// # }
     /// ```
     pub async fn close(&self) {
-        self.0.gate.close().await;
+        self.0.admission.close().await;
         self.shutdown().await;
     }
 

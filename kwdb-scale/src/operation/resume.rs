@@ -163,7 +163,7 @@ impl Cluster {
         work: WorkUnderLock<'a>,
     ) -> BoxFuture<'a, Result<Operation, Error>> {
         Box::pin(async move {
-            let _passing = self.0.gate.enter().await?;
+            let _passing = self.0.admission.enter().await?;
             let by = options.by.unwrap_or_else(operator);
             let ledger = past.ledger();
             self.must_be_cluster(&ledger.plan.cluster_id).await?;

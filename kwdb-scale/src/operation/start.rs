@@ -71,7 +71,7 @@ impl Cluster {
             return Ok(Operation::already_done(order.plan, Timestamp::now(), self));
         }
 
-        let _passing = self.0.gate.enter().await?;
+        let _passing = self.0.admission.enter().await?;
         let (lock, history) = self.check_and_lock(&order, true).await?;
         lock.unlock_on_error(work(lock.clone())).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;

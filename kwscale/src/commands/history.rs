@@ -15,7 +15,7 @@ use super::unfinished::Survey;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
-use crate::screen::next_steps::{Actions, PATIENCE};
+use crate::screen::next_steps::{NextSteps, PATIENCE};
 use crate::screen::outcome::{exit_of, stop_causes};
 use crate::screen::suggested_commands::command_in;
 use crate::terminal::text::{Size, cut, width};
@@ -129,7 +129,7 @@ impl<'a> Record<'a> {
         Some(self.survey.path(past))
     }
 
-    pub(crate) fn actions(&self, past: &Past) -> Actions {
+    pub(crate) fn actions(&self, past: &Past) -> NextSteps {
         self.survey.actions(past, self.journal_argument(past).as_deref())
     }
 

@@ -13,7 +13,7 @@ use super::watch;
 use crate::cli::{EventsArg, Global, RunArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
-use crate::screen::next_steps::Actions;
+use crate::screen::next_steps::NextSteps;
 use crate::screen::outcome::{self, exit_of};
 use crate::screen::suggested_commands::{command, command_in};
 use crate::signals::{StopSignal, StopSignals};
@@ -63,7 +63,7 @@ pub(crate) async fn follow_undo(
     let (end, outlook) = run(ui, undo, None, None).await?;
     let End::Stopped(stopped) = &end else { return Ok(()) };
 
-    let lines = Actions::new(global, journal, &undo.ledger().plan, &outlook).lines();
+    let lines = NextSteps::new(global, journal, &undo.ledger().plan, &outlook).lines();
     Err(Failure::new(exit_of(&end), format!("the undo stopped: {}{lines}", stopped.message)))
 }
 
@@ -111,7 +111,7 @@ pub(super) async fn run_and_report(
     if args.events.is_some() {
         watch::print_exit_event(ui, exit, Some(&operation.snapshot()));
     } else {
-        let actions = Actions::new(global, given, &operation.ledger().plan, &outlook);
+        let actions = NextSteps::new(global, given, &operation.ledger().plan, &outlook);
         outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &actions)?;
     }
 

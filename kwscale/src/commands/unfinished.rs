@@ -9,7 +9,7 @@ use kwdb_scale_core::observation::Observation;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::open::JournalPlace;
-use crate::screen::next_steps::{Actions, PATIENCE};
+use crate::screen::next_steps::{NextSteps, PATIENCE};
 use crate::screen::suggested_commands::command_in;
 use crate::terminal::Ui;
 
@@ -145,8 +145,8 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the possible actions. The commands name `journal` if it is given.
-    pub(crate) fn actions(&self, operation: &Past, journal: Option<&Path>) -> Actions {
-        Actions::new(self.global, journal, &operation.ledger().plan, &self.outlook(operation))
+    pub(crate) fn actions(&self, operation: &Past, journal: Option<&Path>) -> NextSteps {
+        NextSteps::new(self.global, journal, &operation.ledger().plan, &self.outlook(operation))
     }
 
     /// Returns why an operation cannot be resumed, if it cannot.

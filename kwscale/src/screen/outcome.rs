@@ -7,7 +7,7 @@ use kwdb_scale::{NodeId, Operation, Plan, Snapshot, Warning, in_words};
 use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
 use serde::Serialize;
 
-use super::next_steps::Actions;
+use super::next_steps::NextSteps;
 use super::{MORE_EVIDENCE, Names};
 use crate::failure::{Exit, Failure};
 use crate::terminal::Ui;
@@ -47,7 +47,7 @@ pub(crate) fn show(
     operation: &Operation,
     end: &End,
     journal: &Path,
-    actions: &Actions,
+    actions: &NextSteps,
 ) -> Result<(), Failure> {
     let ledger = &*operation.ledger();
     let exit = exit_of(end);
@@ -78,7 +78,7 @@ pub(crate) fn show(
 }
 
 /// Prints the result of an operation as text.
-pub(crate) fn print_text(ui: &Ui, ledger: &Ledger, end: &End, actions: &Actions, snapshot: &Snapshot) {
+pub(crate) fn print_text(ui: &Ui, ledger: &Ledger, end: &End, actions: &NextSteps, snapshot: &Snapshot) {
     let verbose = ui.verbose;
     let ending = Ending { end, ledger, actions, goal: &snapshot.goal, took: snapshot.duration(), verbose };
 
@@ -127,7 +127,7 @@ pub(crate) fn exit_of(end: &End) -> Exit {
 struct Ending<'a> {
     end: &'a End,
     ledger: &'a Ledger,
-    actions: &'a Actions,
+    actions: &'a NextSteps,
     goal: &'a str,
     /// The duration, if known.
     took: Option<SignedDuration>,
@@ -237,7 +237,7 @@ mod tests {
             outlook.cures = vec![Cure::Resume(String::new()), Cure::Undo(String::new())];
             outlook.marked = ledger.marked.iter().copied().collect();
         }
-        let actions = Actions::new(&global(), None, &ledger.plan, &outlook);
+        let actions = NextSteps::new(&global(), None, &ledger.plan, &outlook);
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
         let ending = Ending { end, ledger, actions: &actions, goal, took, verbose: false };

@@ -19,7 +19,7 @@
 //!               │    a member is in trouble: recommission
 //!               │    │
 //!    mark again │    ▼
-//!               Withdrawn ──► after the third recommission, the operation stops
+//!               Recommissioned ──► after the third recommission, the operation stops
 //! ```
 //!
 //! | phase | ends when |
@@ -28,11 +28,11 @@
 //! | `Counting` | the ranges are counted. `Dropping` follows if some have surplus replicas, and otherwise `Proving` |
 //! | `Dropping` | no range has surplus replicas |
 //! | `Proving` | each member has renewed its liveness, the marks lower no zone's replicas, or a member is lost and no leaving node can return. No range drops replicas now, so the only trouble is a member that is down and has not renewed |
-//! | `Withdrawn` | the nodes are marked again. After a recommission of the guard, the members must first stay healthy for `act_deadline`, unless all marks have reappeared |
+//! | `Recommissioned` | the nodes are marked again. After a recommission of the guard, the members must first stay healthy for `act_deadline`, unless all marks have reappeared |
 //! | `Over` | its step does |
 //!
-//! A recommission takes `Dropping` and `Proving` back to `Counting`, which becomes `Withdrawn` when the journal shows it. An operation
-//! that has recommissioned its nodes for a pause resumes in `Withdrawn`. The third recommission stops the operation only once the
+//! A recommission takes `Dropping` and `Proving` back to `Counting`, which becomes `Recommissioned` when the journal shows it. An operation
+//! that has recommissioned its nodes for a pause resumes in `Recommissioned`. The third recommission stops the operation only once the
 //! witnesses see the marks cleared: while one remains, the guard is still needed.
 //!
 //! | file | decides |

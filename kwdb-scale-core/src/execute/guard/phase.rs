@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::recovery::{Health, Recovery, Withdrawal};
+use super::recovery::{Health, Recovering, Recovery};
 use super::sighting::{Sighting, Trouble};
 use crate::journal::{Act, Ledger};
 use crate::plan::Step;
@@ -27,15 +27,15 @@ pub(in crate::execute) enum Phase {
         lowest: (usize, Timestamp),
     },
     /// No range has surplus replicas. A member that has just died may still look live, so each must renew its liveness.
-    Proving(Proof),
+    Proving(LivenessProof),
     /// The nodes are recommissioned, by the guard or for a pause, until they are marked again.
-    Withdrawn(Withdrawal),
+    Recommissioned(Recovering),
     /// Nothing needs protection.
     Over,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::execute) enum Proof {
+pub(in crate::execute) enum LivenessProof {
     /// The marks lower no zone's number of replicas.
     Needless,
     NotBegun,
@@ -58,7 +58,7 @@ pub(in crate::execute) enum Input<'a> {
     MarkingAgain,
     /// The journal has a new record, and now does or does not show a temporary recommission.
     Recorded {
-        is_withdrawn: bool,
+        is_recommissioned: bool,
     },
 }
 
@@ -83,7 +83,7 @@ impl Phase {
         match ledger.plan.steps.get(ledger.cursor) {
             Some(Step::Mark { .. }) => Self::Marking,
             Some(Step::AwaitEmpty { .. }) if ledger.withdrawn.is_empty() => Self::Counting,
-            Some(Step::AwaitEmpty { .. }) => Self::Withdrawn(Withdrawal::default()),
+            Some(Step::AwaitEmpty { .. }) => Self::Recommissioned(Recovering::default()),
             _ => Self::Over,
         }
     }
@@ -94,10 +94,10 @@ impl Phase {
             (phase, Input::RollCall(sighting)) => {
                 let Some(trouble) = phase.emergency(sighting) else { return Response::Nothing };
 
-                // The record of the recommission leads on to `Withdrawn`, unless the operation is being undone.
+                // The record of the recommission leads on to `Recommissioned`, unless the operation is being undone.
                 match phase {
                     Self::Marking => {}
-                    Self::Withdrawn(withdrawal) => withdrawal.restart(),
+                    Self::Recommissioned(recovering) => recovering.restart(),
                     _ => *phase = Self::Counting,
                 }
                 return Response::Recommission { nodes: sighting.returnable_nodes(), trouble };
@@ -110,7 +110,7 @@ impl Phase {
                 return troubles.first().copied().map_or(Response::Hurry, Response::Helpless);
             }
 
-            (Self::Proving(Proof::Needless), Input::Heartbeats { .. }) => *self = Self::Over,
+            (Self::Proving(LivenessProof::Needless), Input::Heartbeats { .. }) => *self = Self::Over,
             (Self::Proving(proof), Input::Heartbeats { expirations: Some(expirations), troubles }) => {
                 let is_complete = proof.note_heartbeats(expirations);
 
@@ -122,14 +122,14 @@ impl Phase {
                 return lost.map_or(Response::Nothing, Response::Helpless);
             }
 
-            (Self::Counting, Input::Recorded { is_withdrawn: true }) => {
-                *self = Self::Withdrawn(Withdrawal::default())
+            (Self::Counting, Input::Recorded { is_recommissioned: true }) => {
+                *self = Self::Recommissioned(Recovering::default())
             }
-            (Self::Withdrawn(withdrawal), Input::Health(health)) => {
-                return Response::Recovery(withdrawal.decide(health));
+            (Self::Recommissioned(recovering), Input::Health(health)) => {
+                return Response::Recovery(recovering.decide(health));
             }
-            (Self::Withdrawn(withdrawal), Input::MarkingAgain) => withdrawal.restart(),
-            (Self::Withdrawn(_), Input::Recorded { is_withdrawn: false }) => *self = Self::Counting,
+            (Self::Recommissioned(recovering), Input::MarkingAgain) => recovering.restart(),
+            (Self::Recommissioned(_), Input::Recorded { is_recommissioned: false }) => *self = Self::Counting,
             _ => {}
         }
         Response::Nothing
@@ -142,9 +142,9 @@ impl Phase {
                 Self::Dropping { ranges: count.ranges, lowest: *lowest }
             }
             _ if left > 0 => Self::Dropping { ranges: count.ranges, lowest: (left, at) },
-            _ if !count.concerns_a_zone => Self::Proving(Proof::Needless),
-            Self::Proving(Proof::Lacks(_)) => self.clone(),
-            _ => Self::Proving(Proof::NotBegun),
+            _ if !count.concerns_a_zone => Self::Proving(LivenessProof::Needless),
+            Self::Proving(LivenessProof::Lacks(_)) => self.clone(),
+            _ => Self::Proving(LivenessProof::NotBegun),
         }
     }
 
@@ -155,7 +155,7 @@ impl Phase {
         }
 
         sighting.troubles.iter().copied().find(|trouble| match self {
-            Self::Marking | Self::Dropping { .. } | Self::Withdrawn(_) => true,
+            Self::Marking | Self::Dropping { .. } | Self::Recommissioned(_) => true,
             Self::Counting => sighting.is_count_overdue,
             Self::Proving(proof) => proof.is_broken_by(*trouble),
             Self::Over => false,
@@ -171,13 +171,13 @@ impl Phase {
                 has_marked || ledger.has_just_marked() || ledger.begun.iter().any(Act::marks)
             }
             Self::Counting | Self::Dropping { .. } | Self::Proving(_) => true,
-            Self::Withdrawn(withdrawal) => !withdrawal.is_confirmed(),
+            Self::Recommissioned(recovering) => !recovering.is_confirmed(),
             Self::Over => false,
         }
     }
 
-    pub(in crate::execute) fn is_withdrawn(&self) -> bool {
-        matches!(self, Self::Withdrawn(_))
+    pub(in crate::execute) fn is_recommissioned(&self) -> bool {
+        matches!(self, Self::Recommissioned(_))
     }
 
     pub(in crate::execute) fn is_dropping(&self) -> bool {
@@ -194,7 +194,7 @@ impl Phase {
     }
 }
 
-impl Proof {
+impl LivenessProof {
     /// Returns `true` once every member has renewed its liveness since the first call.
     fn note_heartbeats(&mut self, now: Expirations) -> bool {
         let mut unproven =

@@ -7,9 +7,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::journal::Retreats;
 
-/// The data of [`Phase::Withdrawn`](super::Phase::Withdrawn).
+/// The data of [`Phase::Recommissioned`](super::Phase::Recommissioned).
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::execute) struct Withdrawal {
+pub(in crate::execute) struct Recovering {
     /// The witnesses of the last poll have seen the marks cleared.
     is_confirmed: bool,
     /// The time since which every poll has had its witnesses, and has shown no trouble.
@@ -53,7 +53,7 @@ pub(in crate::execute) enum Recovery {
     GiveUp,
 }
 
-impl Withdrawal {
+impl Recovering {
     pub(super) fn decide(&mut self, health: &Health) -> Recovery {
         self.is_confirmed = health.marks == Marks::Cleared;
         let is_calm = !health.has_trouble && health.marks != Marks::Disputed;

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::recovery::Withdrawal;
+use super::recovery::Recovering;
 use super::sighting::LeavingNode;
 use super::{Health, Input, Marks, Phase, Recovery, Response, Sighting, Trouble};
 use crate::journal::Retreats;
@@ -25,7 +25,7 @@ fn time(second: i64) -> Timestamp {
 enum Danger {
     /// The nodes were just marked or recommissioned, so any mark that shows is dangerous.
     AnyMark {
-        is_withdrawn: bool,
+        is_recommissioned: bool,
     },
     Uncounted,
     Surplus,
@@ -50,8 +50,10 @@ impl Danger {
 
     fn after(self, input: &Input<'_>) -> Self {
         match (self, input) {
-            (Self::Uncounted, Input::Recorded { is_withdrawn: true }) => Self::AnyMark { is_withdrawn: true },
-            (Self::AnyMark { is_withdrawn: true }, Input::Recorded { is_withdrawn: false }) => {
+            (Self::Uncounted, Input::Recorded { is_recommissioned: true }) => {
+                Self::AnyMark { is_recommissioned: true }
+            }
+            (Self::AnyMark { is_recommissioned: true }, Input::Recorded { is_recommissioned: false }) => {
                 Self::Uncounted
             }
             (Self::AnyMark { .. } | Self::Past, _) => self,
@@ -112,7 +114,7 @@ fn all_healths() -> Vec<Health> {
 
 fn all_inputs<'a>(sightings: &'a [Sighting], healths: &'a [Health]) -> Vec<Input<'a>> {
     let mut all = vec![Input::MarkingAgain];
-    all.extend(BOTH.map(|is_withdrawn| Input::Recorded { is_withdrawn }));
+    all.extend(BOTH.map(|is_recommissioned| Input::Recorded { is_recommissioned }));
     all.extend(sightings.iter().map(Input::RollCall));
     all.extend(healths.iter().map(Input::Health));
 
@@ -133,8 +135,10 @@ fn all_inputs<'a>(sightings: &'a [Sighting], healths: &'a [Health]) -> Vec<Input
 fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     let sightings = all_sightings();
     let healths = all_healths();
-    let mut reached =
-        vec![(Phase::Marking, Danger::AnyMark { is_withdrawn: false }), (Phase::Counting, Danger::Uncounted)];
+    let mut reached = vec![
+        (Phase::Marking, Danger::AnyMark { is_recommissioned: false }),
+        (Phase::Counting, Danger::Uncounted),
+    ];
     let mut marks = 0;
 
     let mut next = 0;
@@ -143,7 +147,7 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
             let is_due = matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
             let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
             let must_stop =
-                before.is_withdrawn() && matches!(input, Input::Health(health) if ends_attempts(health));
+                before.is_recommissioned() && matches!(input, Input::Health(health) if ends_attempts(health));
             let mut after = (before.clone(), danger.after(&input));
 
             let response = after.0.advance(input);
@@ -187,7 +191,7 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     };
 
     for interruption in [Input::Health(&troubled), Input::Health(&disputed), Input::RollCall(&emergency)] {
-        let mut phase = Phase::Withdrawn(Withdrawal::default());
+        let mut phase = Phase::Recommissioned(Recovering::default());
         phase.advance(Input::Health(&healthy_at(0)));
         phase.advance(interruption);
 
@@ -200,7 +204,7 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
 #[test]
 fn mark_after_a_pause_needs_no_probation() {
     let health = Health { retreats: Retreats::default(), ..healthy_at(0) };
-    let response = Phase::Withdrawn(Withdrawal::default()).advance(Input::Health(&health));
+    let response = Phase::Recommissioned(Recovering::default()).advance(Input::Health(&health));
     assert_eq!(response, Response::Recovery(Recovery::MarkAgain));
 }
 

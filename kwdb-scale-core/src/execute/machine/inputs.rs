@@ -16,8 +16,8 @@ impl Machine {
     pub(in crate::execute) fn handle(&mut self, at: Timestamp, input: Input) {
         // Repeat a failed append as often as the cluster is polled.
         let is_poll = matches!(input, Input::Event(Event::Looked(_)) | Input::Checked(..));
-        if is_poll && self.fence.may_repeat_append() {
-            self.unfenced.push_back(Output::RepeatAppend);
+        if is_poll && self.permit.may_repeat_append() {
+            self.without_permit.push_back(Output::RepeatAppend);
         }
 
         match input {
@@ -45,7 +45,7 @@ impl Machine {
             Input::Shutdown => self.interrupt(at).shut_down(),
             Input::Pause(when) => self.schedule_pause(when),
 
-            Input::Journal(journal) => self.fence.journal = journal,
+            Input::Journal(journal) => self.permit.journal = journal,
             Input::Lease(lapses) => self.accept_lease(at, lapses),
             Input::Extended(extension) => self.accept_extension(at, extension),
             Input::Panicked(message) => self.stop_after_panic(at, &message),
@@ -60,7 +60,7 @@ impl Machine {
     }
 
     fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
-        looked.can_nudge &= !self.fence.is_poll_stale();
+        looked.can_nudge &= !self.permit.is_poll_stale();
         self.nudged.append(&mut looked.nudged);
         self.state.checked = None;
 
@@ -78,7 +78,7 @@ impl Machine {
     }
 
     fn accept_outcome(&mut self, result: ActResult) {
-        if self.fence.are_records_durable() || matches!(result, ActResult::Failed { .. }) {
+        if self.permit.are_records_durable() || matches!(result, ActResult::Failed { .. }) {
             self.answer = Some(Event::Acted(result));
             return;
         }
@@ -129,7 +129,7 @@ impl Machine {
     /// Ends the run, and records that unless the journal lacks an earlier record.
     fn stop_after_panic(&mut self, at: Timestamp, message: &str) {
         let unreleased = mem::take(&mut self.effects);
-        let has_gap = !self.fence.are_records_durable()
+        let has_gap = !self.permit.are_records_durable()
             || unreleased.iter().any(|effect| matches!(effect, Effect::Record(_)));
 
         self.state.ledger.ended = None;

@@ -2,16 +2,16 @@
 //!
 //! A driver calls [`Machine::next_output`], performs the output, and passes what it has learned to
 //! [`Machine::handle`]. Inside, a [`Transition`] changes the state and queues effects, and the machine releases
-//! them one by one, as far as the [`Fence`] allows.
+//! them one by one, as far as the [`Permit`] allows.
 
 mod adapter;
 mod exit;
-mod fence;
 mod freshness;
 mod inputs;
 mod io;
 mod outage;
 mod outputs;
+mod permit;
 mod sight;
 mod silent_hosts;
 mod sync;
@@ -34,9 +34,9 @@ use crate::plan::{Plan, Step};
 use crate::request::NodeRef;
 use crate::topology::{Gateway, RangeId};
 pub use adapter::step;
-use fence::{Fence, Urgency};
 pub(super) use io::{Extension, Input, JournalState, Output};
 use outage::Outage;
+use permit::{Permit, Urgency};
 use transition::Transition;
 
 /// The state of a run. Its fields are private, so that the driver cannot change it.
@@ -44,10 +44,10 @@ use transition::Transition;
 pub(super) struct Machine {
     state: State,
     turn: Turn,
-    fence: Fence,
+    permit: Permit,
     outage: Option<Outage>,
     /// Outputs that need neither the journal nor the lock. They come before all others.
-    unfenced: VecDeque<Output>,
+    without_permit: VecDeque<Output>,
     /// The effects that are decided, and not released yet.
     effects: VecDeque<Effect>,
     /// The answer to the last effect. The journal, the lock and the caller are heard before it.
@@ -111,9 +111,9 @@ impl Machine {
         Self {
             state,
             turn: Turn::Sync,
-            fence: Fence::default(),
+            permit: Permit::default(),
             outage: None,
-            unfenced: VecDeque::new(),
+            without_permit: VecDeque::new(),
             effects: VecDeque::new(),
             answer: None,
             sleep: None,
@@ -210,7 +210,7 @@ impl Machine {
     }
 
     fn notify_now(&mut self, progress: Progress) {
-        self.unfenced.push_back(Output::Effect(Effect::Notify(progress)));
+        self.without_permit.push_back(Output::Effect(Effect::Notify(progress)));
     }
 
     /// Returns `true` if the queued effects must wait for the end of an outage.

@@ -6,7 +6,7 @@
 
 use jiff::Timestamp;
 
-use super::fence::Failure;
+use super::permit::Failure;
 use crate::execute::event::Look;
 use crate::execute::members::roll_call;
 use crate::execute::state::State;

@@ -4,8 +4,8 @@ use std::mem;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::fence::Urgency;
 use super::io::{JournalState, Output};
+use super::permit::Urgency;
 use super::{HookState, Machine, Turn, outage};
 use crate::assess::comparison_budget;
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
@@ -16,7 +16,7 @@ use crate::util::time::later;
 
 impl Machine {
     pub(in crate::execute) fn next_output(&mut self, at: Timestamp) -> Output {
-        if let Some(output) = self.unfenced.pop_front() {
+        if let Some(output) = self.without_permit.pop_front() {
             return output;
         }
 
@@ -45,7 +45,7 @@ impl Machine {
     }
 
     fn max_wait_for_record(&self) -> Option<SignedDuration> {
-        if self.fence.may_repeat_append() || self.has_acted_unrecorded {
+        if self.permit.may_repeat_append() || self.has_acted_unrecorded {
             Some(SignedDuration::ZERO)
         } else {
             self.urgency().max_wait_for_record()
@@ -81,8 +81,8 @@ impl Machine {
             Some(Effect::Look(look)) => Some(self.release_poll(at, look)),
             Some(Effect::Act(order)) => Some(self.release_action(order)),
             Some(record @ Effect::Record(_)) => {
-                if self.fence.are_records_durable() {
-                    self.fence.journal = JournalState::Behind;
+                if self.permit.are_records_durable() {
+                    self.permit.journal = JournalState::Behind;
                 }
                 Some(Output::Effect(record))
             }
@@ -103,13 +103,13 @@ impl Machine {
             return Output::MakeWay;
         }
 
-        self.fence.begin_poll();
+        self.permit.begin_poll();
         self.state.witnesses.note_question(at);
         if self.outage.is_some() {
-            self.fence.distrust_poll();
+            self.permit.distrust_poll();
             outage::add_liveness_queries(&self.state, at, &mut look);
         }
-        if self.fence.is_poll_stale() {
+        if self.permit.is_poll_stale() {
             look.nudges.clear();
         }
         Output::Effect(Effect::Look(look))
@@ -117,7 +117,8 @@ impl Machine {
 
     fn release_action(&mut self, order: Box<Order>) -> Output {
         // A recommission may outlast the lease, because it cannot harm another operation.
-        let needs_no_extension = matches!(order.act, Act::Recommission { .. }) && !self.fence.is_poll_stale();
+        let needs_no_extension =
+            matches!(order.act, Act::Recommission { .. }) && !self.permit.is_poll_stale();
         if needs_no_extension || Urgency::of_action(&self.state, &order.act) == Urgency::GuardActs {
             return self.begin_action(order);
         }
@@ -146,7 +147,7 @@ impl Machine {
 
     /// Tends the hooks, or else evaluates the last answer, or else waits.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
-        if self.is_hook_due() && !self.fence.is_lease_expired() && self.outage.is_none() {
+        if self.is_hook_due() && !self.permit.is_lease_expired() && self.outage.is_none() {
             return self.begin_hook();
         }
         if let HookState::Ended(result) = &self.hook {
@@ -193,8 +194,8 @@ impl Machine {
     fn may_begin_pending_undo(&self) -> bool {
         let has_unrecorded_outcome = matches!(self.answer, Some(Event::Acted(_)));
         self.state.is_undo_pending()
-            && self.fence.are_records_durable()
-            && !self.fence.is_lease_expired()
+            && self.permit.are_records_durable()
+            && !self.permit.is_lease_expired()
             && !has_unrecorded_outcome
     }
 

@@ -4,9 +4,9 @@ use std::mem;
 
 use jiff::Timestamp;
 
-use super::fence::{Failure, Urgency, WATCH_THE_OTHER};
 use super::io::Extension;
 use super::outage::{self, Outage};
+use super::permit::{Failure, Urgency, WATCH_THE_OTHER};
 use super::{Machine, Turn};
 use crate::execute::event::{Effect, Event, Order, Progress};
 use crate::execute::report::summary;
@@ -34,7 +34,7 @@ impl Machine {
             Some(failure) => self.fail(&failure, Vec::new()),
             None => {
                 self.end_outage(at);
-                if self.fence.are_records_durable() || urgency != Urgency::Normal {
+                if self.permit.are_records_durable() || urgency != Urgency::Normal {
                     self.turn = Turn::Release;
                 }
             }
@@ -42,7 +42,7 @@ impl Machine {
 
         // Members may have changed while the lease was expired. Check them again, as after a resume. Doing
         // that before the lease is back would repeat the checks without a pause.
-        if self.fence.is_poll_stale() && !self.fence.is_lease_expired() && self.outage.is_none() {
+        if self.permit.is_poll_stale() && !self.permit.is_lease_expired() && self.outage.is_none() {
             self.state.clearance.note_gap();
         }
     }
@@ -54,16 +54,16 @@ impl Machine {
         lapses: Result<u32, PortError>,
         urgency: Urgency,
     ) -> Option<Failure> {
-        let mut failures = Vec::from_iter(self.fence.check_journal(urgency).err());
+        let mut failures = Vec::from_iter(self.permit.check_journal(urgency).err());
         if !self.state.has_ended() || self.outage.is_some() {
-            failures.extend(self.fence.check_lease(at, lapses, urgency).err());
+            failures.extend(self.permit.check_lease(at, lapses, urgency).err());
         }
         failures.into_iter().min_by_key(Failure::is_store_outage)
     }
 
     fn wait_out_outage(&mut self, at: Timestamp, failure: Failure) {
         let limit = self.state.policy().stall_after;
-        self.fence.distrust_poll();
+        self.permit.distrust_poll();
         self.turn = Turn::Release;
 
         match &self.outage {
@@ -95,7 +95,7 @@ impl Machine {
             self.state.hooks.cancel_all();
         }
 
-        if !self.fence.is_lease_expired() && !self.fence.may_repeat_append() {
+        if !self.permit.is_lease_expired() && !self.permit.may_repeat_append() {
             self.notify_now(Progress::Note { text: "the store is back".to_owned() });
         }
     }
@@ -122,7 +122,7 @@ impl Machine {
             Extension::Failed(error) => {
                 let failure = Failure::of_lock(error);
                 if outage::may_wait(&self.state, &failure) {
-                    self.fence.end_lease_grace();
+                    self.permit.end_lease_grace();
                     self.refuse_stale_action();
                 } else {
                     self.fail(&failure, Vec::new());
@@ -133,7 +133,7 @@ impl Machine {
 
     /// Lets an action begin if the lease has lasted since its poll. The next cycle deals with a failure.
     fn finish_extension(&mut self, at: Timestamp, lapses: Result<u32, PortError>, order: Box<Order>) {
-        if self.fence.check_lease(at, lapses, Urgency::Normal).is_ok() && !self.fence.is_poll_stale() {
+        if self.permit.check_lease(at, lapses, Urgency::Normal).is_ok() && !self.permit.is_poll_stale() {
             self.turn = Turn::Act(order);
         } else {
             self.refuse_stale_action();
@@ -160,13 +160,15 @@ impl Machine {
     }
 
     fn end_after_unrecorded_recommission(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
-        let failures =
-            [self.fence.check_journal(Urgency::Normal), self.fence.check_lease(at, lapses, Urgency::Normal)];
+        let failures = [
+            self.permit.check_journal(Urgency::Normal),
+            self.permit.check_lease(at, lapses, Urgency::Normal),
+        ];
         let is_taken_over = failures.iter().any(|result| result.as_ref().is_err_and(Failure::is_takeover));
 
         let (outcome, next) = if is_taken_over {
             ("another process has taken the operation over", WATCH_THE_OTHER)
-        } else if self.fence.is_lease_expired() {
+        } else if self.permit.is_lease_expired() {
             (
                 "the journal could not record that, and another process may have taken the operation over",
                 "if kwscale status shows it running, follow it with kwscale watch; otherwise undo it, then make a new plan",

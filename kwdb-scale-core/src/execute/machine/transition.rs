@@ -235,7 +235,7 @@ impl Transition<'_> {
         let believed = sight::believed(self.state, self.state.witnesses.roll_call(), looked);
         let verdict = self.ask_step(&believed, &obs, assessment);
         if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
-            self.state.requests.withdraw();
+            self.state.requests.cancel_unsent();
         }
 
         let may_leave = exit::may_leave(self.state, &verdict, self.at);
@@ -245,7 +245,7 @@ impl Transition<'_> {
         if self.state.is_undo_pending()
             && (may_leave || is_stop || matches!(verdict, Verdict::Yield(_) | Verdict::Act(Act::Mark { .. })))
         {
-            self.state.requests.withdraw();
+            self.state.requests.cancel_unsent();
             return self.begin(Stage::Undo);
         }
         if let Some(halt) = self.state.ending.halt
@@ -305,7 +305,7 @@ impl Transition<'_> {
             self.warn(Warning::new(WarningKind::StopDeferred, stopped.message));
         }
 
-        self.state.requests.withdraw();
+        self.state.requests.cancel_unsent();
         self.record(Record::Suspending { since: self.at });
         self.begin(Stage::Suspend);
     }

@@ -62,7 +62,7 @@ fn usual_interval(state: &State) -> SignedDuration {
     let poll = state.policy().poll;
     match &state.work {
         _ if state.stage == Stage::Step && state.is_guarding() => poll.min(NEAR_THE_END),
-        Work::Empty(_) if state.guard.is_withdrawn() => poll.max(scan_pause(state)),
+        Work::Empty(_) if state.guard.is_recommissioned() => poll.max(scan_pause(state)),
         Work::Empty(work) => interval_of_removal(&work.removal, poll),
         Work::MarkGone(work) if !work.gate.reads_health => poll,
         Work::Repair(removal) => interval_of_removal(removal, poll),

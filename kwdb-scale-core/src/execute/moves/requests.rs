@@ -154,8 +154,8 @@ impl Requests {
         !self.due.is_empty() || !self.lost.is_empty()
     }
 
-    /// Withdraws the requests that were not sent yet.
-    pub(in crate::execute) fn withdraw(&mut self) {
+    /// Cancels the requests that were not sent yet.
+    pub(in crate::execute) fn cancel_unsent(&mut self) {
         for nudge in std::mem::take(&mut self.due) {
             self.open.remove(&nudge.range);
         }

@@ -70,7 +70,7 @@ impl Ledger {
     fn describe_marked_node(&self, node: NodeId, reason: StopReason) -> String {
         let name = name(self, node);
         let step = self.plan.steps.get(self.cursor);
-        let is_withdrawn = self.withdrawn.contains(&node);
+        let is_recommissioned = self.withdrawn.contains(&node);
         let is_cleared = self.cleared_marks.contains(&node);
 
         if self.stopped.contains(&node) {
@@ -84,7 +84,7 @@ impl Ledger {
             format!(
                 "{name} may be marked as decommissioning: the last request about its mark is not confirmed"
             )
-        } else if is_withdrawn && self.suspended.is_some() {
+        } else if is_recommissioned && self.suspended.is_some() {
             format!("{name} is recommissioned for the pause")
         } else if is_cleared {
             format!("{name} was recommissioned")

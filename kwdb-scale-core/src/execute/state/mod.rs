@@ -334,7 +334,7 @@ impl State {
             self.ledger.ended = Some(End::Stopped(Stopped::new(StopReason::Journal, e.to_string())));
             return;
         }
-        self.guard.advance(Input::Recorded { is_withdrawn: !self.ledger.withdrawn.is_empty() });
+        self.guard.advance(Input::Recorded { is_recommissioned: !self.ledger.withdrawn.is_empty() });
         effects.push_back(Effect::Record(record));
     }
 }

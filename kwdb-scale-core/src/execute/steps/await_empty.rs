@@ -21,7 +21,7 @@ use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::warning::{Warning, WarningKind};
 
 pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let mut look = if state.guard.is_withdrawn() {
+    let mut look = if state.guard.is_recommissioned() {
         poll_gateways(state, at, &health_queries(), &[Query::Liveness])
     } else {
         build_emptying_poll(state, work, at, nodes)

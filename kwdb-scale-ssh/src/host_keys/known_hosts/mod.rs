@@ -90,7 +90,7 @@ pub(crate) struct KnownKeys {
 
 /// The verdict on a key that a host presented.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Verdict {
+pub(crate) enum KeyStatus {
     /// It is one of the host's keys.
     Trusted,
     /// The files have only other keys for the host. This is the location of the first.
@@ -144,16 +144,16 @@ impl KnownKeys {
     }
 
     /// Checks a plain key against the entries.
-    pub(crate) fn verdict_on(&self, key: &KeyData) -> Verdict {
+    pub(crate) fn verdict_on(&self, key: &KeyData) -> KeyStatus {
         if let Some(place) = self.revocation_of(key) {
-            return Verdict::Revoked(place.clone());
+            return KeyStatus::Revoked(place.clone());
         }
         if self.unmarked_entries().any(|entry| entry.key.is_bare_key(key)) {
-            return Verdict::Trusted;
+            return KeyStatus::Trusted;
         }
         match self.unmarked_entries().next() {
-            Some(other) => Verdict::Changed(other.place.clone()),
-            None => Verdict::Unknown,
+            Some(other) => KeyStatus::Changed(other.place.clone()),
+            None => KeyStatus::Unknown,
         }
     }
 

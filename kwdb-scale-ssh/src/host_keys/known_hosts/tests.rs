@@ -24,7 +24,7 @@ fn known(text: &str, name: &str) -> KnownKeys {
     known
 }
 
-fn judged(text: &str, name: &str, presented: &str) -> Verdict {
+fn judged(text: &str, name: &str, presented: &str) -> KeyStatus {
     known(text, name).verdict_on(&key(presented))
 }
 
@@ -34,35 +34,35 @@ fn at(line: usize) -> Place {
 
 #[test]
 fn a_known_key_is_trusted_whatever_its_comment() {
-    assert_eq!(judged(&format!("h {ED} a comment\n"), "h", ED), Verdict::Trusted);
-    assert_eq!(judged(&format!("\th\t{ED}\r\n"), "h", ED), Verdict::Trusted);
+    assert_eq!(judged(&format!("h {ED} a comment\n"), "h", ED), KeyStatus::Trusted);
+    assert_eq!(judged(&format!("\th\t{ED}\r\n"), "h", ED), KeyStatus::Trusted);
 }
 
 #[test]
 fn a_different_key_is_reported_as_changed_with_its_line_number() {
     let text = format!("# a comment\n\nother {ED}\nh {ED2}\n");
-    assert_eq!(judged(&text, "h", ED), Verdict::Changed(at(4)));
+    assert_eq!(judged(&text, "h", ED), KeyStatus::Changed(at(4)));
 }
 
 #[test]
 fn any_of_several_listed_keys_is_trusted() {
-    assert_eq!(judged(&format!("h {ED2}\nh {ED}\n"), "h", ED), Verdict::Trusted);
+    assert_eq!(judged(&format!("h {ED2}\nh {ED}\n"), "h", ED), KeyStatus::Trusted);
 }
 
 #[test]
 fn a_revoked_key_is_rejected_even_if_also_listed_as_trusted() {
-    assert_eq!(judged(&format!("h {ED}\n@revoked * {ED}\n"), "h", ED), Verdict::Revoked(at(2)));
+    assert_eq!(judged(&format!("h {ED}\n@revoked * {ED}\n"), "h", ED), KeyStatus::Revoked(at(2)));
     // A revocation for another host does not apply.
-    assert_eq!(judged(&format!("h {ED}\n@revoked x {ED}\n"), "h", ED), Verdict::Trusted);
+    assert_eq!(judged(&format!("h {ED}\n@revoked x {ED}\n"), "h", ED), KeyStatus::Trusted);
 }
 
 #[test]
 fn revoking_a_certificate_also_revokes_its_key() {
-    assert_eq!(judged(&format!("h {ED}\n@revoked h {ED_CERT} x\n"), "h", ED), Verdict::Revoked(at(2)));
-    assert_eq!(judged(&format!("h {ED2}\n@revoked h {ED_CERT}\n"), "h", ED2), Verdict::Trusted);
+    assert_eq!(judged(&format!("h {ED}\n@revoked h {ED_CERT} x\n"), "h", ED), KeyStatus::Revoked(at(2)));
+    assert_eq!(judged(&format!("h {ED2}\n@revoked h {ED_CERT}\n"), "h", ED2), KeyStatus::Trusted);
     let mut listed = KnownKeys::default();
     listed.revoke(Path::new("kh"), &format!("{ED_CERT} x\n")).unwrap();
-    assert_eq!(listed.verdict_on(&key(ED)), Verdict::Revoked(at(1)));
+    assert_eq!(listed.verdict_on(&key(ED)), KeyStatus::Revoked(at(1)));
 }
 
 /// As in OpenSSH, a certificate on a `@cert-authority` line makes its key a CA. On a plain line it matches no
@@ -71,9 +71,9 @@ fn revoking_a_certificate_also_revokes_its_key() {
 fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
     let text = format!("@cert-authority h {ED_CERT}\n");
     assert!(known(&text, "h").is_authority(&key(ED)));
-    assert_eq!(judged(&text, "h", ED), Verdict::Unknown);
+    assert_eq!(judged(&text, "h", ED), KeyStatus::Unknown);
     let text = format!("h {ED_CERT}\n");
-    assert_eq!(judged(&text, "h", ED), Verdict::Changed(at(1)));
+    assert_eq!(judged(&text, "h", ED), KeyStatus::Changed(at(1)));
     assert_eq!(known(&text, "h").algorithms().count(), 0);
 }
 
@@ -92,14 +92,14 @@ fn a_revoked_line_with_an_invalid_key_is_flagged() {
 #[test]
 fn a_ca_key_is_not_trusted_as_a_host_key() {
     let text = format!("@cert-authority *.example.com {ED}\n");
-    assert_eq!(judged(&text, "a.example.com", ED), Verdict::Unknown);
+    assert_eq!(judged(&text, "a.example.com", ED), KeyStatus::Unknown);
     assert!(known(&text, "a.example.com").is_authority(&key(ED)));
     assert!(!known(&text, "a.example.org").is_authority(&key(ED)));
 }
 
 #[test]
 fn a_tab_may_follow_the_revoked_marker() {
-    assert_eq!(judged(&format!("@revoked\th {ED}\n"), "h", ED), Verdict::Revoked(at(1)));
+    assert_eq!(judged(&format!("@revoked\th {ED}\n"), "h", ED), KeyStatus::Revoked(at(1)));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn lookup_names_are_lower_case_and_include_a_non_default_port() {
 fn a_written_line_is_found_again() {
     let text = format_line("[h]:2222", false, &key(ED)).unwrap();
     assert_eq!(text, format!("[h]:2222 {ED}\n"));
-    assert_eq!(judged(&text, "[h]:2222", ED), Verdict::Trusted);
+    assert_eq!(judged(&text, "[h]:2222", ED), KeyStatus::Trusted);
 }
 
 #[test]

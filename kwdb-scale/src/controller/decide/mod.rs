@@ -48,7 +48,8 @@ pub(super) struct Situation<'a> {
     pub(super) memory: &'a Memory,
 }
 
-pub(super) struct Verdict {
+/// The decision of a round, with what the controller must report and remember.
+pub(super) struct Conclusion {
     pub(super) decision: Decision,
     /// Every cause that needs a person now.
     pub(super) alerts: Vec<Alert>,
@@ -74,12 +75,12 @@ struct Needs {
     is_running: bool,
 }
 
-pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
+pub(super) fn decide(situation: &Situation<'_>) -> Conclusion {
     let needs = situation.find_needs();
     let possible =
         Vec::from_iter(needs.decisions.iter().map(|needed| situation.delay_if_failed(needed.clone())));
 
-    Verdict {
+    Conclusion {
         is_repair_due: possible.iter().any(Decision::is_repair),
         decision: if needs.is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) },
         alerts: situation.alerts(&needs),
@@ -93,7 +94,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Verdict {
 /// Decides while the desired members or the journals are unknown, so that `situation` has placeholders for them.
 ///
 /// It only resumes operations, and reports nodes that are down. All other alerts stay as they are.
-pub(super) fn decide_in_part(situation: &Situation<'_>) -> Verdict {
+pub(super) fn decide_in_part(situation: &Situation<'_>) -> Conclusion {
     let memory = situation.memory;
     let on_nodes = match situation.decide_on_nodes() {
         known @ (Decision::Wait(_) | Decision::CallPerson(Alert::SeveralDown(_))) => known,
@@ -111,7 +112,7 @@ pub(super) fn decide_in_part(situation: &Situation<'_>) -> Verdict {
         resume @ Decision::Resume(_) => resume,
         _ => on_nodes,
     };
-    Verdict {
+    Conclusion {
         decision,
         alerts,
         members_alert: memory.members_alert.clone(),

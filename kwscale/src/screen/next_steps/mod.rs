@@ -19,14 +19,14 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The user's options for an unfinished operation.
 #[derive(Debug, Default)]
-pub(crate) struct Actions {
+pub(crate) struct NextSteps {
     /// Actions that have no command.
     pub(crate) advice: Vec<String>,
     pub(crate) resume: Option<String>,
     pub(crate) undo: Option<String>,
 }
 
-impl Actions {
+impl NextSteps {
     /// Renders `outlook`. The commands include `--journal` if `journal` is given.
     pub(crate) fn new(global: &Global, journal: Option<&Path>, plan: &Plan, outlook: &Outlook) -> Self {
         // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are

@@ -113,7 +113,7 @@ pub(in crate::execute) fn decide(
     nodes: &[NodeId],
 ) -> Option<Verdict> {
     let troubles = find_troubles(&ctx.state.ledger, ctx.state.witnesses.roll_call());
-    let response = if ctx.state.guard.is_withdrawn() {
+    let response = if ctx.state.guard.is_recommissioned() {
         let health = read_health(ctx, nodes, &troubles);
         ctx.state.guard.advance(Input::Health(&health))
     } else if let Some(waiting) = await_visible_mark(ctx, nodes) {

@@ -64,7 +64,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
 /// ranges regain replicas needlessly.
 fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     let Work::Empty(work) = &state.work else { return false };
-    if !work.removal.is_confirming || state.guard.is_withdrawn() {
+    if !work.removal.is_confirming || state.guard.is_recommissioned() {
         return false;
     }
 

@@ -104,7 +104,7 @@ fn is_store_outage(error: &PortError) -> bool {
 
 /// The state of the journal and of the lease, as the driver last reported them.
 #[derive(Debug, Default)]
-pub(super) struct Fence {
+pub(super) struct Permit {
     pub journal: JournalState,
     lapses: u32,
     expired_since: Option<Timestamp>,
@@ -112,7 +112,7 @@ pub(super) struct Fence {
     is_poll_stale: bool,
 }
 
-impl Fence {
+impl Permit {
     pub(super) fn are_records_durable(&self) -> bool {
         matches!(self.journal, JournalState::Durable)
     }

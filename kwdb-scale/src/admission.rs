@@ -7,13 +7,13 @@ use crate::error::{Error, ErrorReason};
 
 /// Lets operations begin until the handle is closed.
 #[derive(Default)]
-pub(crate) struct Gate {
+pub(crate) struct Admission {
     is_closed: watch::Sender<bool>,
     /// Shared by the calls that are about to run an operation.
     passing: RwLock<()>,
 }
 
-impl Gate {
+impl Admission {
     /// Fails if the handle is closed. Otherwise, closing it waits until the guard is dropped.
     pub(crate) async fn enter(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
         let guard = self.passing.read().await;

@@ -7,16 +7,16 @@ use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::topology::NodeClass;
 
-use super::decide::{Situation, Verdict, bad_hosts, decide, decide_in_part, is_repair};
+use super::decide::{Conclusion, Situation, bad_hosts, decide, decide_in_part, is_repair};
 use super::reader::read_localities;
 use super::{Controller, Decision, Desired, Overview, service};
 use crate::error::Error;
 use crate::history::{History, Past, Revision};
 use crate::status::Status;
 
-/// A verdict, with the facts on which it rests.
-pub(super) struct Look {
-    pub(super) verdict: Verdict,
+/// A conclusion, with the facts on which it rests.
+pub(super) struct Appraisal {
+    pub(super) conclusion: Conclusion,
     pub(super) observation: Observation,
     pub(super) history: History,
     pub(super) revision: Revision,
@@ -25,11 +25,11 @@ pub(super) struct Look {
     pub(super) unknown: Option<Error>,
 }
 
-impl Look {
+impl Appraisal {
     /// Fails if a fact is unknown. Only a resume does not depend on the desired members.
     pub(super) fn unless_incomplete(self) -> Result<Self, Error> {
         match self.unknown {
-            Some(error) if !self.verdict.decision.is_action() => Err(error),
+            Some(error) if !self.conclusion.decision.is_action() => Err(error),
             _ => Ok(self),
         }
     }
@@ -37,24 +37,24 @@ impl Look {
 
 impl Controller {
     /// Decides. An action is decided on a complete observation.
-    pub(super) fn look(&mut self) -> BoxFuture<'_, Result<Look, Error>> {
+    pub(super) fn appraise(&mut self) -> BoxFuture<'_, Result<Appraisal, Error>> {
         Box::pin(async move {
-            let look = self.look_once().await?;
-            if !look.verdict.decision.is_action() {
-                return Ok(look);
+            let appraisal = self.appraise_once().await?;
+            if !appraisal.conclusion.decision.is_action() {
+                return Ok(appraisal);
             }
 
-            if let Decision::Repair { spares, .. } = &look.verdict.decision
+            if let Decision::Repair { spares, .. } = &appraisal.conclusion.decision
                 && spares.len() > 1
             {
                 self.memory.localities.extend(read_localities(&self.cluster, spares).await);
             }
             self.reader.forget_scan();
-            self.look_once().await
+            self.appraise_once().await
         })
     }
 
-    async fn look_once(&mut self) -> Result<Look, Error> {
+    async fn appraise_once(&mut self) -> Result<Appraisal, Error> {
         self.cluster = self.handle.switch_to_newest();
 
         // The journals are read first, so that they change if an operation outdates any later answer.
@@ -102,10 +102,10 @@ impl Controller {
             can_fence: self.fence.is_some(),
             memory: &self.memory,
         };
-        let verdict = if unknown.is_some() { decide_in_part(&situation) } else { decide(&situation) };
+        let conclusion = if unknown.is_some() { decide_in_part(&situation) } else { decide(&situation) };
 
-        self.memory.note_unlisted(&verdict.unlisted);
-        Ok(Look { verdict, observation, history, revision, desired, unknown })
+        self.memory.note_unlisted(&conclusion.unlisted);
+        Ok(Appraisal { conclusion, observation, history, revision, desired, unknown })
     }
 
     pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {
