@@ -51,7 +51,7 @@ impl Cluster {
                 answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
             }
 
-            match self.find_best_copies(&nodes, &observation).await {
+            match self.object_to_fuller_copies(&nodes, &observation).await {
                 Ok(objections) => answer.objections.extend(objections),
                 Err(error) => answer.evidence.push(unknown_history(&error)),
             }
@@ -59,8 +59,9 @@ impl Cluster {
         })
     }
 
-    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows.
-    async fn find_best_copies(
+    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows. The disk of such
+    /// a node may have time-series rows that the cluster has lost.
+    async fn object_to_fuller_copies(
         &self,
         nodes: &[NodeId],
         observation: &Observation,
@@ -71,13 +72,15 @@ impl Cluster {
         let Some(cluster) = observation.cluster_id.known() else { return Ok(Vec::new()) };
         let history = self.history_of(cluster).await?;
 
-        let mut lost = BTreeSet::new();
+        let mut may_have_more_rows = BTreeSet::new();
         for past in history.operations() {
             if past.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica) {
-                lost.extend(past.ledger().plan.gone());
+                may_have_more_rows.extend(past.ledger().plan.gone());
             }
         }
-        Ok(nodes.iter().copied().filter(|node| lost.contains(node)).map(best_copy).collect())
+
+        let to_keep = nodes.iter().copied().filter(|node| may_have_more_rows.contains(node));
+        Ok(to_keep.map(fuller_copy_objection).collect())
     }
 
     /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
@@ -192,7 +195,7 @@ fn unknown_history(error: &Error) -> String {
     format!("it is unknown whether a repair has found short replicas, and so needs these disks: {error}")
 }
 
-fn best_copy(node: NodeId) -> Finding {
+fn fuller_copy_objection(node: NodeId) -> Finding {
     let message =
         format!("{node} may have the best copy of time-series rows, because its repair found short replicas");
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)

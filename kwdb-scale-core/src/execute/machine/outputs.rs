@@ -115,17 +115,25 @@ impl Machine {
         Output::Effect(Effect::Look(look))
     }
 
+    /// Begins an action, or first asks for a lease that outlasts it.
     fn release_action(&mut self, order: Box<Order>) -> Output {
-        // A recommission may outlast the lease, because it cannot harm another operation.
-        let needs_no_extension =
-            matches!(order.act, Act::Recommission { .. }) && !self.permit.is_poll_stale();
-        if needs_no_extension || Urgency::of_action(&self.state, &order.act) == Urgency::GuardActs {
+        if self.may_outlast_lease(&order.act) {
             return self.begin_action(order);
         }
 
         let length = order.time_limit();
         self.turn = Turn::Extend(order);
         Output::ExtendLease(length)
+    }
+
+    fn may_outlast_lease(&self, act: &Act) -> bool {
+        // The guard does not wait for the lock, because a range may be about to lose its quorum.
+        if Urgency::of_action(&self.state, act) == Urgency::GuardActs {
+            return true;
+        }
+
+        // Any other recommission cannot harm another operation, if the lease has lasted since its poll.
+        matches!(act, Act::Recommission { .. }) && !self.permit.is_poll_stale()
     }
 
     pub(super) fn begin_action(&mut self, order: Box<Order>) -> Output {

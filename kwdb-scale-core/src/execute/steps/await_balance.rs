@@ -26,7 +26,7 @@ use crate::execute::state::work::Balancing;
 use crate::execute::state::{State, scan_pause};
 use crate::fact::Fact;
 use crate::policy::REBALANCE_THRESHOLD;
-use crate::rows::Query;
+use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
@@ -188,27 +188,35 @@ fn append_series_counts(ctx: &Ctx<'_>, note: String) -> String {
         return note;
     }
 
-    let count = |id: &NodeId| {
-        let Some(node) = ctx.obs.nodes.get(id) else { return 0 };
-        series.iter().filter(|range| node.holds(range)).count() as u64
-    };
-    let members: Vec<u64> = ctx.obs.of_class(NodeClass::Member).map(|node| count(&node.id)).collect();
-    let share = mean(members.into_iter());
+    let members = ctx.obs.of_class(NodeClass::Member);
+    let held_by_members: Vec<u64> = members.map(|node| count_held(ctx, node.id, &series)).collect();
+    let even_share = mean(held_by_members.into_iter());
+    // KWDB picks ranges of either kind, so only half of an even share is expected.
+    let expected = (even_share / 2.0).floor();
 
     let ledger = &ctx.state.ledger;
-    let new: Vec<String> =
-        ledger.joined.values().map(|id| format!("{} has {}", name(ledger, *id), count(id))).collect();
-    let held = format!("of {} time-series ranges {}", series.len(), new.join(", "));
+    let mut new_nodes = Vec::new();
+    let mut has_too_few = false;
+    for &node in ledger.joined.values() {
+        let count = count_held(ctx, node, &series);
+        new_nodes.push(format!("{} has {count}", name(ledger, node)));
+        has_too_few |= (count as f64) < expected;
+    }
 
-    // KWDB picks ranges of either kind, so only half of an even share is expected.
-    let expected = (share / 2.0).floor();
-    if ledger.joined.values().any(|id| (count(id) as f64) < expected) {
+    let held = format!("of {} time-series ranges {}", series.len(), new_nodes.join(", "));
+    if has_too_few {
         return format!(
-            "time-series data is not balanced: {held}, and {share:.0} would be even; all ranges together: \
-             {note}"
+            "time-series data is not balanced: {held}, and {even_share:.0} would be even; all ranges \
+             together: {note}"
         );
     }
     format!("{note}; {held}")
+}
+
+/// Counts those of `ranges` that a node holds.
+fn count_held(ctx: &Ctx<'_>, node: NodeId, ranges: &[&RangeRow]) -> u64 {
+    let Some(node) = ctx.obs.nodes.get(&node) else { return 0 };
+    ranges.iter().filter(|range| node.holds(range)).count() as u64
 }
 
 /// Decides whether the spread is even, has settled, or needs more time.

@@ -216,18 +216,7 @@ fn await_staying_down(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Option<Ver
 
 /// Returns the next action for a node that is up: first a replica count by the server, then the stop.
 fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
-    let last = ctx.state.ledger.last.clone().filter(|(act, _)| match act {
-        Act::Stop { node: of } => *of == node,
-        Act::Confirm { nodes } => nodes.contains(&node),
-        _ => false,
-    });
-
-    match last {
-        Some((Act::Stop { .. }, ActResult::Failed { kind, .. }))
-            if kind.may_have_been_done() && may_still_stop(ctx, node) =>
-        {
-            Verdict::Wait(format!("{name} to stop: the connection was lost after the command was sent"))
-        }
+    match last_count_or_stop(ctx, node) {
         Some((Act::Confirm { .. }, ActResult::Counted(counted))) if is_count_recent(ctx) => {
             match counted.get(&node) {
                 Some(0) => stop_node_if_safe(ctx, gate, node),
@@ -238,17 +227,30 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
                 None => Verdict::Wait(format!("the server to count the replicas on {name}")),
             }
         }
-        last => {
-            if let Some((act @ Act::Stop { .. }, ActResult::Failed { .. })) = &last {
-                match verdict::attempt(ctx, act.clone(), &format!("stopping {name}")) {
-                    // Retry the stop only after a new count.
-                    Verdict::Act(_) => {}
-                    other => return other,
-                }
+        Some((stop @ Act::Stop { .. }, ActResult::Failed { kind, .. })) => {
+            if kind.may_have_been_done() && may_still_stop(ctx, node) {
+                return Verdict::Wait(format!(
+                    "{name} to stop: the connection was lost after the command was sent"
+                ));
             }
-            request_final_count(ctx, gate, node, name)
+
+            match verdict::attempt(ctx, stop, &format!("stopping {name}")) {
+                // A retry is due, but every stop needs a new count first.
+                Verdict::Act(_) => request_final_count(ctx, gate, node, name),
+                wait_or_give_up => wait_or_give_up,
+            }
         }
+        _ => request_final_count(ctx, gate, node, name),
     }
+}
+
+/// Returns the operation's last action and its result, if that was a count or a stop of `node`.
+fn last_count_or_stop(ctx: &Ctx<'_>, node: NodeId) -> Option<(Act, ActResult)> {
+    ctx.state.ledger.last.clone().filter(|(act, _)| match act {
+        Act::Stop { node: stopped } => *stopped == node,
+        Act::Confirm { nodes } => nodes.contains(&node),
+        _ => false,
+    })
 }
 
 /// Returns `true` if this poll began soon after the final count. Its own length does not matter, because it counts

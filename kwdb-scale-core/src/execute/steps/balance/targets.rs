@@ -64,13 +64,18 @@ pub(in crate::execute) fn target_range_counts(
     factors: &Factors,
     stores: impl Iterator<Item = (NodeId, u64)> + Clone,
 ) -> Vec<f64> {
-    let settled = layout(obs).settled(factors, obs.counted_members());
-    let weight = |node| match settled.get(&Member::Node(node)) {
-        Some(weight) if !factors.is_empty() => *weight,
-        _ => 1.0,
-    };
+    // The zones decide how many replicas each node ends up with. Only the proportions are used, so that the
+    // targets add up to the current counts.
+    let settled_replicas = layout(obs).settled(factors, obs.counted_members());
+    let weights: Vec<f64> = stores
+        .clone()
+        .map(|(node, _)| match settled_replicas.get(&Member::Node(node)) {
+            Some(replicas) if !factors.is_empty() => *replicas,
+            _ => 1.0,
+        })
+        .collect();
 
-    let ranges: u64 = stores.clone().map(|(_, ranges)| ranges).sum();
-    let weights: f64 = stores.clone().map(|(node, _)| weight(node)).sum();
-    stores.map(|(node, _)| ranges as f64 * weight(node) / weights).collect()
+    let total_ranges: u64 = stores.map(|(_, ranges)| ranges).sum();
+    let total_weight: f64 = weights.iter().sum();
+    weights.into_iter().map(|weight| total_ranges as f64 * weight / total_weight).collect()
 }
