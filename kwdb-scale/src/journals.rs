@@ -17,8 +17,11 @@ const RECENT_OPERATIONS: usize = 20;
 impl Cluster {
     /// Reads all operations of this cluster, newest first.
     ///
-    /// Use this to show the history to a person. In a loop, use [`recent_history`](Self::recent_history), which costs less. While the
-    /// cluster is down, use [`journalled`](Self::journalled).
+    /// | method | use it | needs the cluster | returns |
+    /// |---|---|---|---|
+    /// | `history` | to show the history to a person | yes | all operations of this cluster |
+    /// | [`journalled`](Self::journalled) | while the cluster is down | no | all operations in the journal location |
+    /// | [`recent_history`](Self::recent_history) | in a loop | no | of those, at least the unfinished ones and the newest 20 |
     ///
     /// # Errors
     /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.

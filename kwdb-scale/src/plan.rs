@@ -38,6 +38,11 @@ impl Plan {
     ///
     /// The history returns the text as it was given, up to 64 characters. The journal's id has room for 180 bytes of it. An ASCII letter,
     /// a digit or one of `._-@` takes one of those, and each byte of any other character takes three. A longer text is cut.
+    ///
+    /// The prefixes `controller:` and `controller-unfenced:` are reserved. A
+    /// [`Controller`](crate::controller::Controller) takes such an operation for its own, and takes a repair
+    /// by `controller:` as proof that the machine was switched off. Put a prefix of your own before a name
+    /// that your users choose.
     pub fn by(self, who: impl Into<String>) -> Start {
         Start::from(self).by(who)
     }

@@ -3,6 +3,7 @@
 //! A pure state machine makes every decision. [`Operation`] drives it through the [ports](crate::ports). It
 //! records each action before performing it and the outcome afterwards, so it can be resumed from its journal
 //! at any point. [`step`] offers the same machine to callers who perform its effects themselves.
+//! It cannot run hooks, so each hook of a plan fails there.
 
 // Only `io` calls ports or awaits anything. All other modules are pure, and none of them imports it.
 

@@ -39,7 +39,8 @@ pub struct ResumeOptions {
 impl ResumeOptions {
     /// Records the initiator, such as a user of your service. The default is the user and machine that run this process.
     ///
-    /// The history returns the first 64 characters as they were given.
+    /// The history returns the first 64 characters as they were given. See [`Plan::by`](crate::Plan::by) for
+    /// the reserved prefixes.
     pub fn by(self, who: impl Into<String>) -> Self {
         Self { by: Some(who.into()), ..self }
     }
