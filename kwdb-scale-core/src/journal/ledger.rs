@@ -355,7 +355,7 @@ impl Ledger {
     }
 
     /// Returns the nodes that the guard, a suspension or a repair may recommission. Unlike an undo, these also remove an adopted mark.
-    pub(crate) fn withdrawable(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn revocable_marks(&self) -> BTreeSet<NodeId> {
         &self.recommissionable() | &(&self.adopted - &self.stopped)
     }
 

@@ -79,7 +79,7 @@ impl Ledger {
     /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one, which takes no replicas until it is
     /// restarted.
     pub(in crate::execute) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
-        let mut nodes = self.withdrawable();
+        let mut nodes = self.revocable_marks();
         nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| self.could_take_replicas(node)));
         nodes
     }

@@ -19,7 +19,7 @@ impl Ledger {
         let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = self.plan.steps.get(self.cursor) else {
             return Vec::new();
         };
-        let marked = &self.withdrawable() - &self.cleared_marks;
+        let marked = &self.revocable_marks() - &self.cleared_marks;
         nodes.iter().copied().filter(|node| marked.contains(node)).collect()
     }
 }

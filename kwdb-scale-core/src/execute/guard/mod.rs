@@ -7,7 +7,7 @@
 //! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving node of the step that
 //! is marked and may be live is recommissioned. That needs only a roll call, from as few as one member. Only the
 //! first count of the ranges may come before it, for at most 2 s, because it often shows that no range shrinks. A member
-//! that was already dead in the plan is not in trouble, and only the nodes of `Ledger::withdrawable` are recommissioned.
+//! that was already dead in the plan is not in trouble, and only the nodes of `Ledger::revocable_marks` are recommissioned.
 //!
 //! `machine/exit.rs` keeps a run from leaving the guard behind. **The marks of others are the exception:** a node that a person
 //! marks in the phase `Over` begins no new count, and if a person recommissions one node of a batch, the run stops.

@@ -48,7 +48,7 @@ impl Sighting {
             return Self::default();
         };
 
-        let ours = ledger.withdrawable();
+        let ours = ledger.revocable_marks();
         let leaving = nodes.iter().copied().filter(|node| ours.contains(node)).map(|id| LeavingNode {
             id,
             may_be_marked: may_be_marked(ledger, call, id, timing),

@@ -111,7 +111,7 @@ fn nodes_being_emptied(state: &State) -> Vec<NodeId> {
     let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = state.current_step() else {
         return Vec::new();
     };
-    let ours = state.ledger.withdrawable();
+    let ours = state.ledger.revocable_marks();
     nodes.iter().copied().filter(|node| ours.contains(node)).collect()
 }
 

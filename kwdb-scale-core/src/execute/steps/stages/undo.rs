@@ -48,7 +48,7 @@ pub(in crate::execute) fn build_poll(state: &State, work: &Undoing, at: Timestam
 
     let mut further = vec![Query::Liveness];
     if work.counts_replicas {
-        let stores = planned_stores(&state.ledger.plan, &Vec::from_iter(state.ledger.withdrawable()));
+        let stores = planned_stores(&state.ledger.plan, &Vec::from_iter(state.ledger.revocable_marks()));
         let count = Query::ReplicaCounts(stores.into_iter().collect());
         first.push(count.clone());
         further.push(count);
@@ -266,7 +266,7 @@ fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<
 
     let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
-    let mut nodes = ctx.state.ledger.withdrawable();
+    let mut nodes = ctx.state.ledger.revocable_marks();
     nodes.retain(|node| {
         let mut rows = views.iter().filter_map(|view| view.liveness_of(*node));
         mark_state(ctx.looked, *node, needed) == MarkState::Set
@@ -411,7 +411,7 @@ pub(in crate::execute) fn final_warnings(state: &State) -> Vec<Warning> {
     let mut warnings = Vec::from_iter(running_marked_nodes(state));
 
     if state.ending.gives_way() {
-        for node in ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node)) {
+        for node in ledger.revocable_marks().into_iter().filter(|node| state.roster.is_leaving(*node)) {
             let name = name(ledger, node);
             let text = format!("{name} is empty and drained, and stays marked: stop it with a scale-in");
             warnings.push(Warning::new(WarningKind::MarkKept, text).with_node(node));
