@@ -278,19 +278,25 @@ mod tests {
             authority_key: by.subject_key.clone(),
             ..like.clone()
         };
+
         let upper = issued("CN=Upper", &root, &root);
         let lower = issued("CN=Lower", &upper, &root);
         let leaf = issued("CN=node", &lower, &read("node.crt"));
-        let with = |others: &[&Certificate]| Certificate {
+
+        let leaf_with = |others: &[&Certificate]| Certificate {
             others: others.iter().copied().cloned().collect(),
             ..leaf.clone()
         };
+
+        // The order of the intermediates does not matter.
         assert!(
-            with(&[&lower, &upper]).names_as_issuer(&root)
-                && with(&[&upper, &root, &lower]).names_as_issuer(&root)
+            leaf_with(&[&lower, &upper]).names_as_issuer(&root)
+                && leaf_with(&[&upper, &root, &lower]).names_as_issuer(&root)
         );
-        assert!(!with(&[]).names_as_issuer(&root) && !with(&[&lower]).names_as_issuer(&root));
-        assert!(!with(&[&lower, &upper, &root]).names_as_issuer(&other));
+
+        // An intermediate is missing, or the root is another.
+        assert!(!leaf_with(&[]).names_as_issuer(&root) && !leaf_with(&[&lower]).names_as_issuer(&root));
+        assert!(!leaf_with(&[&lower, &upper, &root]).names_as_issuer(&other));
     }
 
     #[test]

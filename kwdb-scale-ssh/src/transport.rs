@@ -194,34 +194,39 @@ mod tests {
     /// Applications must be able to spawn each call as a task. The test passes if it compiles.
     #[test]
     fn every_method_returns_a_future_that_can_be_spawned() {
-        fn shared<T: Send + Sync + 'static>(_: &T) {}
-        fn task<T: Send + 'static>(call: impl Future<Output = Result<T, PortError>> + Send + 'static) {
+        fn assert_shareable<T: Send + Sync + 'static>(_: &T) {}
+        fn assert_spawnable<T: Send + 'static>(
+            call: impl Future<Output = Result<T, PortError>> + Send + 'static,
+        ) {
             drop(call);
         }
-        let all = transport(Privilege::AsIs).unwrap();
-        shared(&all);
+
+        let original = transport(Privilege::AsIs).unwrap();
+        assert_shareable(&original);
+
         let command = Command::new(["true"]);
         let wait = Duration::ZERO;
         let detached = Detached { command: command.clone(), output_file: "/log".into(), wait };
         let n1 = HostName::from("n1");
         let terminal = command.clone();
-        let clone = || (all.clone(), n1.clone());
+        let clone = || (original.clone(), n1.clone());
+
         let (ssh, host) = clone();
-        task(async move { ssh.connect(&host).await });
+        assert_spawnable(async move { ssh.connect(&host).await });
         let (ssh, host) = clone();
-        task(async move { ssh.run(&host, &command).await });
+        assert_spawnable(async move { ssh.run(&host, &command).await });
         let (ssh, host) = clone();
-        task(async move { ssh.run_on_terminal(&host, &terminal, Vec::new()).await });
+        assert_spawnable(async move { ssh.run_on_terminal(&host, &terminal, Vec::new()).await });
         let (ssh, host) = clone();
-        task(async move { ssh.spawn(&host, &detached).await });
+        assert_spawnable(async move { ssh.spawn(&host, &detached).await });
         let (ssh, host) = clone();
-        task(async move { ssh.put(&host, "/f", b"x", 0o600).await });
+        assert_spawnable(async move { ssh.put(&host, "/f", b"x", 0o600).await });
         let (ssh, host) = clone();
-        task(async move { ssh.put_owned(&host, "/f", b"x", 0o600, "ops").await });
+        assert_spawnable(async move { ssh.put_owned(&host, "/f", b"x", 0o600, "ops").await });
         let (ssh, host) = clone();
-        task(async move { ssh.get(&host, "/f", 1).await });
+        assert_spawnable(async move { ssh.get(&host, "/f", 1).await });
         let (ssh, host) = clone();
-        task(async move { ssh.probe(&host, &Address::from("h:1"), wait).await });
+        assert_spawnable(async move { ssh.probe(&host, &Address::from("h:1"), wait).await });
     }
 
     #[tokio::test]

@@ -263,17 +263,20 @@ fn parses_the_timestamp_formats_of_every_release() {
             other => panic!("{other:?}"),
         })
     };
+
     let (now, row) =
         read("2026-11-23 13:44:29.277952469+00:00", "1795438488.808905183,0", "2026-11-23 12:54:33.811345")
             .unwrap();
     assert_eq!(now, "2026-11-23T13:44:29.277952469Z");
     assert_eq!(row.expiration.unwrap().to_string(), "2026-11-23T12:54:48.808905183Z");
     assert_eq!(row.updated_at.unwrap().to_string(), "2026-11-23T12:54:33.811345Z");
+
     // A TIMESTAMP cast to a string has an offset, and now() uses the cluster's time zone.
     let (now, row) = read("2026-11-23 21:44:29+08:00", "0,0", "2026-11-23 12:54:33.811345+00:00").unwrap();
     assert_eq!(now, "2026-11-23T13:44:29Z");
     assert_eq!(row.updated_at.unwrap().to_string(), "2026-11-23T12:54:33.811345Z");
     assert_eq!(row.expiration, Some(Timestamp::UNIX_EPOCH));
+
     let error = read("2026-11-23 21:44:29+08:00", "soon", "2026-11-23 12:54:33").unwrap_err();
     assert_eq!(
         error.to_string(),

@@ -542,28 +542,38 @@ mod tests {
 
     #[test]
     fn a_sudo_error_is_reduced_to_one_line_without_password_or_command() {
-        let words =
+        let explain =
             |noise: &str| explanation_line(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
-        let said = |text: &str| Some(text.to_owned());
-        assert_eq!(words("sudo: unknown user: nobody2\nsudo: error\n"), said("sudo: unknown user: nobody2"));
+        let line = |text: &str| Some(text.to_owned());
+
         assert_eq!(
-            words("stty: no terminal\r\nsudo: a password is required\r\n"),
-            said("sudo: a password is required")
+            explain("sudo: unknown user: nobody2\nsudo: error\n"),
+            line("sudo: unknown user: nobody2")
         );
-        let prompt_count = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
-        assert_eq!(words(prompt_count), said("ops is not in the sudoers file."));
+        assert_eq!(
+            explain("stty: no terminal\r\nsudo: a password is required\r\n"),
+            line("sudo: a password is required")
+        );
+
+        let lecture = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
+        assert_eq!(explain(lecture), line("ops is not in the sudoers file."));
+
         let server_refused = "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret\nsudo -n true' as root on db1.\n";
-        assert_eq!(words(server_refused), said("Sorry, user ops is not allowed to execute"));
+        assert_eq!(explain(server_refused), line("Sorry, user ops is not allowed to execute"));
+
+        // A warning about the host's name counts only if there is nothing else.
         let host = "sudo: unable to resolve host db1: Name or service not known\n";
-        assert_eq!(words(&format!("{host}sudo: unknown user: x\n")), said("sudo: unknown user: x"));
-        assert_eq!(words(host), said(host.trim_end()));
+        assert_eq!(explain(&format!("{host}sudo: unknown user: x\n")), line("sudo: unknown user: x"));
+        assert_eq!(explain(host), line(host.trim_end()));
+
         assert_eq!(
-            words("\u{1b}[31mThis account\u{7} is not available.\n"),
-            said("[31mThis account is not available.")
+            explain("\u{1b}[31mThis account\u{7} is not available.\n"),
+            line("[31mThis account is not available.")
         );
-        assert_eq!(words(&"é".repeat(300)).unwrap().chars().count(), 200);
+        assert_eq!(explain(&"é".repeat(300)).unwrap().chars().count(), 200);
+
         for nothing in ["", "\n \r\n", "mark-password:", "sudo: hunter2 is wrong\n", "sh -c x"] {
-            assert_eq!(words(nothing), None, "{nothing}");
+            assert_eq!(explain(nothing), None, "{nothing}");
         }
     }
 }

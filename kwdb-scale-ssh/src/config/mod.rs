@@ -541,19 +541,21 @@ mod tests {
 
     #[test]
     fn a_sudo_password_with_a_line_break_or_nul_is_rejected() {
-        let host = |password: &str| {
+        let check_password = |password: &str| {
             let keys = HostKeyPolicy::Strict { files: vec!["/etc/ssh/ssh_known_hosts".into()] };
             let password = Secret::new(password);
             let privilege = Privilege::SudoPassword { user: None, password };
             SshHost::new("n1.example.com", "ops", keys).login(Agent::from_env()).privilege(privilege).check()
         };
+
         for password in ["hunter2", "t\tab", "", "ümlaut \u{7f}"] {
-            assert!(host(password).is_ok());
+            assert!(check_password(password).is_ok());
         }
+
         for (password, name) in
             [("hunter2\n", "a line break"), ("hun\rter2", "a carriage return"), ("hunter2\0", "a NUL")]
         {
-            let error = host(password).unwrap_err();
+            let error = check_password(password).unwrap_err();
             assert_eq!(error.kind(), PortErrorKind::Config);
             let text = error.to_string();
             assert!(

@@ -194,6 +194,7 @@ mod tests {
     #[tokio::test]
     async fn an_unresponsive_address_does_not_block_the_next_one() {
         let any = "127.0.0.1:0".parse().unwrap();
+
         // A listener with a full backlog silently drops new connections.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(any).unwrap();
@@ -204,16 +205,20 @@ mod tests {
             queued.push(stream.unwrap());
             assert!(queued.len() < 100, "the queue never fills");
         }
+
         let open = TcpListener::bind(any).await.unwrap();
         let good = open.local_addr().unwrap();
         let refused = {
             let gone = TcpListener::bind(any).await.unwrap();
             gone.local_addr().unwrap()
         };
+
         let first = connect([silent, refused, silent, good]);
         let stream = timeout(Duration::from_secs(20), first).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
+
         assert_eq!(connect([refused]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+
         let none = QuickAckStream::connect("127.0.0.1", good.port(), AddressFamily::V6).await;
         assert!(none.err().unwrap().to_string().contains("AddressFamily"));
         QuickAckStream::connect("127.0.0.1", good.port(), AddressFamily::V4).await.unwrap();

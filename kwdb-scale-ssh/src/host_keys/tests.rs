@@ -83,12 +83,14 @@ fn revoked_keys_are_never_accepted() {
     let other = private();
     let (_known, policy) = strict(&format!("[node.example.com]:2222 {}\n", text(&key)));
     let pinned = HostKeyPolicy::Pinned { fingerprints: vec![key.fingerprint(HashAlg::Sha256).to_string()] };
+
     let file = tempfile::NamedTempFile::new().unwrap();
     let load = |policy: &HostKeyPolicy, content: &str| {
         std::fs::write(file.path(), content).unwrap();
         let host = SshHost::new("Node.Example.com", "root", policy.clone()).port(2222);
         HostCheck::load(&host.revoked_keys(file.path()))
     };
+
     for policy in [&policy, &pinned] {
         load(policy, &format!("{}\n", text(&other))).unwrap().check(&plain(&key)).unwrap();
         let error =
@@ -96,6 +98,8 @@ fn revoked_keys_are_never_accepted() {
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:2 revokes", file.path().display())), "{error}");
     }
+
+    // A list that cannot be read is an error.
     let error = load(&policy, &format!("{}\nSSHKRL\n", text(&other))).unwrap_err();
     assert!(error.to_string().starts_with("line 2 of the file of revoked host keys"), "{error}");
     let gone = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
@@ -172,23 +176,28 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
     let file = dir.path().join("known_hosts");
     let policy = HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![], hashed: true };
     let hosts = [("Node.Example.com", 2222), ("10.0.0.1", 22), ("::1", 22)];
+
     for (address, port) in hosts {
         let check = || HostCheck::load(&SshHost::new(address, "root", policy.clone()).port(port)).unwrap();
         check().check(&plain(&key)).unwrap();
         check().check(&plain(&key)).unwrap();
         assert!(check().check(&plain(&other)).unwrap_err().to_string().contains("has a different one"));
     }
+
     let text = std::fs::read_to_string(&file).unwrap();
     let names: std::collections::BTreeSet<&str> =
         text.lines().map(|line| line.split_once(' ').unwrap().0).collect();
     assert_eq!((text.lines().count(), names.len()), (3, 3), "{text}");
     assert!(names.iter().all(|n| n.starts_with("|1|")) && !text.contains("example"), "{text}");
-    let there = std::process::Command::new("ssh-keygen").arg("-?").output().is_ok();
-    assert!(there || std::env::var_os("CI").is_none(), "ssh-keygen is not installed");
-    if !there {
+
+    // OpenSSH finds each of the hashed names.
+    let has_ssh_keygen = std::process::Command::new("ssh-keygen").arg("-?").output().is_ok();
+    assert!(has_ssh_keygen || std::env::var_os("CI").is_none(), "ssh-keygen is not installed");
+    if !has_ssh_keygen {
         eprintln!("not run, because ssh-keygen is not installed: the search for a hashed name by OpenSSH");
         return;
     }
+
     for (name, line) in [("[node.example.com]:2222", 1), ("10.0.0.1", 2), ("::1", 3)] {
         let found =
             std::process::Command::new("ssh-keygen").args(["-F", name, "-f"]).arg(&file).output().unwrap();
@@ -256,10 +265,12 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", text(&authority)));
     let check = check(&policy);
     assert!(check.has_known_ca());
+
     check.check(&Cert::default().sign(&authority, &key)).unwrap();
     check
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))
         .unwrap();
+
     let wrong = [
         (Cert { kind: CertType::User, ..Cert::default() }, "not a host certificate"),
         (Cert { principals: vec!["other.example.com"], ..Cert::default() }, "other.example.com"),
@@ -275,6 +286,7 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(expected), "{error}");
     }
+
     // The CA's own key is not accepted as a host key.
     assert!(check.check(&plain(&authority)).is_err());
 }

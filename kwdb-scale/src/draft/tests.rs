@@ -15,12 +15,14 @@ use crate::spec::Resolved;
 pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
     let gateway = Address::new(nodes[0].1);
     let now = "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap();
+
     let cluster = ClusterRow {
         cluster_id: "3f2c".into(),
         gateway_node: NodeId(nodes[0].0),
         build: Some("V3.2.1".to_owned()),
         is_admin: Some(true),
     };
+
     let liveness = |(id, _): &(u32, &str)| LivenessRow {
         node_id: NodeId(*id),
         epoch: Some(1),
@@ -30,6 +32,7 @@ pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
         upgrading: Some(false),
         updated_at: Some(now),
     };
+
     let node = |(id, address): &(u32, &str)| NodeRow {
         node_id: NodeId(*id),
         address: Some(Address::new(*address)),
@@ -42,6 +45,7 @@ pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
         ranges: None,
         leases: None,
     };
+
     let answers = [
         (Query::Cluster, Rows::Cluster(cluster)),
         (Query::Liveness, Rows::Liveness(nodes.iter().map(liveness).collect())),
@@ -98,15 +102,17 @@ fn settings_that_most_hosts_share_become_defaults() {
             command(*i, &format!("{start} {} --advertise-addr={address} --join=db1:26257", more(i)))
         })
         .collect();
+
     let draft = draft(&nodes, &commands, false);
     let text = draft.to_string();
-    let host = |i: u32, more: &str| {
+
+    let host_section = |i: u32, more: &str| {
         format!(
             "\n[[host]]\nname = \"db{i}\"\nssh = \"db{i}.example.com\"\nadvertise_addr = \"db{i}.example.com:26257\"\n{more}"
         )
     };
-    assert!(text.ends_with(&format!("{}{}", host(29, ""), host(30, ""))), "{text}");
-    assert!(text.contains(&host(7, "cache = \"2GiB\"\n")), "{text}");
+    assert!(text.ends_with(&format!("{}{}", host_section(29, ""), host_section(30, ""))), "{text}");
+    assert!(text.contains(&host_section(7, "cache = \"2GiB\"\n")), "{text}");
     let defaults = "[defaults]\ntransport = \"ssh\"\nstores = [\"/data\"]\nts_store = [\"/ts\"]\nlisten_addr = \"0.0.0.0:26257\"\n\
                     brpc_addr = \":27257\"\ncache = \"1GiB\"\n";
     assert!(text.contains(defaults), "{text}");
@@ -127,12 +133,15 @@ fn values_that_cannot_be_determined_become_comments() {
             [],
         ),
     ];
+
     let draft = draft(&nodes, &commands, false);
+
     let names: Vec<&str> =
         draft.spec.host.iter().filter_map(|host| Some(host.name.as_ref()?.as_str())).collect();
     assert_eq!(names, ["n1", "n4", "n6"]);
     assert!(draft.spec.host.iter().all(|host| host.stores.is_none() && host.program.is_none()));
     assert_eq!(draft.spec.host[0].extra_flags, ["--vmodule=a=2"]);
+
     let text = draft.to_string();
     for comment in [
         "# stores = [\"data\"]  # relative to the directory",
@@ -155,13 +164,14 @@ fn values_that_cannot_be_determined_become_comments() {
 /// The owner of a node comes from the inspection of its host.
 #[test]
 fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
-    let kept = |keeper: serde_json::Value| {
+    let draft_with_owner = |owner: serde_json::Value| {
         let unknown = json!({"unknown": "not asked"});
         let mut process = json!({
             "pid": 7, "user": "kaiwudb", "start_mode": "start", "stores": ["/data"], "listen_addr": "10.0.0.1:26257",
             "open_files": unknown, "locked_memory": unknown,
         });
-        process.as_object_mut().unwrap().extend(keeper.as_object().unwrap().clone());
+        process.as_object_mut().unwrap().extend(owner.as_object().unwrap().clone());
+
         let mut machine = json!({
             "program": "kwbase", "inside": false, "file_systems": [], "writable": [], "processes": {"known": [process]},
             "limits": {"open_files": unknown, "locked_memory": unknown, "max_map_count": unknown},
@@ -180,22 +190,30 @@ fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
             "certificates",
             "leftovers",
         ];
-        others.iter().for_each(|key| machine[key] = unknown.clone());
+        for key in others {
+            machine[key] = unknown.clone();
+        }
+
         let mut facts = HostFacts::new("n1", false);
         facts.machine = Some(serde_json::from_value(machine).unwrap());
         let mut observation = observed(&[(1, "10.0.0.1:26257")]);
         observation.hosts.insert(HostName::new("n1"), Fact::Known(facts));
+
         let line = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --listen-addr=10.0.0.1:26257 --brpc-addr=:27257";
         let command = StartCommand::new(NodeId(1), line.split(' '), []);
         Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| true).to_string()
     };
-    let unit = kept(json!({"unit": "kw.service"}));
+
+    let unit = draft_with_owner(json!({"unit": "kw.service"}));
     assert!(unit.contains("\nowner = \"systemd\"\n") && unit.contains("\nunit = \"kw.service\"\n"), "{unit}");
-    let installers = kept(json!({"unit": "kaiwudb.service"}));
+
+    let installers = draft_with_owner(json!({"unit": "kaiwudb.service"}));
     assert!(installers.contains("\nowner = \"systemd\"\n") && !installers.contains("unit ="), "{installers}");
-    let container = kept(json!({"container": "4f1c"}));
+
+    let container = draft_with_owner(json!({"container": "4f1c"}));
     assert!(container.contains("# stores = [\"/data\"]  # inside its container"), "{container}");
-    let nothing = kept(json!({}));
+
+    let nothing = draft_with_owner(json!({}));
     assert!(!nothing.contains("owner") && nothing.contains("\nstores = [\"/data\"]\n"), "{nothing}");
 }
 

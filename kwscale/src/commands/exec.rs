@@ -519,17 +519,23 @@ mod tests {
     #[test]
     fn only_the_script_may_be_read_from_a_pipe() {
         use std::io::Write as _;
+
         let dir = tempfile::tempdir().unwrap();
         let pipe = dir.path().join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+
         let to = pipe.clone();
         let writer = std::thread::spawn(move || {
             let mut pipe = std::fs::OpenOptions::new().write(true).open(to).unwrap();
+
             // More than the pipe's buffer holds.
-            (0..30_000).for_each(|_| pipe.write_all(b"true\n").unwrap());
+            for _ in 0..30_000 {
+                pipe.write_all(b"true\n").unwrap();
+            }
         });
         assert!(read_once("the script", &pipe).unwrap() == b"true\n".repeat(30_000));
         writer.join().unwrap();
+
         let failure = read("the file", &pipe).unwrap_err().to_string();
         assert!(failure.contains("pipe is not a regular file"), "{failure}");
         for what in ["the key file", "the known_hosts file"] {
@@ -538,6 +544,8 @@ mod tests {
             assert!(failure.to_string().contains("write it to a file"), "{failure}");
         }
         assert!(readable("the known_hosts file", Path::new("/dev/null")).is_ok());
+
+        // Even the script must have an end, and must not be a directory.
         let failure = read_once("the script", Path::new("/dev/zero")).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.to_string().contains("/dev/zero has more than"), "{failure}");

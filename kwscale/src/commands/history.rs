@@ -412,6 +412,7 @@ mod tests {
         spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);
         let cluster = Cluster::builder(spec).directory(dir.path()).build().await.unwrap();
         let journals = JournalPlace::new(&cluster, None);
+
         std::fs::create_dir_all(cluster.journal_directory().unwrap()).unwrap();
         let names = [
             "memory/journal-scale-in",
@@ -423,12 +424,15 @@ mod tests {
             let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
             std::fs::write(journals.path(&id), sample(&name)).unwrap();
         }
+
         let global = global();
         let record = Record::read(&global, None, &cluster).await.unwrap();
         keep("history", |size| timeless(&list_text(&record, Some(size))));
+
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
         let details = details_text(&record, find_operation(&record, "2").unwrap()).replace(directory, "j");
         keep("history_of_one", |_| timeless(&details));
+
         keep("status_after_a_crash", |_| timeless(&record.last_text()));
         keep("status_while_one_runs", |_| timeless(&describe_running(&a_snapshot())));
     }

@@ -387,14 +387,18 @@ mod tests {
             node.class = NodeClass::Dead;
             node.is_live = Fact::Known(false);
         }
+
         let mut status = Status::new("orders", &inventory, &observation, &Policy::default());
+
         // No command may be offered to stop this node: it would be refused while members are down.
         status.removed_running.push(NodeId(6));
+
         for (unavailable, first, offers) in
             [(0, NodeClass::Member, 1), (1, NodeClass::Member, 0), (0, NodeClass::Removed, 0)]
         {
             status.nodes[0].class = first;
             status.ranges.as_mut().unwrap().unavailable = unavailable;
+
             let text = Report(&status).text_at(&global(), false, false, None);
             assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
             assert_eq!(

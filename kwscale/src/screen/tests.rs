@@ -125,6 +125,7 @@ fn refusals_match_snapshots() {
         let finding = Finding::new(check, severity, message).cure(cure);
         Finding { evidence: evidence.iter().map(|line| (*line).to_owned()).collect(), ..finding }
     };
+
     let mut findings = vec![
         finding(
             "members-remain",
@@ -166,9 +167,11 @@ fn refusals_match_snapshots() {
         ),
     ];
     findings.extend((0..7).map(|_| Finding::new("note-disk", Severity::Info, "disk usage may rise")));
+
     let names = Names::of_plan(&a_plan("lab/plan-scale-in.json"));
     let change = Change::new(Vec::new(), vec![NodeId(3), NodeId(4), NodeId(5)]);
     let title = change.summary(|id| names.of_node(*id));
+
     let screen = |findings: &[Finding], size: Size| {
         let commands = ["kwscale plan replace n4 --with n7 --cluster orders.toml".to_owned()];
         let checked = Checked {
@@ -182,6 +185,7 @@ fn refusals_match_snapshots() {
         };
         render_to_fit(Some(size), 1, |evidence| checked.text(evidence))
     };
+
     keep("refusal", |size| screen(&findings, size));
     let many: Vec<Finding> = std::iter::repeat_n(findings, 4).flatten().collect();
     keep("refusal_for_many_reasons", |size| screen(&many, size));

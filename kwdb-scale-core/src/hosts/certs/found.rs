@@ -157,6 +157,7 @@ mod tests {
         };
         let [_, other] = authority(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");
+
         for shell in shells() {
             for (key, fault) in [
                 (&key[..], None),
@@ -174,6 +175,7 @@ mod tests {
                 }
             }
         }
+
         fs::remove_dir_all(&dir).unwrap();
     }
 
@@ -224,23 +226,26 @@ mod tests {
         fs::create_dir_all(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");
         let path = file.to_str().unwrap();
+
         let ca = certificate();
         let whole = packed(&[("./ca.key", KEY), ("./ca.crt", &ca)]);
-        let both = [&ca[..], KEY].concat();
+        let ca_with_key = [&ca[..], KEY].concat();
         let noise: Vec<u8> =
             (0..60_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
         let long: Vec<(&str, &[u8])> =
             vec![("ca.crt", &noise), ("ca.key", &noise), ("a", &noise), ("b", &noise), ("c", &noise)];
         let many: Vec<(String, &[u8])> = (0..400).map(|n| (format!("file-{n}"), &b""[..])).collect();
         let many: Vec<(&str, &[u8])> = many.iter().map(|(name, content)| (name.as_str(), *content)).collect();
+
         for shell in shells() {
             assert_eq!(found(&shell, path, ""), ArchiveState::Absent, "{shell:?}");
+
             for good in [
                 whole.clone(),
                 packed(&[("ca.crt", &ca), ("ca.key", KEY)]),
                 packed(&[("./", b""), ("./ca.crt", &ca), ("./ca.key", KEY)]),
                 // A key inside `ca.crt` is not printed either.
-                packed(&[("ca.crt", &both), ("ca.key", KEY)]),
+                packed(&[("ca.crt", &ca_with_key), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
                 let ArchiveState::Usable(of) = found(&shell, path, "") else {
@@ -248,6 +253,7 @@ mod tests {
                 };
                 assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
             }
+
             let cut = whole.len() - 40;
             for (bad, words) in [
                 (b"garbage".to_vec(), "tar finds nothing"),
@@ -267,6 +273,7 @@ mod tests {
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
             }
+
             // A tool is missing, or times out.
             fs::write(&file, &whole).unwrap();
             for (more, words) in [
@@ -282,6 +289,7 @@ mod tests {
                 }
             }
             fs::remove_file(&file).unwrap();
+
             // A FIFO without a writer would block a reader.
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
@@ -290,6 +298,7 @@ mod tests {
             );
             fs::remove_file(&file).unwrap();
         }
+
         fs::remove_dir_all(&dir).unwrap();
     }
 

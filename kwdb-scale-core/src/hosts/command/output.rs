@@ -405,31 +405,36 @@ mod tests {
 
     #[test]
     fn start_failures_are_recognised_by_their_text() {
-        let f = start_failure;
         assert_eq!(
-            f("ERROR: Check start mode failed! Node start mode is start, should be start-single-replica\n"),
+            start_failure(
+                "ERROR: Check start mode failed! Node start mode is start, should be start-single-replica\n"
+            ),
             Some(StartFailure::StartMode { is: StartMode::MultiReplica, should: StartMode::SingleReplica })
         );
         assert_eq!(
-            f("ERROR: consider changing the port via --http-addr: listen tcp: bind: address already in use"),
+            start_failure(
+                "ERROR: consider changing the port via --http-addr: listen tcp: bind: address already in use"
+            ),
             Some(StartFailure::PortInUse { flag: Some("--http-addr".into()) })
         );
-        for said in ["cannot assign requested address", "Cannot assign requested address (os error 99)"] {
+
+        for message in ["cannot assign requested address", "Cannot assign requested address (os error 99)"] {
             let text = format!(
-                "ERROR: consider changing the port via --listen-addr: listen tcp 10.0.0.7:26257: bind: {said}"
+                "ERROR: consider changing the port via --listen-addr: listen tcp 10.0.0.7:26257: bind: {message}"
             );
-            let failure = f(&text).unwrap();
+            let failure = start_failure(&text).unwrap();
             assert_eq!(failure, StartFailure::AddressNotLocal { flag: Some("--listen-addr".into()) });
             let advice = failure.advice();
             assert!(advice.contains("address in --listen-addr does not belong to the machine"), "{advice}");
             assert!(!advice.contains("in use"), "{advice}");
         }
-        for said in [
+
+        for message in [
             // The first message was recorded from KWDB V3.2.1.
             "failed to start server: invalid --brpc-addr: lookup db5.example.org on 10.255.255.53:53: no such host",
             "consider changing the port via --brpc-addr: listen tcp: lookup db5.example.org: server misbehaving",
         ] {
-            let failure = f(&format!("ERROR: {said}\nFailed running \"start\"\n")).unwrap();
+            let failure = start_failure(&format!("ERROR: {message}\nFailed running \"start\"\n")).unwrap();
             let expected = StartFailure::NameUnknown {
                 flag: Some("--brpc-addr".into()),
                 name: "db5.example.org".into(),
@@ -437,11 +442,12 @@ mod tests {
             assert_eq!(failure, expected);
             assert!(failure.advice().contains("cannot resolve db5.example.org in --brpc-addr"));
         }
-        assert_eq!(f("--brpc-addr's port not specified"), Some(StartFailure::BrpcPort));
+
+        assert_eq!(start_failure("--brpc-addr's port not specified"), Some(StartFailure::BrpcPort));
         assert_eq!(
-            f("unknown flag: --use-raft-store"),
+            start_failure("unknown flag: --use-raft-store"),
             Some(StartFailure::UnknownFlag("--use-raft-store".into()))
         );
-        assert_eq!(f("all is well"), None);
+        assert_eq!(start_failure("all is well"), None);
     }
 }

@@ -198,6 +198,7 @@ services:
         host.advertise_addr = Some("10.0.0.4:26258".into());
         let told = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
         assert_eq!(told(FILE, &host), None);
+
         for (from, to, words) in [
             ("/kaiwudb/bin/kwbase  start", "/bin/true", "has 0 lines with"),
             ("version:", "# /kaiwudb/bin/kwbase\nversion:", "has 2 lines with"),
@@ -221,6 +222,7 @@ services:
             let (told, _) = told(&FILE.replacen(from, to, 1), &host).unwrap_or_default();
             assert!(told.contains(words), "{words}: {told}");
         }
+
         // docker-compose expands `$NAME` to nothing. `$$NAME` reaches the container, and may contain the
         // flag.
         host.locality = Some("region=a".into());

@@ -121,18 +121,20 @@ mod tests {
             let host = DeployHost { ca_dir: Some(bad.into()), ..DeployHost::new("n4", "/opt/k") };
             assert_eq!(host.validate().unwrap_err().field, "ca_dir", "{bad}");
         }
-        let at = |root: &str, dir: &str| {
+
+        // The CA must not be in the directory that the script empties.
+        let validate_ca_dir = |root: &str, dir: &str| {
             let ca_dir = Some(dir.to_owned());
             DeployHost { ca_dir, root: root.to_owned(), ..DeployHost::new("n4", "/opt/k") }.validate()
         };
         for (root, bad) in
             [("", "/etc/kaiwudb/certs"), ("", "/etc//kaiwudb/./certs/of"), ("/r", "/r/etc/kaiwudb/certs/")]
         {
-            assert!(at(root, bad).unwrap_err().reason.contains("empties"), "{bad}");
+            assert!(validate_ca_dir(root, bad).unwrap_err().reason.contains("empties"), "{bad}");
         }
         for (root, good) in [("", "/etc/kaiwudb"), ("", "/etc/kaiwudb/certs2"), ("/r", "/etc/kaiwudb/certs")]
         {
-            assert_eq!(at(root, good), Ok(()), "{good}");
+            assert_eq!(validate_ca_dir(root, good), Ok(()), "{good}");
         }
     }
 }

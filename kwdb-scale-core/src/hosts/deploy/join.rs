@@ -257,22 +257,25 @@ mod tests {
         let ended = "the unit was started and its process ended";
         let red =
             |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
+
         let killed = "Terminated\nkwdb-scale exit 143\nkwdb-scale died\nkwdb-scale log no such flag\n";
         let early = red("Join to cluster failed. For more information, check kwbase's log.");
         for text in [killed, &format!("{early}kwdb-scale exit 1\nkwdb-scale died\n")] {
-            let words = explain_failed_join(EXIT_1, text);
-            assert!(words.contains(ended) && !words.contains("the node runs"), "{words}");
+            let explanation = explain_failed_join(EXIT_1, text);
+            assert!(explanation.contains(ended) && !explanation.contains("the node runs"), "{explanation}");
         }
+
         // Failures before the unit was started.
         let unlogged = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
-        for (text, told) in [
+        for (text, expected) in [
             (unlogged, "could not write to its log /opt/k/log/2026-11-27"),
             (&red("Join failed: tar: x"), "the certificates could not be made: tar: x"),
             ("bash: no such thing\n", "bash: no such thing"),
         ] {
-            let words = explain_failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
-            assert!(words.contains(told) && !words.contains(ended), "{words}");
+            let explanation = explain_failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
+            assert!(explanation.contains(expected) && !explanation.contains(ended), "{explanation}");
         }
+
         // The script's loop was killed before the script itself, which then reports a failed start.
         let first = format!("{}kwdb-scale exit 1\nkwdb-scale died\n", red("Start KaiwuDB failed."));
         assert!(explain_failed_join(EXIT_1, &first).contains(ended));
@@ -308,6 +311,7 @@ mod tests {
     /// Runs `join.sh` in a temporary tree without systemd. `deploy` is the body of a fake `deploy.sh`.
     fn run_join(deploy: &str, change: impl FnOnce(&std::path::Path)) -> String {
         use std::fs;
+
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
         for path in ["bin", "etc/systemd/system", "etc/kaiwudb/info", "etc/kaiwudb/certs"] {
@@ -316,6 +320,7 @@ mod tests {
         for path in ["etc/systemd/system/kaiwudb.service", "etc/kaiwudb/info/MODE"] {
             fs::write(at(path), "bare\n").unwrap();
         }
+
         let sudo = "shift; exec \"$@\"";
         for (path, text) in
             [("bin/sudo", sudo), ("bin/systemctl", ""), ("bin/journalctl", ""), ("deploy.sh", deploy)]
@@ -323,11 +328,13 @@ mod tests {
             crate::testing::programs::write_program(&at(path), &format!("#!/bin/sh\n{text}\n")).unwrap();
         }
         change(dir.path());
+
         let home = dir.path().to_str().unwrap();
         let output = at("out").to_str().unwrap().to_owned();
         let arguments = [home, "10.0.0.1:26257", "", home, home, "", "", &output, "60", "false"];
         let argv = script_argv(JOIN_SCRIPT, arguments.map(str::to_owned));
         let path = format!("{home}/bin:{}", std::env::var("PATH").unwrap());
+
         let file = fs::File::create(&output).unwrap();
         let mut command = std::process::Command::new(&argv[0]);
         command.args(&argv[1..]).env("PATH", path).env("LC_ALL", "C");

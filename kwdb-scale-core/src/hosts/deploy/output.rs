@@ -341,27 +341,31 @@ mod tests {
     #[test]
     fn errors_on_standard_output_are_typed() {
         use ScriptCommand::{Decommission, Join};
-        let e = error(Join, "KaiwuDB does not exist. Please install KaiwuDB first.");
-        assert_eq!(e, DeployError::NotInstalled);
+
+        let failure = error(Join, "KaiwuDB does not exist. Please install KaiwuDB first.");
+        assert_eq!(failure, DeployError::NotInstalled);
         assert_eq!(error(Join, "KaiwuDB already running."), DeployError::AlreadyRunning);
-        let e = error(Decommission, "KaiwuDB is not running, please start KaiwuDB first.");
-        assert_eq!(e, DeployError::NotRunning);
-        let e = error(Join, "The current mode is not supported join a cluster.");
-        assert_eq!(e, DeployError::ModeNotSupported);
-        let e = error(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
-        assert_eq!(e, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
-        assert!(e.to_string().ends_with("there"), "{e}");
-        let e = error(Join, "Join failed: ERROR: open /etc/kaiwudb/certs/node.crt: permission denied");
-        assert!(e.to_string().ends_with("permission denied"), "{e}");
-        let e = error(Join, "Start KaiwuDB failed. For more information, check kwbase's log.");
-        assert!(matches!(e, DeployError::Start(_)));
-        let e = error(Join, "Join to cluster failed. For more information, check kwbase's log.");
-        assert_eq!(e.kind(), PortErrorKind::Other);
-        let e = judge(Join, CommandEnd::Exit(1), "Invalid parameter\n").unwrap_err();
-        assert_eq!(e, DeployError::Address("Invalid parameter".into()));
+        let failure = error(Decommission, "KaiwuDB is not running, please start KaiwuDB first.");
+        assert_eq!(failure, DeployError::NotRunning);
+        let failure = error(Join, "The current mode is not supported join a cluster.");
+        assert_eq!(failure, DeployError::ModeNotSupported);
+
+        let failure = error(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
+        assert_eq!(failure, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
+        assert!(failure.to_string().ends_with("there"), "{failure}");
+        let failure = error(Join, "Join failed: ERROR: open /etc/kaiwudb/certs/node.crt: permission denied");
+        assert!(failure.to_string().ends_with("permission denied"), "{failure}");
+
+        let failure = error(Join, "Start KaiwuDB failed. For more information, check kwbase's log.");
+        assert!(matches!(failure, DeployError::Start(_)));
+        let failure = error(Join, "Join to cluster failed. For more information, check kwbase's log.");
+        assert_eq!(failure.kind(), PortErrorKind::Other);
+
+        let failure = judge(Join, CommandEnd::Exit(1), "Invalid parameter\n").unwrap_err();
+        assert_eq!(failure, DeployError::Address("Invalid parameter".into()));
         let wrong = "\n\u{1b}[31m[ERROR]\u{1b}[0m Incorrect password.\n";
-        let e = judge(Join, CommandEnd::Exit(1), wrong).unwrap_err();
-        assert_eq!(e.kind(), PortErrorKind::Denied);
+        let failure = judge(Join, CommandEnd::Exit(1), wrong).unwrap_err();
+        assert_eq!(failure.kind(), PortErrorKind::Denied);
     }
 
     #[test]

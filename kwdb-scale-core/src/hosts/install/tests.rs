@@ -194,6 +194,7 @@ fn data_logs_and_keys_are_not_listed() {
         "ts/a",
         "bin/spare",
     ];
+
     for name in ["bin/kwbase", "lib/lib a.so.1"].into_iter().chain(secrets) {
         std::fs::create_dir_all(top.join(name).parent().unwrap()).unwrap();
         std::fs::write(
@@ -204,6 +205,7 @@ fn data_logs_and_keys_are_not_listed() {
         std::fs::set_permissions(top.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     symlink("lib a.so.1", top.join("lib/liba.so")).unwrap();
+
     let at = |name: &str| top.join(name).display().to_string();
     let [shell, words @ ..] = sh(MODEL);
     let output = std::process::Command::new(shell)
@@ -211,6 +213,7 @@ fn data_logs_and_keys_are_not_listed() {
         .args(["files", &at("bin/kwbase"), "/home/db", &at("ts")])
         .output()
         .unwrap();
+
     let mut files = Files::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
     files.programs.sort();
     assert_eq!(files.programs, [(at("bin/kwbase"), 0o755, 1), (at("lib/lib a.so.1"), 0o755, 1)]);
@@ -299,6 +302,7 @@ fn a_container_gets_the_hosts_directories_and_ports() {
         host.ts_store = vec!["/var/lib/kaiwudb/ts".into()];
     })
     .unwrap();
+
     let expected = model
         .replace("- 26258:", "- 26300:")
         .replace("27257", "27300")
@@ -309,13 +313,16 @@ fn a_container_gets_the_hosts_directories_and_ports() {
             "--join=10.0.0.1:26257,10.0.0.2:26257 --ts-store=/kaiwudb/deploy/kaiwudb-container/ts",
         );
     assert_eq!(file(&recipe, compose::FILE), expected);
+
     assert_eq!(file(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local", ""));
     assert_eq!(file(&recipe, ENVIRONMENT), "TOKEN=secret\n");
     assert!(
         file(&recipe, "/etc/kaiwudb/script/kw-sql.sh").ends_with("=/kaiwudb/certs --host=127.0.0.1:26257\n")
     );
+
     let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
     assert_eq!(Vec::from_iter(owned.map(|(path, _)| path)), ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]);
+
     let container = container(&recipe.service).unwrap();
     assert!(container.privileged && container.mounts.len() == 3 && container.tag == "kwdb/kwdb:3.2.1");
     assert_eq!(recipe.service.limits()[0], "deploy.resources.limits.cpus=1.500");
@@ -455,16 +462,17 @@ async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
         installation[key] = value;
         serde_json::from_value::<Installation>(installation).unwrap()
     };
-    let path = |path: &str, kind: serde_json::Value| {
+    let with_path = |path: &str, kind: serde_json::Value| {
         forged("paths", serde_json::json!([{"path": path, "kind": kind}]))
     };
     let program = |mode: u32| serde_json::json!({"program": {"bytes": 65 << 20, "mode": mode}});
+
     for installation in [
         forged("group", "sudo".into()),
         forged("home", "/root".into()),
-        path("/etc/cron.d/job", program(0o755)),
-        path(PROGRAM, program(0o4755)),
-        path(PROGRAM, serde_json::json!({"link": {"target": "/tmp/other"}})),
+        with_path("/etc/cron.d/job", program(0o755)),
+        with_path(PROGRAM, program(0o4755)),
+        with_path(PROGRAM, serde_json::json!({"link": {"target": "/tmp/other"}})),
     ] {
         for action in
             [InstallAction::Account, InstallAction::Programs { part: 1, of: 1 }, InstallAction::Service]
@@ -474,8 +482,10 @@ async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
             assert_eq!(changes, "");
         }
     }
+
+    // A forged data directory is ignored.
     let (result, changes) =
-        perform(&path("/etc/sudoers.d", "data_directory".into()), &[InstallAction::Account]).await;
+        perform(&with_path("/etc/sudoers.d", "data_directory".into()), &[InstallAction::Account]).await;
     result.unwrap();
     assert!(!changes.contains("sudoers"), "{changes}");
 }
@@ -485,6 +495,7 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
     let mut transport = MockHostTransport::new();
     let changes = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&changes);
+
     transport.expect_run().returning(move |_, command| {
         let items = match command.argv[4].as_str() {
             "service" => {
@@ -500,6 +511,7 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
                 String::new()
             }
         };
+
         Ok(CommandOutput {
             end: CommandEnd::Exit(0),
             stdout: items + "E\0",
@@ -507,9 +519,11 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
             truncated: false,
         })
     });
+
     let mut model = host();
     model.name = "db1".into();
     let kwbase = Kwbase::new(Arc::new(transport), [host(), model]).unwrap();
+
     let mut result = Ok(());
     for &action in actions {
         let installation = installation.clone();

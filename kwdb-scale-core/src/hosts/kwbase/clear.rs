@@ -164,21 +164,26 @@ mod tests {
     fn a_store_is_moved_and_an_empty_one_takes_its_place() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
+
         // A name that a shell would expand if it were not passed as an argument.
         let a = store(&dir, "a $(touch canary) '\"--x*;");
         let aside = dir.join("a.node-5");
         let job = [directory(&a, Some(&aside))];
-        let said = run(&host(&[&a]), &job).unwrap();
-        assert!(said.contains("was moved to"), "{said}");
+
+        let report = run(&host(&[&a]), &job).unwrap();
+
+        assert!(report.contains("was moved to"), "{report}");
         assert!(aside.join("kwbase.start_mode").is_file());
         assert_eq!(fs::read_dir(&a).unwrap().count(), 0);
         assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, 0o750);
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
+
         // A second run does not overwrite the data that was moved aside.
         fs::write(a.join("CURRENT"), "x").unwrap();
         let error = run(&host(&[&a]), &job).unwrap_err();
         assert!(error.contains("is there already"), "{error}");
         assert!(a.join("CURRENT").is_file());
+
         // A rerun recovers from a crash between the move and the `mkdir`.
         fs::remove_dir_all(&a).unwrap();
         run(&host(&[&a]), &job).unwrap();
@@ -224,6 +229,7 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
         let a = store(&dir, "a");
         let b = store(&dir, "b");
+
         let link = dir.join("link");
         std::os::unix::fs::symlink(&b, &link).unwrap();
         fs::create_dir(dir.join("sub")).unwrap();
@@ -231,6 +237,7 @@ mod tests {
         let detour = dir.join("sub/up/b");
         let file = dir.join("file");
         fs::write(&file, "x").unwrap();
+
         for (bad, why) in [
             (&link, "is a link"),
             (&detour, "leads to another place"),
@@ -242,6 +249,8 @@ mod tests {
             assert!(error.contains(why) && error.starts_with("host n5"), "{error}");
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         }
+
+        // A directory that the host's configuration lacks is refused too.
         let error = command(&host(&[&a]), &[directory(&b, None)]).unwrap_err();
         assert!(error.to_string().contains("is not one of them"), "{error}");
     }
@@ -254,35 +263,36 @@ mod tests {
         let a = store(&dir, "a");
         let b = store(&dir, "b c");
         fs::create_dir_all(b.join("ts db/deep")).unwrap();
+
         let mount = |at: &Path| format!("mount -t tmpfs none '{}'", at.display());
         let aside = dir.join("aside");
-        let both = |aside: Option<&Path>| [directory(&a, None), directory(&b, aside)];
-        for (at, why) in [
-            (b.join("ts db"), "something is mounted at"),
-            (b.join("ts db/deep"), "something is mounted at"),
-            // A mount point in an unrelated directory is no obstacle.
-            (store(&dir, "b"), ""),
-        ] {
-            let refused = if why.is_empty() { vec![] } else { vec![None, Some(&*aside)] };
-            for aside in refused {
-                let Some(done) = run_mounted(&mount(&at), &host(&[&a, &b]), &both(aside)) else { return };
+        let job = |aside: Option<&Path>| [directory(&a, None), directory(&b, aside)];
+
+        for at in [b.join("ts db"), b.join("ts db/deep")] {
+            for aside in [None, Some(&*aside)] {
+                let Some(done) = run_mounted(&mount(&at), &host(&[&a, &b]), &job(aside)) else { return };
+
                 let error = done.unwrap_err();
-                assert!(error.contains(&format!("{why} {}; unmount it first", at.display())), "{error}");
+                let expected = format!("something is mounted at {}; unmount it first", at.display());
+                assert!(error.contains(&expected), "{error}");
                 assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
             }
-            if why.is_empty() {
-                run_mounted(&mount(&at), &host(&[&a, &b]), &both(None)).unwrap().unwrap();
-                assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
-            }
         }
+
+        // A mount point in an unrelated directory is no obstacle.
+        let unrelated = store(&dir, "b");
+        run_mounted(&mount(&unrelated), &host(&[&a, &b]), &job(None)).unwrap().unwrap();
+        assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
+
         // A directory that is bind-mounted on itself has the same device as its parent.
         let a = store(&dir, "a");
         let b = store(&dir, "b c");
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
-        let error = run_mounted(&bind, &host(&[&a, &b]), &both(Some(&aside))).unwrap().unwrap_err();
+        let error = run_mounted(&bind, &host(&[&a, &b]), &job(Some(&aside))).unwrap().unwrap_err();
         assert!(error.contains("is a mount point and cannot be moved"), "{error}");
         assert!(a.join("kwbase.start_mode").is_file());
-        run_mounted(&bind, &host(&[&a, &b]), &both(None)).unwrap().unwrap();
+
+        run_mounted(&bind, &host(&[&a, &b]), &job(None)).unwrap().unwrap();
         assert_eq!(fs::read_dir(&b).unwrap().count(), 0);
     }
 
@@ -318,25 +328,30 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
         let a = store(&dir, "a");
         let b = store(&dir, "b");
-        let both = |first: &Path, second: &Path| {
+
+        let clear_both = |first: &Path, second: &Path| {
             run(&host(&[first, second]), &[directory(first, None), directory(second, None)])
         };
         let open = |path: &Path| fs::File::options().create(true).append(true).open(path).unwrap();
-        let refused = |said: Result<String, String>| {
+        let assert_refused = |said: Result<String, String>| {
             let error = said.unwrap_err();
             assert!(error.contains(&format!("process {} (", std::process::id())), "{error}");
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         };
+
         // A lock on one store blocks both, in either order.
         let lock = open(&b.join("LOCK"));
         lock.try_lock().unwrap();
-        refused(both(&a, &b));
-        refused(both(&b, &a));
+        assert_refused(clear_both(&a, &b));
+        assert_refused(clear_both(&b, &a));
         drop(lock);
+
+        // So does an open file.
         let log = open(&a.join("logs/kwbase.log"));
-        refused(both(&b, &a));
+        assert_refused(clear_both(&b, &a));
         drop(log);
-        both(&a, &b).unwrap();
+
+        clear_both(&a, &b).unwrap();
         assert_eq!(fs::read_dir(&b).unwrap().count(), 0);
     }
 

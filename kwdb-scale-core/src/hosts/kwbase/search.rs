@@ -153,13 +153,15 @@ mod tests {
             any_of([&mine]),
         ];
         assert_eq!(look(&groups), Vec::<u32>::new());
+
         let mut child = process(&["node", "decommission", "4", "5", "--wait=none", &mine]);
-        let others = [
+        let near_misses = [
             process(&["node", "decommission", "55", "--wait=none", &mine]),
             process(&["node", "status", "5", "--decommission", &mine]),
             process(&["node", "decommission 5", &mine]),
         ];
         assert_eq!(look(&groups), [child.id()]);
+
         child.kill().unwrap();
         // A zombie does not match either.
         let ended = (0..100).any(|_| {
@@ -167,8 +169,9 @@ mod tests {
             look(&groups).is_empty()
         });
         assert!(ended);
+
         child.wait().unwrap();
-        for mut other in others {
+        for mut other in near_misses {
             other.kill().unwrap();
             other.wait().unwrap();
         }

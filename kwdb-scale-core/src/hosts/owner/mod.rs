@@ -270,46 +270,54 @@ mod tests {
     #[test]
     fn a_process_is_found_by_the_lock_of_its_store() {
         use std::process::{Child, Command, Stdio};
+
         let dir = tempfile::tempdir().unwrap();
         let store = dir.path().canonicalize().unwrap().join("a b");
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("LOCK"), "").unwrap();
+
         // A process counts as a node if its first argument is a subcommand such as `start`.
         std::fs::hard_link(store.join("LOCK"), store.join("start")).unwrap();
+
         let mut host = KwbaseHost::new("n4", Security::Insecure);
         host.owner = Owner::Pid;
         host.stores = vec![StoreSpec::new(format!("{}/", store.display()))];
-        let found = || {
+
+        let find_pid = || {
             let argv = script_argv(&[COMMON, "pid"], owner_arguments(&host));
             let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
-        let locked = |words: &[&str]| -> Child {
+        let spawn_lock_holder = |words: &[&str]| -> Child {
             let mut command = Command::new("flock");
             command.current_dir(&store).args(words).arg("cat").stdin(Stdio::piped()).spawn().unwrap()
         };
+
         // These test processes exit when their standard input is closed.
         let end = |mut child: Child| {
             drop(child.stdin.take());
             child.wait().unwrap();
         };
+
         // This process names the store on its command line, but does not hold the lock.
         let named = Command::new("sh")
             .args(["-c", "read forever", "kwbase", "start", &format!("--store={}", store.display())])
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        assert_eq!(found(), "0");
+        assert_eq!(find_pid(), "0");
         end(named);
+
         for (words, is_node) in [(&["start"][..], true), (&["-x", "start"], false)] {
-            let holder = locked(words);
+            let holder = spawn_lock_holder(words);
             let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
             let holds = || std::fs::File::open(store.join("LOCK")).unwrap().try_lock().is_err();
             while !holds() {
                 assert!(std::time::Instant::now() < until);
             }
+
             let wanted = if is_node { holder.id().to_string() } else { "0".to_owned() };
-            assert_eq!(found(), wanted);
+            assert_eq!(find_pid(), wanted);
             end(holder);
         }
     }
@@ -342,6 +350,7 @@ mod tests {
         host.owner = unit();
         host.stores = vec![StoreSpec::new("/d/")];
         host.ts_store = vec!["/ts".into()];
+
         let fits = |host: &KwbaseHost, command: &str| {
             let launch = if command.starts_with('"') {
                 Launch::of_container(command)
@@ -356,6 +365,7 @@ mod tests {
             )
         };
         let check = |command: &str| fits(&host, command);
+
         for exec in [
             "{ path=/k ; argv[]=/k/kwbase start --insecure --store=/d --join 10.0.0.1:26257 ; ignore_errors=no }",
             "{ path=/k ; argv[]=/k/kwbase start --insecure --listen-addr=0.0.0.0 --advertise-addr=10.0.0.4 -s /d --join=10.0.0.4,[::1]:26258 ; ignore_errors=no }",
@@ -365,16 +375,19 @@ mod tests {
         ] {
             check(exec).unwrap_or_else(|e| panic!("{exec}: {e}"));
         }
+
         let mut placed = host.clone();
         placed.locality = Some("region=a,zone=b".into());
         let check_placed = |flags: &str| {
             let command = format!("kwbase start --insecure --store=/d -j a:1 {flags}");
             fits(&placed, &command)
         };
+
         // An unexpanded variable may contain the flag.
         for flags in ["--locality=region=a,zone=b", "--locality region=a,zone=b", "$MORE", "${MORE}"] {
             check_placed(flags).unwrap_or_else(|e| panic!("{flags}: {e}"));
         }
+
         for (flags, words) in [
             ("", "has no --locality, but the host is configured with region=a,zone=b"),
             (
@@ -386,7 +399,10 @@ mod tests {
             let error = check_placed(flags).unwrap_err();
             assert!(error.to_string().contains(words), "{error}");
         }
+
+        // Any locality is accepted if none is configured.
         check("kwbase start --insecure --store=/d -j a:1 --locality=region=zzz").unwrap();
+
         for (command, words) in [
             ("", "does not report"),
             ("kwbase start-single-replica --join a:1", "does not run kwbase start"),

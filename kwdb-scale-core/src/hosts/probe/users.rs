@@ -121,17 +121,21 @@ mod tests {
             fs::write(made.join("LOCK"), "").unwrap();
         }
         std::os::unix::fs::symlink(&store, &link).unwrap();
+
         let both = [&*series, &*link];
         assert_eq!(users_of(&[], &both).unwrap(), Fact::Known(Vec::new()));
+
         // kwbase takes a POSIX lock, and the simulated node a BSD lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
         assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::Lock);
         drop(lock);
+
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
         assert_eq!(mine(&users_of(&[], &[&store]).unwrap()), DirectoryHold::Lock);
         assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::Lock);
+
         // In another mount namespace, the directory has another path.
         let bind = format!("mount --bind \"$0\" {}; \"$@\"", quote::quote(series.to_str().unwrap()));
         let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
@@ -139,8 +143,11 @@ mod tests {
             assert_eq!(mine(&found), DirectoryHold::Lock);
         }
         drop(lock);
+
+        // An open file counts without a lock.
         let log = open(&store.join("log"));
         assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::File);
+
         drop(log);
         assert_eq!(users_of(&[], &both).unwrap(), Fact::Known(Vec::new()));
         assert!(!Path::new("canary").exists());
@@ -152,16 +159,18 @@ mod tests {
     fn a_node_uses_the_directories_on_its_command_line_even_without_a_lock() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
-        let data = |name: &str| {
+        let directory_with_data = |name: &str| {
             fs::create_dir_all(dir.join(name)).unwrap();
             fs::write(dir.join(name).join("data"), "").unwrap();
             dir.join(name)
         };
-        let store = data("a store");
-        let series = data("ts");
-        let other = data("other");
-        let within = data("a store/within");
-        let below = data("ts/db");
+
+        let store = directory_with_data("a store");
+        let series = directory_with_data("ts");
+        let other = directory_with_data("other");
+        let within = directory_with_data("a store/within");
+        let below = directory_with_data("ts/db");
+
         // A fake node: a shell called kwbase that runs the file `start` and waits for input. It has no data
         // file open.
         fs::write(dir.join("start"), "read -r line\n").unwrap();
@@ -169,12 +178,14 @@ mod tests {
         node.arg0("kwbase").current_dir(&dir).stdin(Stdio::piped());
         node.args(["start", &format!("--store=path={},size=1GiB", store.display()), "--ts-store", "ts"]);
         let mut node = node.spawn().unwrap();
+
         for used in [&store, &series, &within, &below, &dir] {
             let found = users_of(&[], &[used]).unwrap();
             let [user] = &found.known().unwrap()[..] else { panic!("{used:?}: {found:?}") };
             assert_eq!((user.hold, user.pid), (DirectoryHold::Data, node.id()), "{used:?}");
         }
         assert_eq!(users_of(&[], &[&other]).unwrap(), Fact::Known(Vec::new()));
+
         drop(node.stdin.take());
         node.wait().unwrap();
         assert_eq!(users_of(&[], &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
@@ -223,13 +234,17 @@ mod tests {
     fn an_open_file_is_seen_in_every_layer_of_an_overlay() {
         let scratch = tempfile::tempdir().unwrap();
         let at = |name: &str| scratch.path().join(name);
-        ["lower", "upper", "all"].iter().for_each(|name| fs::create_dir(at(name)).unwrap());
+        for name in ["lower", "upper", "all"] {
+            fs::create_dir(at(name)).unwrap();
+        }
         fs::write(at("lower/old"), "").unwrap();
+
         let mount = "mount -t tmpfs none \"$0/upper\"; mkdir \"$0/upper/u\" \"$0/upper/w\"\n\
                      mount -t overlay none -o \"lowerdir=$0/lower,upperdir=$0/upper/u,workdir=$0/upper/w\" \"$0/all\"\n\
                      : > \"$0/all/new\"; exec 9< \"$0/all/$1\"; shift; \"$@\"";
         let script = format!("{SEES_ALL}{USERS}users \"$1\"");
         let all = at("all").display().to_string();
+
         for name in ["old", "new"] {
             // The shell that runs the search has the file open itself.
             let mut shell = Command::new("unshare");
@@ -242,6 +257,7 @@ mod tests {
                 assert!(std::env::var_os("CI").is_none(), "an overlay cannot be mounted");
                 return println!("not run: an overlay cannot be mounted");
             };
+
             let found = read(String::from_utf8_lossy(&output.stdout).lines());
             let found = found.known().unwrap();
             assert!(
@@ -258,12 +274,15 @@ mod tests {
         let store = scratch.path().join("store");
         fs::create_dir(&store).unwrap();
         let elsewhere = ["unshare", "-rmpf", "--mount-proc"];
+
         // An empty directory is known to be unused, even from another pid namespace.
         if let Some(found) = users_of(&elsewhere, &[&store]) {
             assert_eq!(found, Fact::Known(Vec::new()));
         }
+
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
+
         // On overlayfs the script assumes that no outside process exists, so skip this case there.
         let layer = Command::new("stat").args(["-f", "-c", "%t"]).arg(&store).output().unwrap().stdout;
         if let Some(found) = users_of(&elsewhere, &[&store])
@@ -271,10 +290,12 @@ mod tests {
         {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }
+
         let nowhere = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);
         assert!(said(&[], &nowhere).unwrap().why_unknown().unwrap().contains("cannot be looked at"));
-        for odd in ["", "node", "node x root kwbase", "no such thing"] {
-            assert!(read([odd]).known().is_none(), "{odd}");
+
+        for malformed in ["", "node", "node x root kwbase", "no such thing"] {
+            assert!(read([malformed]).known().is_none(), "{malformed}");
         }
     }
 }

@@ -115,6 +115,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
         let (text, held) =
             run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, backstop).unwrap();
         assert!(held);
+
         let mut child = Command::new("sh");
         child.args(["-c", &format!("{path}{text}")]).process_group(0);
         let mut child =
@@ -125,6 +126,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
             std::io::BufRead::read_line(&mut out, &mut line).unwrap();
             line
         };
+
         let Some((WrapperStatus::Start(process), _)) = find_status(line().as_bytes(), "MARK") else {
             let mut more = String::new();
             let _ = std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut more);
@@ -133,6 +135,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
         assert_eq!((process.pid, process.group), (child.id(), child.id()), "{shell}");
         let sleeper: u32 = line().trim().parse().unwrap();
         assert_eq!(line(), "lives\n", "{shell}");
+
         let ended = login("sh", &format!("{path}{}", end("MARK", &Privilege::AsIs, process).unwrap()));
         assert!(ended.status.success() || ended.status.signal().is_some(), "{shell}: {ended:?}");
         assert!(child.wait().unwrap().signal().is_some(), "{shell}");

@@ -171,12 +171,16 @@ fn validates_method_and_owner_of_hosts() {
     let config = parse(&format!("{MINIMAL}{script}")).unwrap();
     assert_eq!(config.deploy[0].install_dir, "/opt/kwdb_install");
     assert_eq!(config.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
+
     // A host that runs `deploy.sh` for a container needs no `output_file`.
     parse(&format!("{MINIMAL}{script}exec_prefix = [\"docker\", \"exec\", \"-i\", \"c\"]\n")).unwrap();
+
     let owned = parse(&format!("{MINIMAL}owner = \"systemd\"\n")).unwrap();
     assert_eq!(owned.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
-    let boxed = parse(&format!("{MINIMAL}owner = \"container\"\ncontainer = \"kw\"\n")).unwrap();
-    assert_eq!(boxed.hosts[0].owner, Owner::Container { engine: "docker".into(), name: "kw".into() });
+
+    let container = parse(&format!("{MINIMAL}owner = \"container\"\ncontainer = \"kw\"\n")).unwrap();
+    assert_eq!(container.hosts[0].owner, Owner::Container { engine: "docker".into(), name: "kw".into() });
+
     for (keys, words) in [
         ("method = \"deploy.sh\"\n", "without install_dir"),
         ("method = \"ansible\"\n", "ansible"),

@@ -35,13 +35,15 @@ fn rejects_options_that_have_no_effect_on_the_change() {
         let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
         options.reject_ineffective(&change).err().map(|failure| (failure.exit, failure.message))
     };
+
     let joining = ["--certificates issue", "--certificates archive", "--wipe-old-data", "--no-await-balance"];
     let leaving = ["--finish leave-drained", "--drain", "--batch 2"];
-    for (change, why, senseless) in [
+
+    for (change, why, ineffective) in [
         ("scale-in 4", "scale-in, in which no host joins", &joining[..]),
         ("scale-out n5", "scale-out, in which no node leaves", &leaving[..]),
     ] {
-        for option in senseless {
+        for option in ineffective {
             let (exit, message) = refusal(change, option).unwrap();
             let name = option.split(' ').next().unwrap();
             assert_eq!(exit, Exit::Usage);
@@ -51,14 +53,21 @@ fn rejects_options_that_have_no_effect_on_the_change() {
             );
         }
     }
+
     let (_, message) = refusal("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
     assert!(message.starts_with("--certificates and --wipe-old-data have no effect"), "{message}");
+
     // The options are accepted where they have an effect, and their default values everywhere.
     for option in joining.iter().chain(&leaving) {
         assert_eq!(refusal("replace 4 --with n5", option), None);
     }
-    joining.iter().for_each(|option| assert_eq!(refusal("scale-out n5", option), None));
-    leaving.iter().for_each(|option| assert_eq!(refusal("scale-in 4", option), None));
+    for option in joining {
+        assert_eq!(refusal("scale-out n5", option), None);
+    }
+    for option in leaving {
+        assert_eq!(refusal("scale-in 4", option), None);
+    }
+
     let both = "--redistribution off --pace full --certificates present --finish stop";
     assert_eq!((refusal("scale-in 4", both), refusal("scale-out n5", both)), (None, None));
 }

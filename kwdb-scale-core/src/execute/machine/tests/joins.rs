@@ -92,6 +92,8 @@ fn undo_restores_certificates_after_a_failed_start() {
     for blind in [false, true] {
         let mut world = World::new(4);
         let mut run = begun(&world, Certificates::Issue);
+
+        // The start has failed after the certificates were installed.
         let step = run.store.records.len();
         let failed = ActResult::Failed { kind: PortErrorKind::CommandFailed, message: "KeyMismatch".into() };
         let Record::Intent { step, .. } = run.store.records[step - 1] else {
@@ -99,24 +101,28 @@ fn undo_restores_certificates_after_a_failed_start() {
         };
         run.store.records.push(Record::Outcome { step, result: failed });
         run.resume();
+
         world.blind = blind;
         let installed =
             CertificateFacts { state: CertificateState::Installed, ..CertificateFacts::default() };
         world.certificates = vec![installed];
         run.world = world;
+
         let (_, end, records) = run.run(&[Mishap::CancelUndo]);
         let End::Undone(lines) = end else { panic!("{end:?}") };
-        let (times, words) = if blind {
+
+        let (expected_restores, words) = if blind {
             (0, "made for host h8 stay there")
         } else {
             (1, "the certificates of host h8 are as they were before")
         };
-        assert_eq!(restores(&records), times, "{lines:?}");
+        assert_eq!(restores(&records), expected_restores, "{lines:?}");
         assert!(lines.iter().any(|line| line.contains(words)), "{lines:?}");
+
         // The undo reports the files that the failed start may have left in the store, because they would
         // block the next start.
-        let stays = |line: &String| line.contains("in the stores of host h8 remain");
-        assert_eq!(lines.iter().any(stays), !blind, "{lines:?}");
+        let names_leftovers = |line: &String| line.contains("in the stores of host h8 remain");
+        assert_eq!(lines.iter().any(names_leftovers), !blind, "{lines:?}");
     }
 }
 

@@ -180,16 +180,18 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
 
 #[test]
 fn requests_to_process_ranges_speed_up_a_scale_in() {
-    let (documented, world, end) = scale_in_at(Pace::Server, Queue::Works);
+    let (unaided, world, end) = scale_in_at(Pace::Server, Queue::Works);
     assert!(world.asked.is_empty() && matches!(end, End::Done(_)), "{end:?}");
+
     for pace in [Pace::Tail, Pace::Full] {
         let (quick, world, end) = scale_in_at(pace, Queue::Works);
         let asked = world.asked.len();
-        assert!(quick < documented && asked > 0, "{pace:?}: {quick} s of {documented} s, {asked} asked");
+        assert!(quick < unaided && asked > 0, "{pace:?}: {quick} s of {unaided} s, {asked} asked");
         assert!(matches!(end, End::Done(_)), "{end:?}");
         let reported = format!("{asked} requests to process a range");
         assert!(world.details.iter().any(|line| line.contains(&reported)), "{:?}", world.details);
     }
+
     // The scale-in succeeds whatever the replicate queues reply.
     for queue in [
         Queue::Absent,
@@ -281,12 +283,16 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
         assert!(matches!(end, End::Done(_)), "{end:?}");
         (world.now.duration_since(began).as_secs(), world.asked.len())
     };
-    let (documented, none) = scale_out_at(Pace::Server, Queue::Works);
+
+    let (unaided, none) = scale_out_at(Pace::Server, Queue::Works);
     assert_eq!(none, 0);
+
     for pace in [Pace::Tail, Pace::Full] {
         let (quick, asked) = scale_out_at(pace, Queue::Works);
-        assert!(quick < documented && asked > 0, "{pace:?}: {quick} s of {documented} s, {asked} asked");
+        assert!(quick < unaided && asked > 0, "{pace:?}: {quick} s of {unaided} s, {asked} asked");
     }
+
+    // The scale-out succeeds whatever the replicate queues reply.
     for queue in [Queue::Absent, Queue::Silent, Queue::Denies, Queue::Says(Enqueued::Processed)] {
         let (_, asked) = scale_out_at(Pace::Full, queue.clone());
         assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");

@@ -41,13 +41,17 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
         let old = Some("8 MiB".to_owned());
         Record::Intent { step: 0, act: Act::SetSetting { name, value, old } }
     };
+
+    // Both operations have raised the rate.
     let mut older = begun(leaving(&[4]));
-    let back = crate::plan::Step::RestoreSetting { name: RATE.to_owned() };
-    std::sync::Arc::make_mut(&mut older.plan).steps.push(back);
+    let restore = crate::plan::Step::RestoreSetting { name: RATE.to_owned() };
+    std::sync::Arc::make_mut(&mut older.plan).steps.push(restore);
     older.apply(&set("32 MiB")).unwrap();
     let mut newer = begun(leaving(&[5]));
     newer.apply(&set("64 MiB")).unwrap();
     assert_eq!(overlaps(&older, &newer), [format!("the setting {RATE}")]);
+
+    // The older one restores it.
     older
         .apply(&Record::Intent {
             step: 0,

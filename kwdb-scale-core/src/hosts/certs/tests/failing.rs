@@ -110,7 +110,7 @@ async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
 #[tokio::test]
 async fn a_failed_installation_removes_the_staged_files() {
     // Puts a file or a dangling link at the path of the certificate directory.
-    let in_the_way = |machine: &Machine, link: bool| {
+    let block_directory = |machine: &Machine, link: bool| {
         fs::create_dir(machine.root.join("etc")).unwrap();
         if link {
             std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap();
@@ -118,16 +118,20 @@ async fn a_failed_installation_removes_the_staged_files() {
             fs::write(machine.dir(), "somebody's").unwrap();
         }
     };
+
     let install = async |machine: &Machine, fails: Here| {
         let kwbase = kwbase(machine, fails);
         let job = job(Certificates::Issue, true);
         let error = kwbase.install(&job).await.unwrap_err();
         (error, kwbase.look(&job).await.unwrap())
     };
+
     for link in [false, true] {
         let machine = Machine::new(&format!("in the way {link}"));
-        in_the_way(&machine, link);
+        block_directory(&machine, link);
+
         let (error, look) = install(&machine, Here::default()).await;
+
         assert!(error.to_string().starts_with("kwbase installation of certificates on n5"), "{error}");
         assert!(!error.kind().may_have_been_done(), "{error:?}");
         assert_eq!((look.leftovers, look.state), (vec![], CertificateState::Untouched));
@@ -135,16 +139,19 @@ async fn a_failed_installation_removes_the_staged_files() {
         assert_eq!(beside, 1, "what was in the way, alone");
         assert!(machine.dir().is_symlink() == link && (link || machine.dir().is_file()));
     }
+
     // If the rollback fails too, the error must not imply that the old set is in place, and the leftovers are
     // reported.
-    for (kind, told) in
+    for (kind, expected_kind) in
         [(None, PortErrorKind::Other), (Some(PortErrorKind::Unreachable), PortErrorKind::ConnectionLost)]
     {
-        let machine = Machine::new(&format!("in the way {told:?}"));
-        in_the_way(&machine, false);
+        let machine = Machine::new(&format!("in the way {expected_kind:?}"));
+        block_directory(&machine, false);
+
         let (error, look) =
             install(&machine, Here { fails: Some(("restore", kind)), ..Here::default() }).await;
-        assert_eq!(error.kind(), told);
+
+        assert_eq!(error.kind(), expected_kind);
         let text = error.to_string();
         let words = ["kwbase installation of certificates", "the rollback also failed"];
         assert!(words.iter().all(|word| text.contains(word)), "{text}");
@@ -158,19 +165,23 @@ async fn a_failed_installation_removes_the_staged_files() {
 async fn a_lost_connection_leaves_no_temporary_keys() {
     let path = std::env::var("PATH").unwrap();
     for shell in ["dash", "bash", "busybox"] {
-        let there = path.split(':').map(|dir| PathBuf::from(dir).join(shell)).find(|file| file.exists());
-        let Some(program) = there else { continue };
+        let installed = path.split(':').map(|dir| PathBuf::from(dir).join(shell)).find(|file| file.exists());
+        let Some(program) = installed else { continue };
+
+        // This shell is the machine's `sh`.
         let mut machine = Machine::new(&format!("unread {shell}"));
         fs::create_dir(machine.root.join("bin")).unwrap();
         std::os::unix::fs::symlink(program, machine.root.join("bin/sh")).unwrap();
-        let first = format!("{}:{path}", machine.root.join("bin").display());
-        machine.host.env.insert("PATH".to_owned(), first);
+        let search_path = format!("{}:{path}", machine.root.join("bin").display());
+        machine.host.env.insert("PATH".to_owned(), search_path);
+
         let order = order(&["10.0.0.5"]);
         let set = machine.issuer().issue(&order).await.unwrap();
         let archive = machine.issuer().archive(&order).await.unwrap();
+
         for verb in ["issue", "archive", "stage"] {
             machine.transport = Arc::new(Here { unread: Some(verb), ..Here::default() });
-            let made = match verb {
+            let has_succeeded = match verb {
                 "issue" => machine.issuer().issue(&order).await.is_ok(),
                 "archive" => machine.issuer().archive(&order).await.is_ok(),
                 _ => {
@@ -178,7 +189,8 @@ async fn a_lost_connection_leaves_no_temporary_keys() {
                         || machine.there().stage_archive(&archive, &order, "", true).await.is_ok()
                 }
             };
-            assert!(!made, "{shell} {verb}: nobody read what it said");
+
+            assert!(!has_succeeded, "{shell} {verb}: nobody read what it said");
             assert_eq!(machine.temporary(), Vec::<PathBuf>::new(), "{shell} {verb}");
             assert!(!machine.beside("new").exists(), "{shell} {verb}");
         }

@@ -66,6 +66,7 @@ impl HostTransport for Here {
             },
             _ => command,
         };
+
         let mut child = std::process::Command::new(&command.argv[0])
             .args(&command.argv[1..])
             .envs(&command.env)
@@ -74,11 +75,13 @@ impl HostTransport for Here {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+
         if self.unread.is_some_and(|verb| command.argv.iter().any(|word| word == verb)) {
             drop(child.stdout.take());
         }
         let _ = child.stdin.take().unwrap().write_all(command.stdin.as_deref().unwrap_or_default());
         let output = child.wait_with_output().unwrap();
+
         let end = match output.status.code() {
             Some(code) => CommandEnd::Exit(code),
             None => CommandEnd::Signal(output.status.signal().unwrap()),
@@ -211,22 +214,25 @@ impl Drop for Machine {
 
 #[tokio::test]
 async fn certificates_are_installed_and_restored() {
-    for old in [false, true] {
-        let machine = Machine::new(&format!("install {old}"));
-        if old {
+    for has_old_set in [false, true] {
+        let machine = Machine::new(&format!("install {has_old_set}"));
+        if has_old_set {
             machine.with_old();
         }
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
         let there = machine.there();
+
         let ca = there.stage(&set, "").await.unwrap().ca;
         assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, authority());
         assert_eq!(there.inspect(None).await.unwrap().leftovers.len(), 1, "staged, nothing replaced");
-        there.commit(old, !old).await.unwrap();
+
+        there.commit(has_old_set, !has_old_set).await.unwrap();
         machine.is_new();
         let look = there.inspect(None).await.unwrap();
         assert_eq!(look.key_faults(), Vec::<String>::new());
         assert!(look.leftovers.is_empty() && look.has("node.crt"));
-        if old {
+
+        if has_old_set {
             assert_eq!(look.state, CertificateState::Installed);
             assert_eq!(fs::metadata(machine.beside("old")).unwrap().permissions().mode() & 0o777, 0o700);
             assert_eq!(fs::read_to_string(machine.beside("old").join("ca.key")).unwrap(), "old ca.key");
@@ -235,13 +241,20 @@ async fn certificates_are_installed_and_restored() {
             assert_eq!(fs::metadata(machine.dir()).unwrap().permissions().mode() & 0o777, 0o700);
             assert!(!machine.beside("old").exists());
         }
+
         // Installing again is harmless, and keeps the backup of the oldest set.
         there.stage(&set, "").await.unwrap();
-        there.commit(false, !old).await.unwrap();
+        there.commit(false, !has_old_set).await.unwrap();
         machine.is_new();
+
+        // A restore may be repeated.
         for _ in 0..2 {
-            there.restore(!old, false, None).await.unwrap();
-            if old { machine.is_old() } else { assert!(!there.inspect(None).await.unwrap().has("node.crt")) }
+            there.restore(!has_old_set, false, None).await.unwrap();
+            if has_old_set {
+                machine.is_old()
+            } else {
+                assert!(!there.inspect(None).await.unwrap().has("node.crt"))
+            }
         }
     }
 }
@@ -274,16 +287,19 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
     machine.with_old();
     let there = machine.there();
     let new = machine.beside("new");
-    let left = |age: u64| {
+    let leave_staging_of_age = |age: u64| {
         fs::create_dir(&new).unwrap();
         fs::write(new.join("pid"), "1 pid:[4026539999]\n").unwrap();
         let written = std::time::SystemTime::now() - Duration::from_secs(age);
         fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
     };
+
     for (age, waits) in [(57, true), (90, false)] {
-        left(age);
+        leave_staging_of_age(age);
+
         let begun = std::time::Instant::now();
         there.restore(false, false, None).await.unwrap();
+
         // Only the wait for the recent run is asserted, because the script itself may be slow.
         assert!(
             !waits || begun.elapsed() > Duration::from_millis(1500),
@@ -298,15 +314,16 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
 /// After an interruption at any point, the next run leaves either the old set or the new one.
 #[tokio::test]
 async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates() {
-    for stop in ["staged", "committed", "aside moved", "half moved"] {
-        for back in [false, true] {
-            let machine = Machine::new(&format!("{stop} {back}"));
+    for interrupted_at in ["staged", "committed", "aside moved", "half moved"] {
+        for restores in [false, true] {
+            let machine = Machine::new(&format!("{interrupted_at} {restores}"));
             machine.with_old();
             let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
             let there = machine.there();
             there.stage(&set, "").await.unwrap();
+
             let new = machine.beside("new");
-            if stop != "staged" {
+            if interrupted_at != "staged" {
                 // Reproduces the state in which an interrupted `commit` leaves the directory.
                 fs::create_dir(new.join("old")).unwrap();
                 for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
@@ -315,25 +332,27 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 fs::write(new.join("drop"), "").unwrap();
                 fs::rename(new.join("owner"), new.join("commit")).unwrap();
             }
-            if stop == "aside moved" || stop == "half moved" {
+            if interrupted_at == "aside moved" || interrupted_at == "half moved" {
                 fs::rename(new.join("old"), machine.beside("old")).unwrap();
             }
-            if stop == "half moved" {
+            if interrupted_at == "half moved" {
                 fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
                 fs::rename(new.join("node.crt"), machine.dir().join("node.crt")).unwrap();
             }
+
             let look = there.inspect(None).await.unwrap();
-            let half = stop != "staged";
-            assert_eq!(look.state == CertificateState::Half, half, "{stop}");
-            assert!(!look.leftovers.is_empty(), "{stop}");
-            if back {
+            let is_half_done = interrupted_at != "staged";
+            assert_eq!(look.state == CertificateState::Half, is_half_done, "{interrupted_at}");
+            assert!(!look.leftovers.is_empty(), "{interrupted_at}");
+
+            if restores {
                 there.restore(false, false, None).await.unwrap();
                 machine.is_old();
             } else {
                 there.clean().await.unwrap();
-                if half { machine.is_new() } else { machine.is_old() }
+                if is_half_done { machine.is_new() } else { machine.is_old() }
             }
-            assert!(there.inspect(None).await.unwrap().leftovers.is_empty(), "{stop}");
+            assert!(there.inspect(None).await.unwrap().leftovers.is_empty(), "{interrupted_at}");
         }
     }
 }
@@ -342,68 +361,80 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
 /// unless they have other files.
 #[tokio::test]
 async fn a_restore_removes_only_the_directories_that_the_installation_created() {
-    for stop in ["staged", "committed", "half moved", "done", "half undone"] {
+    for interrupted_at in ["staged", "committed", "half moved", "done", "half undone"] {
         for before in ["nothing", "above", "directory"] {
-            let machine = Machine::new(&format!("made {stop} {before}"));
+            let machine = Machine::new(&format!("made {interrupted_at} {before}"));
             let etc = machine.root.join("etc");
             match before {
                 "above" => fs::create_dir(&etc).unwrap(),
                 "directory" => fs::create_dir_all(machine.dir()).unwrap(),
                 _ => {}
             }
+
             let there = machine.there();
-            let made = there.inspect(None).await.unwrap().missing;
+            let created = there.inspect(None).await.unwrap().missing;
             let topmost = match before {
                 "nothing" => Some(&etc),
                 "above" => Some(&machine.dir()),
                 _ => None,
             };
-            assert_eq!(made, topmost.map(|path| path.display().to_string()), "{before}");
-            let made = made.as_deref();
+            assert_eq!(created, topmost.map(|path| path.display().to_string()), "{before}");
+            let created = created.as_deref();
+
             let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
             there.stage(&set, "").await.unwrap();
             let new = machine.beside("new");
-            match stop {
+            match interrupted_at {
                 "staged" => {}
                 "done" => there.commit(false, true).await.unwrap(),
                 // Reproduces the state in which an interrupted `commit` leaves the directory.
                 _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
             }
-            if stop == "half moved" {
+            if interrupted_at == "half moved" {
                 let _ = fs::create_dir(machine.dir());
                 fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
             }
-            if stop == "half undone" {
+            if interrupted_at == "half undone" {
                 let _ = fs::create_dir(machine.dir());
                 there.restore(true, false, None).await.unwrap();
                 assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
-                let _ = made.is_some() && before == "nothing" && fs::remove_dir(machine.dir()).is_ok();
+                if created.is_some() && before == "nothing" {
+                    let _ = fs::remove_dir(machine.dir());
+                }
+
                 // The empty directory is reported as a leftover, or no later run would remove it.
-                let left = there.inspect(made).await.unwrap().leftovers;
-                assert_eq!(left.len(), usize::from(made.is_some()), "{left:?}");
+                let left = there.inspect(created).await.unwrap().leftovers;
+                assert_eq!(left.len(), usize::from(created.is_some()), "{left:?}");
             }
+
+            // A restore may be repeated.
             for _ in 0..2 {
-                there.restore(true, false, made).await.unwrap();
-                let there = |path: &PathBuf| path.exists();
+                there.restore(true, false, created).await.unwrap();
                 assert_eq!(
-                    (there(&etc), there(&machine.dir())),
+                    (etc.exists(), machine.dir().exists()),
                     (before != "nothing", before == "directory"),
-                    "{stop} {before}"
+                    "{interrupted_at} {before}"
                 );
             }
-            assert_eq!(there.inspect(made).await.unwrap().leftovers, Vec::<String>::new(), "{stop} {before}");
+            assert_eq!(
+                there.inspect(created).await.unwrap().leftovers,
+                Vec::<String>::new(),
+                "{interrupted_at} {before}"
+            );
         }
     }
+
+    // A directory that holds someone else's file stays.
     let machine = Machine::new("made, and used by others");
     let there = machine.there();
-    let made = there.inspect(None).await.unwrap().missing;
+    let created = there.inspect(None).await.unwrap().missing;
     let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
     there.stage(&set, "").await.unwrap();
     there.commit(false, true).await.unwrap();
     fs::write(machine.dir().join("sm4.key"), "kept").unwrap();
-    there.restore(true, false, made.as_deref()).await.unwrap();
+    there.restore(true, false, created.as_deref()).await.unwrap();
     assert_eq!(machine.read("sm4.key"), "kept");
-    let look = there.inspect(made.as_deref()).await.unwrap();
+    let look = there.inspect(created.as_deref()).await.unwrap();
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
 }
 
@@ -415,6 +446,7 @@ async fn a_second_staging_waits_for_the_first() {
     let archive = machine.issuer().archive(&order).await.unwrap();
     let slow = machine.root.join("slow");
     fs::write(&slow, "").unwrap();
+
     std::thread::scope(|scope| {
         let stage = || {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -424,13 +456,16 @@ async fn a_second_staging_waits_for_the_first() {
         while slow.exists() {
             std::thread::sleep(Duration::from_millis(5));
         }
+
         // Starts while the first run is in progress.
         scope.spawn(stage).join().unwrap();
         first.join().unwrap();
     });
+
     let log = fs::read_to_string(machine.root.join("log")).unwrap();
-    let made: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
-    assert_eq!(made, ["create-node", "create-client", "create-node", "create-client"]);
+    let subcommands: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    assert_eq!(subcommands, ["create-node", "create-client", "create-node", "create-client"]);
+
     machine.there().commit(false, true).await.unwrap();
     assert!(machine.there().inspect(None).await.unwrap().leftovers.is_empty());
 }
@@ -522,10 +557,12 @@ fn packed(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
 #[test]
 fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     use tar::EntryType as Kind;
+
     let ca = data("ca.crt");
     let good: [(&str, Kind, &[u8]); 2] =
         [("./ca.crt", Kind::Regular, ca.as_bytes()), ("ca.key", Kind::Regular, KEY.as_bytes())];
     assert!(Archive::open(&packed(&good)).is_ok());
+
     let long = vec![b'a'; archive::FILE_MAX + 1];
     let bad: &[(&str, Kind, &[u8])] = &[
         ("/etc/cron.d/x", Kind::Regular, b"x"),
@@ -552,21 +589,26 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
         assert!(matches!(refused, ArchiveError::Refused { .. }), "{}: {refused:?}", entry.0);
         assert!(!refused.to_string().contains('\n'));
     }
+
+    // The CA is incomplete or invalid.
     for (what, entries) in [("no key", &good[..1]), ("no certificate", &good[1..])] {
         assert!(matches!(Archive::open(&packed(entries)), Err(ArchiveError::Missing(_))), "{what}");
     }
     let other = [good[1], ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice())];
     assert!(matches!(Archive::open(&packed(&other)), Err(ArchiveError::Authority(_))));
+
     // A truncated archive, other formats, a decompression bomb, and too many files.
     let whole = packed(&good);
     for bytes in [&whole[..whole.len() / 2], b"", b"PK\x03\x04", ca.as_bytes()] {
         assert!(Archive::open(bytes).is_err());
     }
+
     let mut bomb = GzEncoder::new(Vec::new(), Compression::best());
     for _ in 0..64 {
         bomb.write_all(&vec![0; 1 << 20]).unwrap();
     }
     assert!(Archive::open(&bomb.finish().unwrap()).is_err());
+
     let names: Vec<String> = (0..70).map(|n| format!("client.u{n}.crt")).collect();
     let many: Vec<(&str, Kind, &[u8])> =
         names.iter().map(|n| (n.as_str(), Kind::Regular, b"x".as_slice())).collect();

@@ -37,10 +37,12 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
     let multi = StartMode::MultiReplica;
     let insecure = kwbase(Security::Insecure);
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
+
     assert!(answer(|t| t).check_can_join(&host, &insecure, &multi).is_ok());
     let tls =
         |t: String| t.replace("\ninsecure", "\ntls").replace("--insecure", "--certs-dir=/etc/kaiwudb/certs");
     assert!(answer(|t| archived(tls(t))).check_can_join(&host, &secure, &multi).is_ok());
+
     type Case<'a> = (&'a dyn Fn(String) -> String, &'a KwbaseHost, &'a str);
     let cases: [Case<'_>; 18] = [
         (&|t| t.replace("/var/lib/kaiwudb", "/data"), &insecure, "data in /data"),
@@ -70,6 +72,7 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
         let error = answer(change).check_can_join(&host, kwbase, &multi).unwrap_err();
         assert!(error.to_string().contains(words), "{words}: {error}");
     }
+
     let container = |t: String| t.replace("Mbare", "Mcontainer");
     for (more, kind) in [("T+", PortErrorKind::Denied), ("T-\0G", PortErrorKind::Unsupported)] {
         let error = answer(|t| container(t).replace("T+", more)).check_can_join(&host, &insecure, &multi);
@@ -83,26 +86,32 @@ fn a_container_installation_is_checked_by_its_compose_file() {
                             - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container\n    command: /kaiwudb/bin/kwbase  start \
                             $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 --advertise-addr=10.0.0.4:26257 \
                             --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26257\n";
+
     let host = DeployHost::new("n4", "/opt/k");
     let bare = kwbase(Security::Insecure);
     let prefix = ["docker", "exec", "-i", "kaiwudb-container"].map(str::to_owned).to_vec();
     let inside = KwbaseHost { exec_prefix: prefix, ..bare.clone() };
+
     // The installer makes no user for a container.
     let container = |t: String| {
         let unit = "/usr/bin/docker-compose --compatibility up";
         let t = t.replace("Mbare", "Mcontainer").replace("H+", "H-").replace(EXEC, unit);
         t.replace("\0T+", &format!("\0T+{FILE}"))
     };
+
     let good = answer(container);
     assert!(good.check_can_join(&host, &inside, &StartMode::MultiReplica).is_ok());
     assert_eq!(good.image_release(), Fact::Known("V3.2.1".to_owned()));
+
     let told = answer(|t| container(t).replace("KaiwuDB Version: V3.2.1", "docker: x\nno such image"));
     assert!(told.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
+
     let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
         answer(|t| change(container(t))).facts(&host, kwbase).unfit.join("; ")
     };
     assert!(unfit(&|t| t, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
     assert!(answer(|t| t).facts(&host, &inside).unfit.join("").contains("it is a bare-metal installation"));
+
     for (from, to, words) in [
         ("\n/var/lib/kaiwudb", "\n/data", "its data in /data and the host is configured"),
         ("- /var/lib/kaiwudb", "- /data", "its docker-compose.yml mounts /data as its store"),
@@ -112,6 +121,7 @@ fn a_container_installation_is_checked_by_its_compose_file() {
         let told = unfit(&|t| t.replace(from, to), &inside);
         assert!(told.contains(words), "{words}: {told}");
     }
+
     // The container runs without its unit, as after a manual `docker-compose up`.
     let error = answer(|t| container(t).replace("\0G", "\0GUp 3 days"));
     let error = error.check_can_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
@@ -127,12 +137,14 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         answer(change).facts(&host, kwbase).unfit.join("; ")
     };
     let unset = "VKAIWUDB_START_ARG=\"\"";
+
     // A unit is accepted with any `--join` or none, and with more flags in its environment file.
     for good in [" --join 10.0.0.1:26257 ", ""] {
         let joined = |t: String| t.replace("  --join 10.0.0.4:26257", good);
         assert_eq!(unfit(&joined, &insecure), "");
     }
     assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure), "");
+
     for (from, to, words) in [
         ("--store=/var/lib/kaiwudb", "--store=/data/other", "has --store=/data/other, but"),
         ("--store=/var/lib/kaiwudb", "", "has no --store"),
@@ -150,17 +162,21 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         // Extra flags in the unit's environment file.
         (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
     ] {
-        let told = unfit(&|t| t.replace(from, to), &insecure);
-        assert!(told.starts_with("its unit kaiwudb ") && told.contains(words), "{words}: {told}");
+        let faults = unfit(&|t| t.replace(from, to), &insecure);
+        assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
+
         // The inspection just before the join refuses it too.
         let last = answer(|t| t.replace(from, to)).check_can_join(&host, &insecure, &StartMode::MultiReplica);
         assert!(last.unwrap_err().to_string().contains(words), "{words}");
     }
+
     let tls = |t: String| t.replace("\ninsecure", "\ntls");
     assert!(unfit(&tls, &secure).contains("with --insecure, but the host is configured as secure"));
+
     insecure.locality = Some("region=a".into());
     assert!(unfit(&|t| t, &insecure).contains("has no --locality"));
     assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure), "");
+
     // If the environment file is unreadable, its variable may contain the flag.
     assert_eq!(unfit(&|t| t.replace(unset, "Y"), &insecure), "");
 }
@@ -169,9 +185,10 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
 fn reports_every_obstacle_to_running_deploy_sh() {
     let host = DeployHost::new("n4", "/opt/k");
     let insecure = kwbase(Security::Insecure);
+
     let good = answer(|t| t).facts(&host, &insecure);
     let address = Some("10.0.0.4".to_owned());
-    let none = ScriptFacts {
+    let faultless = ScriptFacts {
         unusable: vec![],
         unfit: vec![],
         archive: None,
@@ -179,25 +196,32 @@ fn reports_every_obstacle_to_running_deploy_sh() {
         archive_authority: None,
         address,
     };
-    assert_eq!(good, none);
+    assert_eq!(good, faultless);
+
     let bad = answer(|t| t.replace("D+", "D-").replace("S+", "S-").replace("10.0.0.4", "10.0.0.9"));
     let bad = bad.facts(&host, &insecure);
     assert_eq!((bad.unusable.len(), bad.unfit.len()), (2, 1), "{bad:?}");
+
     // A running node and the start mode are reported by other facts.
     let single = |t: String| t.replace("multi-", "single-").replace(" start ", " start-single-replica ");
     let others = answer(|t| single(t).replace("P0", "P17"));
     assert_eq!(others.facts(&host, &insecure).unfit, [""; 0]);
+
+    // Only a secure host needs the archive.
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
     assert_eq!(answer(|t| t).facts(&host, &secure).archive, Some(false));
     let good = answer(archived).facts(&host, &secure);
     assert!(good.archive == Some(true) && good.archive_fault.is_none(), "{good:?}");
     assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), 64);
+
     let damaged = answer(|t| archived(t).replace("\n0\0C", "\n2\0C")).facts(&host, &secure);
     assert!(damaged.archive_fault.unwrap().contains("it is damaged"));
     assert_eq!((damaged.archive, damaged.archive_authority), (Some(true), None));
+
     let unseen = answer(|t| t.replace("Aabsent", "Adenied")).facts(&host, &secure);
     assert_eq!((unseen.archive, unseen.archive_fault), (Some(true), None));
     assert_eq!(unseen.archive_authority, Some(Fact::unknown("it is not readable")));
+
     assert!(answer(|t| t.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
 }
 
@@ -221,28 +245,32 @@ fn the_key_of_an_encrypted_store_is_found_with_sudo() {
 #[test]
 fn unwritable_directories_are_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let open = dir.path().to_str().unwrap();
+    let writable = dir.path().to_str().unwrap();
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
+
     // Not even root can create a file in /proc.
-    for (install_dir, ca_dir, told) in [
-        (open, None, [0, 0]),
-        (open, Some(open), [0, 0]),
+    for (install_dir, ca_dir, expected) in [
+        (writable, None, [0, 0]),
+        (writable, Some(writable), [0, 0]),
         ("/proc", None, [1, 0]),
         ("/proc/", Some("/proc"), [1, 0]),
-        (open, Some("/proc"), [0, 1]),
-        (open, Some("/nonexistent"), [0, 1]),
+        (writable, Some("/proc"), [0, 1]),
+        (writable, Some("/nonexistent"), [0, 1]),
     ] {
         let ca_dir = ca_dir.map(str::to_owned);
         let host = DeployHost { ca_dir, root: "/none".into(), ..DeployHost::new("n4", install_dir) };
+
         let argv = inspection_script(&host, &secure).alone();
         let output = std::process::Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
         let found =
             parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
+
         let facts = found.facts(&host, &secure);
         let count = |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
-        assert_eq!([count(&facts.unusable), count(&facts.unfit)], told, "{host:?}: {facts:?}");
+        assert_eq!([count(&facts.unusable), count(&facts.unfit)], expected, "{host:?}: {facts:?}");
     }
-    assert_eq!(std::fs::read_dir(open).unwrap().count(), 0, "nothing is left");
+
+    assert_eq!(std::fs::read_dir(writable).unwrap().count(), 0, "nothing is left");
 }
 
 #[test]

@@ -16,9 +16,11 @@ fn a_process_is_reported_with_its_unit_or_container() {
         node(8, "/b"),
         node(9, "/c")
     );
-    let told = INSTALLED.replace("Kproc-looked yes|", &text).replace('|', "\0");
-    let machine = read(&question(), &told, "", None).machine;
-    let kept: Vec<_> = machine
+
+    let reply = INSTALLED.replace("Kproc-looked yes|", &text).replace('|', "\0");
+    let machine = read(&question(), &reply, "", None).machine;
+
+    let processes: Vec<_> = machine
         .processes
         .known()
         .unwrap()
@@ -31,7 +33,7 @@ fn a_process_is_reported_with_its_unit_or_container() {
         (8, store("/b"), None, Some(id.as_str())),
         (9, store("/c"), None, None),
     ];
-    assert_eq!(kept, expected);
+    assert_eq!(processes, expected);
 }
 
 /// The reply of a host that KWDB's installer has set up, with `|` for NUL.

@@ -13,17 +13,21 @@ fn certificates_are_read_and_keys_are_not() {
     scratch.file("certs/odd name\nE.crt", "", 0o644);
     let secret = "KEYMATERIAL";
     scratch.file("certs/node.key", secret, 0o640);
+
     let mut question = scratch.question(&["store"]);
     question.certs_dir = Some(scratch.path("certs"));
+
     for shell in shells() {
         let (stdout, _) = answer(&shell, &question, &scratch.0);
         assert!(!stdout.contains(secret), "{shell:?}");
+
         let found = look(&shell, &question, &scratch.0);
         assert_eq!(found.can_authenticate, Fact::Known(false), "client.root.key is missing");
         let dir = found.machine.certificates.known().unwrap().clone().unwrap();
         assert_eq!(dir.files.len(), 6, "{shell:?}: {dir:?}");
         let key = dir.file("node.key").unwrap();
         assert_eq!((key.mode, key.size, &key.certificate), (0o640, 11, &None));
+
         let ca = dir.certificate("ca.crt");
         let node = dir.certificate("node.crt");
         assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
@@ -31,6 +35,7 @@ fn certificates_are_read_and_keys_are_not() {
         assert!(dir.certificate("other.crt").why_unknown().unwrap().contains("there is no"));
         assert!(found.machine.writable.iter().any(|w| w.directory == dir.path));
     }
+
     // Add a real key for root. Without openssl, only its header is checked.
     let cut_off = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
     if key_pair(&scratch, "made", "root") {
@@ -46,14 +51,17 @@ fn certificates_are_read_and_keys_are_not() {
     }
     let found = look(&["sh"], &question, &scratch.0);
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
+
     if key_pair(&scratch, "certs/client.root", "alice") {
         let found = look(&["sh"], &question, &scratch.0);
         assert_eq!(found.can_authenticate, Fact::Known(false), "the certificate of another user");
         let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
         assert!(damage.iter().any(|line| line.contains("is for 'alice', not for 'root'")), "{damage:?}");
     }
+
     scratch.file("certs/client.root.crt", "garbage", 0o644);
     assert_eq!(look(&["sh"], &question, &scratch.0).can_authenticate, Fact::Known(false));
+
     question.certs_dir = Some(scratch.path("none"));
     let found = look(&["sh"], &question, &scratch.0);
     assert_eq!(found.machine.certificates, Fact::Known(None));
@@ -81,19 +89,22 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         println!("not run: there is no openssl");
         return;
     }
+
     let mut question = scratch.question(&["store"]);
     question.certs_dir = Some(scratch.path("certs"));
     question.authority_key = Some(scratch.path("certs/ca.key"));
-    let see = |shell: &[&str], question: &Question| {
+    let inspect = |shell: &[&str], question: &Question| {
         let machine = look(shell, question, &scratch.0).machine;
         (machine.certificates.known().unwrap().clone().unwrap(), machine.authority_key.unwrap())
     };
+
     for shell in shells() {
-        let (dir, key) = see(&shell, &question);
+        let (dir, key) = inspect(&shell, &question);
         assert_eq!(dir.damage(&["ca", "node"]), [""; 0], "{shell:?}");
         for name in ["ca.crt", "node.crt"] {
             assert_eq!(dir.file(name).unwrap().key, Some(Fact::Known(KeyMatch::Fits)), "{shell:?} {name}");
         }
+
         let content = fs::read(scratch.path("certs/ca.key")).unwrap();
         let sum = crate::canonical::hex(&<sha2::Sha256 as sha2::Digest>::digest(&content));
         assert_eq!(dir.file("ca.key").unwrap().sha256, Some(Fact::Known(sum.clone())), "{shell:?}");
@@ -101,6 +112,7 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         assert_eq!(key.mode, Some(dir.file("ca.key").unwrap().mode), "{shell:?}");
         assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}");
     }
+
     for (name, text, words) in [
         ("node.key", fs::read_to_string(scratch.path("certs/ca.key")).unwrap(), "is not the key of node.crt"),
         ("node.key", "garbage".to_owned(), "not a PEM private key"),
@@ -109,18 +121,22 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         ("ca.crt", "garbage".to_owned(), "ca.crt: this is not a PEM certificate"),
     ] {
         scratch.file(&format!("certs/{name}"), &text, 0o600);
-        let damage = see(&["sh"], &question).0.damage(&["ca", "node"]);
+        let damage = inspect(&["sh"], &question).0.damage(&["ca", "node"]);
         assert!(damage.iter().any(|line| line.contains(words)), "{words}: {damage:?}");
     }
+
     scratch.file("certs/ca.key", "", 0o600);
-    assert_eq!(see(&["sh"], &question).1.sha256, Fact::Known(None), "an empty file is no key");
+    assert_eq!(inspect(&["sh"], &question).1.sha256, Fact::Known(None), "an empty file is no key");
+
     question.authority_key = Some(scratch.file("elsewhere/ca.key", "x", 0o644));
-    assert_eq!(see(&["sh"], &question).1.mode, Some(0o644));
+    assert_eq!(inspect(&["sh"], &question).1.mode, Some(0o644));
+
     question.authority_key = Some(scratch.path("nowhere/ca.key"));
-    let none = see(&["sh"], &question).1;
+    let none = inspect(&["sh"], &question).1;
     assert_eq!((none.sha256, none.mode), (Fact::Known(None), None));
+
     question.certs_dir = Some(scratch.file("file", "x", 0o600));
-    let (dir, _) = see(&["sh"], &question);
+    let (dir, _) = inspect(&["sh"], &question);
     assert!(dir.damage(&[])[0].contains("it is not a directory"), "{dir:?}");
 }
 

@@ -137,8 +137,10 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
     scratch.dir("empty.other");
     symlink("nowhere", scratch.path("empty.node-5")).unwrap();
     let before = scratch.all();
+
     for shell in shells() {
         let found = look(&shell, &question, &scratch.0);
+
         assert_eq!(found.build, Fact::Known("V3.2.1".into()), "{shell:?}");
         let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
         assert_eq!(content, [&StoreContent::Absent, &StoreContent::Empty], "{shell:?}");
@@ -149,6 +151,7 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
             "{shell:?}"
         );
         assert_eq!(found.can_authenticate, Fact::Known(true));
+
         let machine = found.machine;
         assert!(!machine.user.known().unwrap().is_empty() && !machine.inside);
         assert_eq!(machine.certificates, Fact::Known(None));
@@ -156,20 +159,24 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
             let space = file_system.space.known().unwrap();
             assert!(space.size >= space.free && space.mount.starts_with('/'), "{shell:?}: {space:?}");
         }
+
         // The installation's directory, and one for each store.
         assert_eq!(machine.writable.len(), 3, "{shell:?}");
         assert!(machine.writable.iter().all(|w| w.writable == Fact::Known(true)), "{shell:?}");
+
         if cfg!(target_os = "linux") {
             // A container engine or a service manager may be installed without answering.
             let unknown: Vec<String> = machine.unknowns();
-            let odd = |line: &&String| !line.starts_with(UNIT) && !line.starts_with(CONTAINER);
-            assert_eq!(unknown.iter().filter(odd).count(), 0, "{shell:?}: {unknown:#?}");
+            let is_unexpected = |line: &&String| !line.starts_with(UNIT) && !line.starts_with(CONTAINER);
+            assert_eq!(unknown.iter().filter(is_unexpected).count(), 0, "{shell:?}: {unknown:#?}");
             let clock = machine.clock.known().unwrap();
             // The probe ran on this machine, so the clock offset must be zero.
             assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::ZERO, "{clock:?}");
+
             assert!(machine.limits.open_files.known().unwrap().soft.is_none_or(|n| n > 0));
             let maps = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim().parse().unwrap();
             assert_eq!(machine.limits.max_map_count, Fact::Known(maps), "{shell:?}");
+
             let own = machine.addresses.known().unwrap();
             let holds = |ip: &str| own.iter().any(|n| n.holds(ip.parse().unwrap()));
             assert!(holds("127.0.0.1") && holds("127.9.8.7"), "{shell:?}: {own:?}");
@@ -179,12 +186,14 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
                     std::net::TcpListener::bind((one.ip, 0)).unwrap_or_else(|e| panic!("{one}: {e}"));
                 }
             }
+
             for documented in ["203.0.113.77", "2001:db8::77"] {
-                let can = std::net::TcpListener::bind((documented, 0)).is_ok();
-                assert_eq!(holds(documented), can, "{shell:?}: {own:?}");
+                let can_bind = std::net::TcpListener::bind((documented, 0)).is_ok();
+                assert_eq!(holds(documented), can_bind, "{shell:?}: {own:?}");
             }
         }
     }
+
     assert_eq!(scratch.all(), before, "a look leaves nothing");
 }
 
@@ -198,10 +207,13 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
     {
         scratch.file(&format!("used/{name}"), "", 0o644);
     }
+
     let question = scratch.question(&["empty dir", "used", "no/such", "file"]);
     let before = scratch.all();
+
     for shell in shells() {
         let stores = look(&shell, &question, &scratch.0).stores;
+
         assert_eq!(stores[0].content, Fact::Known(StoreContent::Empty), "{shell:?}");
         let Fact::Known(StoreContent::InUse(names)) = &stores[1].content else { panic!("{:?}", stores[1]) };
         assert_eq!(names[..2], ["kwbase.start_mode", "CURRENT"]);
@@ -211,6 +223,7 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
         assert_eq!(stores[2].content, Fact::Known(StoreContent::Absent));
         assert!(stores[3].content.why_unknown().unwrap().contains("not a directory"));
     }
+
     assert_eq!(scratch.all(), before, "nothing is made in a store in use");
 }
 
@@ -227,9 +240,11 @@ fn stores_among_mounts(
     let mut words: Vec<&str> = argv.iter().map(String::as_str).collect();
     let inner = words.iter().rposition(|w| *w == "-c").unwrap() - 1;
     words.splice(inner..=inner, shell.iter().copied());
+
     let mut command = Command::new("unshare");
     command.args(["-rm", "sh", "-ec", prepare, "sh"]).args(args).args(words).env("HOME", &scratch.0);
     let output = command.stdin(Stdio::null()).output();
+
     let Some(output) = output.ok().filter(|o| o.status.success()) else {
         assert!(
             std::env::var_os("CI").is_none(),
@@ -249,9 +264,11 @@ fn mount_points_in_stores_are_found_in_every_shell() {
     for dir in ["whole", "used/tsdb/deep", &format!("used/{odd}/x"), "used2/y", "plain"] {
         scratch.dir(dir);
     }
+
     // The kernel lists mount points by their resolved paths.
     std::os::unix::fs::symlink(scratch.path("used"), scratch.path("link")).unwrap();
     let question = scratch.question(&["whole", "used", "link", "plain", "no/such"]);
+
     for shell in shells() {
         let mount =
             "for at do [ \"$at\" = -- ] && break; shift; mount -t tmpfs none \"$at\"; done; shift; \"$@\"";
@@ -259,6 +276,7 @@ fn mount_points_in_stores_are_found_in_every_shell() {
             ["whole", "used/tsdb/deep", &format!("used/{odd}"), "used2/y"].map(|at| scratch.path(at));
         let args = [&mounts[..], &["--".to_owned()]].concat();
         let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount, &args) else { return };
+
         let found: Vec<Vec<String>> = stores.iter().map(|s| s.mounts.known().unwrap().clone()).collect();
         let below = |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{}", "a b\\tc\\\\040d%s")];
         let wanted = [
@@ -269,6 +287,7 @@ fn mount_points_in_stores_are_found_in_every_shell() {
             vec![],
         ];
         assert_eq!(found, wanted, "{shell:?}");
+
         let leads: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
         assert_eq!(leads, [None, None, Some(scratch.path("used").as_str()), None, None], "{shell:?}");
         assert!(stores[0].is_mounted() && stores[0].mounted_below().next().is_none());
@@ -454,6 +473,7 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
     let scratch = Scratch::new("running");
     let question = scratch.question(&["store"]);
     let store = scratch.path("store");
+
     // A fake node: a shell called kwbase that runs the file `start`.
     scratch.file("start", "read -r line\n", 0o644);
     let spec = format!("--store=path={store},attrs=ssd");
@@ -464,6 +484,7 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
+
     for shell in shells() {
         let found = look(&shell, &question, &scratch.0);
         let all = found.machine.processes.known().unwrap();
@@ -474,6 +495,7 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
         assert_eq!(own[0].listen_addr, Some("127.0.0.1:1".into()));
         assert!(own[0].open_files.known().is_some() && own[0].locked_memory.known().is_some());
     }
+
     drop(child.stdin.take());
     child.wait().unwrap();
 }
@@ -499,6 +521,7 @@ fn hidden_processes_are_unknown_rather_than_absent() {
             let mut command = Command::new("unshare");
             command.args(["-rmpf", "sh", "-ec", &text, "sh"]).args(&shell).args(["-c", &look]);
             let output = command.stdin(Stdio::null()).output();
+
             let Some(output) = output.ok().filter(|o| o.status.success()) else {
                 assert!(
                     std::env::var_os("CI").is_none(),
@@ -507,16 +530,19 @@ fn hidden_processes_are_unknown_rather_than_absent() {
                 println!("not run: /proc cannot be mounted");
                 return;
             };
+
             let expected = if sees { "yes\n" } else { "hidden\n" };
             assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{shell:?} {text}");
         }
     }
-    let told = |items: &str| {
+
+    // The reply of such a host is read as unknown, unless it shows a node.
+    let processes_in = |items: &str| {
         let answer = INSTALLED.replace("Kproc-looked yes|", items).replace('|', "\0");
         read(&question(), &answer, "", None).machine.processes
     };
-    assert!(told("Kproc-looked hidden|").why_unknown().unwrap().contains("hides"));
-    let one = told("Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n\n|Kproc-looked hidden|");
+    assert!(processes_in("Kproc-looked hidden|").why_unknown().unwrap().contains("hides"));
+    let one = processes_in("Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n\n|Kproc-looked hidden|");
     assert_eq!(one.known().unwrap().len(), 1, "what is seen runs");
 }
 
@@ -584,14 +610,17 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
     let scratch = Scratch::new("also");
     scratch.file("d/CURRENT", "", 0o644);
     let plain = scratch.question(&["d"]);
+
     // The script overwrites names of the probe, reads standard input, and exits early.
     let script = "emit \"A$1\"\nemit \"B$2 $may_root\"\nemit E\nline() { :; }\nname=x\ncat\nexit 3\n";
     let also =
         ExtraScript { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
     let question = Question { also: Some(also.clone()), ..plain.clone() };
+
     for shell in shells() {
         let found = look(&shell, &question, &scratch.0);
         let other = look(&shell, &plain, &scratch.0);
+
         let items = found.also.known().unwrap();
         assert_eq!(items[0], "Aa  b");
         assert!(
@@ -599,6 +628,7 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
             "{items:?}"
         );
         assert_eq!((&items[2..], other.also), (&["E".to_owned()][..], Fact::Known(vec![])));
+
         // The probe's own results are unaffected.
         assert_eq!((found.stores, found.build), (other.stores, other.build), "{shell:?}");
         let own = found.machine;
@@ -606,6 +636,8 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
         assert_eq!((own.user, own.sudo, own.system), (other.user, other.sudo, other.system), "{shell:?}");
         assert_eq!(own.unit, other.unit, "{shell:?}");
     }
+
+    // The script also runs without the probe.
     let output = Command::new("sh").args(&also.alone()[1..]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("Aa  b\0B$(id) "), "{output:?}");
 }

@@ -17,23 +17,27 @@ fn control_groups_name_the_unit_or_the_container() {
         "3:pids:/user.slice/user@1000.service\n0::/user.slice/user@1000.service/app.slice/db.service\n"
             .to_owned(),
     ];
+
     let mut nodes = Vec::new();
     for (pid, text) in (1..).zip(groups) {
         scratch.file(&format!("{pid}/cgroup"), &text, 0o644);
         nodes.push(scratch.path(&format!("{pid}/cmdline")));
     }
     nodes.push(scratch.path("ended/cmdline"));
+
     scratch.file(
         "bin/systemctl",
         "#!/bin/sh\ncase $* in *kaiwudb*) echo MainPID=1 ;; *) echo MainPID=99 ;; esac\n",
         0o755,
     );
+
     for shell in shells() {
         let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{KEPT}");
         let mut command = Command::new(shell[0]);
         command.args(&shell[1..]).args(["-c", &script, &scratch.path("bin")]).args(&nodes);
-        let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
-        let kept = said.split('\0').filter(|item| item.starts_with("Kof-") || item.starts_with("Kin-"));
+        let reply = String::from_utf8(command.output().unwrap().stdout).unwrap();
+
+        let owners = reply.split('\0').filter(|item| item.starts_with("Kof-") || item.starts_with("Kin-"));
         let expected = [
             "Kof-unit 1 kaiwudb.service",
             &format!("Kin-container 4 {id}"),
@@ -41,7 +45,7 @@ fn control_groups_name_the_unit_or_the_container() {
             "Kin-service 6 supervisor.service",
             "Kin-user-service 7 db.service",
         ];
-        assert_eq!(kept.collect::<Vec<_>>(), expected, "{shell:?}");
+        assert_eq!(owners.collect::<Vec<_>>(), expected, "{shell:?}");
     }
 }
 
