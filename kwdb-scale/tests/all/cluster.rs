@@ -1,6 +1,7 @@
 //! The life cycle of operations: planning, starting, stopping, resuming and undoing.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jiff::SignedDuration;
@@ -27,11 +28,11 @@ async fn plan(cluster: &Cluster, change: Change) -> Plan {
 }
 
 /// Starts removing node 5, and returns once it is marked as decommissioning.
-async fn begin(cluster: &Cluster) -> Operation {
-    mark(cluster, &["n5"]).await
+async fn start_removing_n5(cluster: &Cluster) -> Operation {
+    remove_until_marked(cluster, &["n5"]).await
 }
 
-async fn mark(cluster: &Cluster, hosts: &[&str]) -> Operation {
+async fn remove_until_marked(cluster: &Cluster, hosts: &[&str]) -> Operation {
     let operation = cluster.start(plan(cluster, Change::remove(hosts.iter().copied())).await).await.unwrap();
     let mut events = operation.events();
     while let Some(event) = events.next().await {
@@ -42,7 +43,7 @@ async fn mark(cluster: &Cluster, hosts: &[&str]) -> Operation {
     panic!("it ended: {:?}", operation.wait().await)
 }
 
-async fn n6_starts(world: &World, operation: &Operation) {
+async fn wait_until_n6_listens(world: &World, operation: &Operation) {
     while !world.cluster().listening(&SimHost::numbered(6).address) {
         assert_eq!(operation.snapshot().end, None);
         tokio::task::yield_now().await;
@@ -52,22 +53,26 @@ async fn n6_starts(world: &World, operation: &Operation) {
 #[tokio::test]
 async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     let cluster = Cluster::simulated(&world());
+
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     let mut events = operation.events();
     let Some(Event::Snapshot(first)) = events.next().await else { panic!("the snapshot comes first") };
     assert_eq!((first.goal.as_str(), first.step, first.end), ("scale-out by n6", 0, None));
+
     let proof = operation.wait().await.unwrap();
     assert!(proof.to_string().starts_with("done:\n  n6 joined as node 6"), "{proof}");
+
     // A subscriber that arrives after the end receives only the final snapshot.
     let mut late = operation.events();
     let Some(Event::Snapshot(last)) = late.next().await else { panic!("the snapshot comes first") };
     assert!(matches!(last.end, Some(End::Done(_))) && late.next().await.is_none());
     assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
 
-    let by = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
-    let operation = cluster.start(by).await.unwrap();
+    let signed_plan = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
+    let operation = cluster.start(signed_plan).await.unwrap();
     operation.wait().await.unwrap();
     assert!(cluster.unfinished().await.unwrap().is_empty());
+
     let history = cluster.history().await.unwrap();
     let [newest, oldest] = history.operations().collect::<Vec<_>>().try_into().unwrap();
     assert_eq!(newest.by(), Some("张伟 / night shift"));
@@ -75,6 +80,7 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     assert!(oldest.by().is_some_and(|by| by.contains('@')), "{:?}", oldest.by());
     assert_eq!(oldest.ended(), last.ended);
     assert_eq!(Some(oldest.duration()), last.duration());
+
     let steps = oldest.steps();
     assert_eq!(steps.len(), oldest.ledger().plan.steps.len());
     assert!(steps.iter().all(|step| step.ended.is_some_and(|ended| ended >= step.began)), "{steps:?}");
@@ -86,20 +92,25 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
 async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     let world = world();
     let cluster = Cluster::simulated(&world);
-    let stopped = begin(&cluster).await.stop().await.unwrap_err();
+
+    let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::Cancelled));
     assert!(stopped.cures().contains(&Cure::Resume(stopped.id().to_owned())));
     assert_eq!(format!("{stopped:?}"), stopped.to_string(), "main prints it");
+
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     assert_eq!((paused.why(), paused.past().id()), (Why::Paused, stopped.id()));
     let before = paused.past().clone();
     assert_eq!(before.ended(), Some(before.last_record()));
     assert!(before.steps().last().unwrap().ended.is_none(), "{:?}", before.steps());
+
+    // Resume it ten hours later.
     world.advance(Duration::from_secs(36_000));
     let resumed = paused.resume().await.unwrap();
     resumed.wait().await.unwrap();
     let snapshot = resumed.snapshot();
     assert!(snapshot.since > snapshot.began && snapshot.began == before.began());
+
     let history = cluster.history().await.unwrap();
     let after = history.operations().next().unwrap();
     let [resumption] = after.resumed() else { panic!("{:?}", after.resumed()) };
@@ -110,19 +121,25 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     assert!(cluster.unfinished().await.unwrap().is_empty());
 }
 
+/// Returns a runtime for one life of a service. Dropping it simulates a crash.
+fn service_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
 /// Dropping the runtime simulates a killed process: the task ends without recording anything.
 #[test]
 fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let cluster = Cluster::simulated(&world());
-    let first = runtime();
-    let operation = first.block_on(begin(&cluster));
-    drop(first);
-    runtime().block_on(async {
+    let first_life = service_runtime();
+    let operation = first_life.block_on(start_removing_n5(&cluster));
+    drop(first_life);
+
+    service_runtime().block_on(async {
         let stopped = operation.wait().await.unwrap_err();
         assert!(stopped.to_string().contains("its journal is intact"), "{stopped}");
         let [interrupted] = cluster.unfinished().await.unwrap().try_into().unwrap();
         assert_eq!(interrupted.why(), Why::Interrupted);
+
         let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
         assert!(undone.to_string().starts_with("undone:\n") && undone.to_string().contains("5"), "{undone}");
         assert!(cluster.unfinished().await.unwrap().is_empty());
@@ -135,25 +152,27 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
 /// to clear or stop it.
 #[test]
 fn crash_during_a_join_is_cured_by_resuming() {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let world = world();
-    let first = runtime();
-    first.block_on(async {
+    let first_life = service_runtime();
+
+    first_life.block_on(async {
         let cluster = Cluster::simulated(&world);
         let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
         let mut events = operation.events();
-        let starts = |event: &Event| {
+        let is_start_of_a_node = |event: &Event| {
             matches!(event, Event::Progress { progress: Progress::Acting { act: Act::Start { .. } }, .. })
         };
-        while !starts(&events.next().await.unwrap()) {}
+        while !is_start_of_a_node(&events.next().await.unwrap()) {}
         // Crash after the node has started, but before the journal records that.
-        n6_starts(&world, &operation).await;
+        wait_until_n6_listens(&world, &operation).await;
     });
-    drop(first);
-    runtime().block_on(async {
+
+    drop(first_life);
+    service_runtime().block_on(async {
         // A new handle simulates the restarted service.
         let cluster = Cluster::simulated(&world);
         let [interrupted] = cluster.unfinished().await.unwrap().try_into().unwrap();
+
         let refused = cluster.plan(Change::add(["n6"])).await.unwrap_err();
         assert_eq!(refused.cures(), [Cure::Resume(interrupted.past().id().to_owned())], "{refused}");
         interrupted.resume().await.unwrap().wait().await.unwrap();
@@ -162,15 +181,19 @@ fn crash_during_a_join_is_cured_by_resuming() {
 
 #[tokio::test]
 async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
-    let (world, address) = (world(), SimHost::numbered(6).address);
+    let world = world();
+    let address = SimHost::numbered(6).address;
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
-    n6_starts(&world, &operation).await;
+    wait_until_n6_listens(&world, &operation).await;
     operation.stop().await.unwrap_err();
     assert!(operation.ledger().joined.is_empty(), "the join is not proven yet");
+
+    // The node joins unobserved, and then dies.
     world.advance(Duration::from_secs(60));
     assert!(world.cluster().kill_node(&address));
     world.advance(Duration::from_secs(60));
+
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains("node 6 on host n6 has joined and stays a member"), "{undone}");
     assert!(!undone.contains("empty"), "its store is needed: {undone}");
@@ -180,11 +203,14 @@ async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
 async fn undo_does_not_recommission_an_empty_node_that_is_down() {
     let world = World::started(7);
     let cluster = Cluster::simulated(&world);
-    let operation = mark(&cluster, &["n6", "n7"]).await;
+    let operation = remove_until_marked(&cluster, &["n6", "n7"]).await;
     operation.stop().await.unwrap_err();
+
+    // Both nodes become empty, and then n7 dies.
     world.advance(Duration::from_secs(3600));
     assert!(world.cluster().kill_node(&SimHost::numbered(7).address));
     world.advance(Duration::from_secs(60));
+
     let undone = operation.undo().await.unwrap().to_string();
     let nodes = cluster.observe().await.unwrap().nodes;
     assert_eq!([6, 7].map(|id| nodes[&NodeId(id)].class), [NodeClass::Member, NodeClass::Removed]);
@@ -194,7 +220,7 @@ async fn undo_does_not_recommission_an_empty_node_that_is_down() {
 #[tokio::test]
 async fn wait_returns_an_error_if_the_operation_was_undone() {
     let cluster = Cluster::simulated(&world());
-    let operation = begin(&cluster).await;
+    let operation = start_removing_n5(&cluster).await;
     operation.undo().await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
     assert!(matches!(stopped.end(), End::Undone(_)) && stopped.reason().is_none(), "{stopped}");
@@ -203,7 +229,7 @@ async fn wait_returns_an_error_if_the_operation_was_undone() {
 #[tokio::test]
 async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
     let cluster = Cluster::simulated(&world());
-    let operation = begin(&cluster).await;
+    let operation = start_removing_n5(&cluster).await;
     operation.stop().await.unwrap_err();
 
     let held = cluster.ports().lock.acquire("a colleague").await.unwrap();
@@ -232,7 +258,7 @@ fn errors_have_readable_debug_output_and_keep_their_cause() {
 async fn second_operation_is_refused_as_busy() {
     let cluster = Cluster::simulated(&world());
     let second = plan(&cluster, Change::add(["n6"])).await;
-    let running = begin(&cluster).await;
+    let running = start_removing_n5(&cluster).await;
     let busy = cluster.start(second).await.unwrap_err();
     assert!(matches!(busy, Error::Busy(_)) && busy.to_string().contains("scale-in"), "{busy}");
     running.wait().await.unwrap();
@@ -253,11 +279,13 @@ async fn refusal_has_cures_and_writes_no_journal() {
     let cluster = Cluster::simulated(&world);
     world.cluster().kill_node(&"127.0.0.1:26260".into());
     world.advance(Duration::from_secs(60));
+
     let refused = cluster.plan(Change::replace(["n4"], ["n6"])).await.unwrap_err();
     let cures = refused.cures();
     let cure = cures
         .iter()
         .find_map(|cure| if let Cure::PlanIfGone(change) = cure { Some(change.clone()) } else { None });
+
     let operation = cluster.start(plan(&cluster, cure.unwrap()).await).await.unwrap();
     operation.wait().await.unwrap();
     assert_eq!(cluster.history().await.unwrap().operations().count(), 1, "what was refused has no journal");
@@ -277,30 +305,35 @@ async fn empty_plan_completes_without_a_journal() {
 async fn builder_uses_custom_checks_and_journals() {
     let journals = Arc::new(MemJournals::default());
     let world = world();
-    let freeze = Arc::new(std::sync::atomic::AtomicBool::new(true));
-    let is_frozen = freeze.clone();
-    let build = || {
+    let is_frozen = Arc::new(AtomicBool::new(true));
+    let builder_with_freeze_check = || {
         let is_frozen = is_frozen.clone();
         ClusterBuilder::simulated(&world).journals(journals.clone()).check(move |_, _| {
-            match is_frozen.load(std::sync::atomic::Ordering::Relaxed) {
-                true => vec![Finding::new("freeze", Severity::Refuse, "no changes before the holidays")],
-                false => Vec::new(),
+            if is_frozen.load(Ordering::Relaxed) {
+                vec![Finding::new("freeze", Severity::Refuse, "no changes before the holidays")]
+            } else {
+                Vec::new()
             }
         })
     };
-    let cluster = build().build().await.unwrap();
+    let cluster = builder_with_freeze_check().build().await.unwrap();
+
     let refused = cluster.plan_within(Change::add(["n6"]), PATIENCE).await.unwrap_err();
     assert!(refused.to_string().contains("holidays"), "{refused}");
-    freeze.store(false, std::sync::atomic::Ordering::Relaxed);
+
+    is_frozen.store(false, Ordering::Relaxed);
     let plan = plan(&cluster, Change::add(["n6"])).await;
+
     // The custom check runs again when the plan is started.
-    freeze.store(true, std::sync::atomic::Ordering::Relaxed);
+    is_frozen.store(true, Ordering::Relaxed);
     let refused = cluster.start(plan.clone()).await.unwrap_err();
     assert!(refused.to_string().contains("holidays"), "{refused}");
-    freeze.store(false, std::sync::atomic::Ordering::Relaxed);
+
+    is_frozen.store(false, Ordering::Relaxed);
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
-    let strict = build().refuse(&["disk-unknown", "disk-projected"]).build().await.unwrap();
+    let strict =
+        builder_with_freeze_check().refuse(&["disk-unknown", "disk-projected"]).build().await.unwrap();
     assert_eq!(strict.history().await.unwrap().operations().count(), 1, "the journals are shared");
 }
 
@@ -312,13 +345,16 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     let world = world();
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
-    let operation = begin(&cluster).await;
+    let operation = start_removing_n5(&cluster).await;
+
     world.cluster().kill_node(&"127.0.0.1:26258".into());
     let stopped = operation.wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
     assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
+
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     paused.undo().await.unwrap().wait().await.unwrap();
+
     for change in [Change::replace(["n2"], ["n6"]).gone(), Change::remove(["n5"])] {
         cluster.start(plan(&cluster, change).await).await.unwrap().wait().await.unwrap();
     }
@@ -338,16 +374,20 @@ async fn configuration_from_code_requires_a_journal_directory() {
 #[test]
 fn password_file_is_read_only_once() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, pipe) = (dir.path().join("cluster.toml"), dir.path().join("pipe"));
+    let file = dir.path().join("cluster.toml");
+    let pipe = dir.path().join("pipe");
     let text = "[cluster]\nsecure = true\ncerts = \"none\"\nseeds = [\"127.0.0.1:1\"]\n[sql]\npassword_file = \"pipe\"\n";
     std::fs::write(&file, text).unwrap();
+
+    // The pipe gives the password once. A second read would block for ever.
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     std::thread::spawn(move || std::fs::write(pipe, "hunter2\n"));
+
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        sender.send(runtime.block_on(Cluster::open(&file)).unwrap_err().to_string())
+        sender.send(service_runtime().block_on(Cluster::open(&file)).unwrap_err().to_string())
     });
+
     let error = receiver.recv_timeout(Duration::from_secs(60)).expect("it waits for a second password");
     assert!(error.contains("none/ca.crt"), "{error}");
 }
@@ -376,7 +416,8 @@ async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
         Err(Error::Refused(refusal)) => refusal.cures,
         other => panic!("two removals at once: {other:?}"),
     };
-    begin(&cluster).await.stop().await.unwrap_err();
+
+    start_removing_n5(&cluster).await.stop().await.unwrap_err();
     let [left] = cluster.unfinished().await.unwrap().try_into().unwrap();
     assert_eq!(cures().await[0], Cure::Resume(left.past().id().to_owned()));
 
@@ -394,9 +435,10 @@ async fn custom_refusal_has_a_cure_and_misspelled_check_names_are_rejected() {
     let builder = || ClusterBuilder::simulated(&world);
     let error = builder().refuse(&["disk-unknwon"]).build().await.unwrap_err().to_string();
     assert!(error.contains("did you mean disk-unknown?"), "{error}");
-    let evening =
+
+    let office_hours_check =
         |_: &_, _: &_| vec![Finding::new("office-hours", Severity::Refuse, "it is day").cure("wait")];
-    let cluster = builder().check(evening).build().await.unwrap();
+    let cluster = builder().check(office_hours_check).build().await.unwrap();
     let Err(Error::Refused(refusal)) = cluster.plan(Change::add(["n6"])).await else {
         panic!("the check refuses")
     };
@@ -487,8 +529,10 @@ async fn undo_after_a_failed_node_stop_reports_the_recommission() {
         ports
     });
     let cluster = builder.build().await.unwrap();
+
     let operation = cluster.start(plan(&cluster, Change::remove(["n5"])).await).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::ActFailed));
+
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains("recommissioned n5 (node 5)"), "{undone}");
     assert_eq!(cluster.observe().await.unwrap().nodes[&NodeId(5)].class, NodeClass::Member);
@@ -496,16 +540,19 @@ async fn undo_after_a_failed_node_stop_reports_the_recommission() {
 
 #[tokio::test]
 async fn new_operation_sorts_newest_after_the_clock_steps_back() {
-    let (world, journals) = (world(), Arc::new(MemJournals::default()));
+    let world = world();
+    let journals = Arc::new(MemJournals::default());
     let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
-    let first = begin(&cluster).await;
+    let first = start_removing_n5(&cluster).await;
     first.undo().await.unwrap();
+
     // The same operation, as a machine with a clock far ahead would have named it.
     let future = journals.open("20991231T235959.999Z-scale-in").await.unwrap();
     for record in journals.open(&first.id()).await.unwrap().records().await.unwrap() {
         future.append(&record).await.unwrap();
     }
-    let second = begin(&cluster).await;
+
+    let second = start_removing_n5(&cluster).await;
     second.stop().await.unwrap_err();
     assert!(second.id().starts_with("21000101T000000.000Z-"), "{}", second.id());
     assert_eq!(cluster.history().await.unwrap().newest_unfinished().unwrap().unwrap().id(), second.id());

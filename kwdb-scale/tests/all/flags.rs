@@ -43,8 +43,8 @@ fn findings(assessment: &Assessment) -> Vec<(&str, Severity)> {
 
 #[tokio::test]
 async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
-    let (refused, warned) =
-        (Some(("host-flags", Severity::Refuse)), Some(("host-raft-store", Severity::Warn)));
+    let refused = Some(("host-flags", Severity::Refuse));
+    let warned = Some(("host-raft-store", Severity::Warn));
     for (one, other, expected) in [
         ("--max-offset=250ms", "", refused),
         ("--max-offset=250ms", "--max-offset=1s", refused),
@@ -116,7 +116,9 @@ async fn zone_constraints_are_checked_against_the_remaining_members_attributes()
         [("[+ssd]", 1..=4, false), ("[+ssd]", 2..=4, true), ("[-hdd]", 2..=4, false)]
     {
         let world = World::started(4);
-        with_ssd.for_each(|host| world.cluster().set_attributes(&address(host), &["ssd"]));
+        for host in with_ssd {
+            world.cluster().set_attributes(&address(host), &["ssd"]);
+        }
         world
             .cluster()
             .create_table(TableSpec { partitions: vec!["p".into()], ..TableSpec::new("app", "kv", 20) })
@@ -126,10 +128,14 @@ async fn zone_constraints_are_checked_against_the_remaining_members_attributes()
         world.cluster().configure_zone(table, Some(3), Some(constraint)).unwrap();
         world.advance(PATIENCE);
         let cluster = Cluster::simulated(&world);
-        match cluster.plan_within(Change::remove(["n4"]), PATIENCE).await {
-            Ok(plan) if !is_refused => drop(cluster.start(plan).await.unwrap().wait().await.unwrap()),
-            Err(error) if is_refused => assert!(error.to_string().contains(constraint), "{error}"),
-            other => panic!("{constraint}: {other:?}"),
+
+        let planned = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await;
+
+        if is_refused {
+            let error = planned.expect_err(constraint);
+            assert!(error.to_string().contains(constraint), "{error}");
+        } else {
+            cluster.start(planned.expect(constraint)).await.unwrap().wait().await.unwrap();
         }
     }
 }

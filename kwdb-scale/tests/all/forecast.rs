@@ -18,8 +18,10 @@ async fn forecast_uses_the_duration_of_an_earlier_removal() {
     let settle = || world.advance(Duration::from_secs(3600));
     settle();
     let cluster = Cluster::simulated(&world);
+
     let (plan, first) = plan_and_forecast(&cluster, Change::remove(["n7"])).await;
     assert!(first.basis.starts_with("the servers' settings"), "{first}");
+
     let began = world.now();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     let took = world.now().duration_since(began).as_secs_f64();
@@ -38,15 +40,20 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     world.advance(Duration::from_secs(3600));
     let cluster = Cluster::simulated(&world);
     let (plan, forecast) = plan_and_forecast(&cluster, Change::add(["n6"])).await;
-    let moved = *forecast.replicas.known().unwrap();
+    let expected_replicas = *forecast.replicas.known().unwrap();
+
     let began = world.now();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     let took = world.now().duration_since(began).as_secs_f64();
+
     let ratio = forecast.duration.known().unwrap().as_secs_f64() / took;
     assert!((0.33..=3.0).contains(&ratio), "{took} s taken: {forecast}");
     let new = world.node_on("n6").unwrap();
-    let has = world.cluster().replica_count(new);
-    assert!(has.abs_diff(moved) <= moved / 4 + 2, "{has} replicas came: {forecast:?}");
+    let replicas = world.cluster().replica_count(new);
+    assert!(
+        replicas.abs_diff(expected_replicas) <= expected_replicas / 4 + 2,
+        "{replicas} replicas came: {forecast:?}"
+    );
 
     let nothing = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await.unwrap();
     assert!(nothing.is_empty());

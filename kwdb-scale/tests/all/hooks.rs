@@ -37,7 +37,8 @@ struct Recorder {
 
 impl Recorder {
     fn new(world: &World, faults: &[(Hook, Fault)]) -> Self {
-        let (calls, faults) = (Mutex::default(), Mutex::new(faults.to_vec()));
+        let calls = Mutex::default();
+        let faults = Mutex::new(faults.to_vec());
         Self {
             world: world.clone(),
             calls,
@@ -108,7 +109,7 @@ fn world() -> World {
     world
 }
 
-async fn with(recorder: Recorder) -> (Cluster, Arc<Recorder>) {
+async fn cluster_with_hooks(recorder: Recorder) -> (Cluster, Arc<Recorder>) {
     let recorder = Arc::new(recorder);
     (ClusterBuilder::simulated(&recorder.world).hooks(recorder.clone()).build().await.unwrap(), recorder)
 }
@@ -117,11 +118,11 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
-fn runs(world: &World, n: u16) -> bool {
+fn is_listening(world: &World, n: u16) -> bool {
     world.cluster().listening(&SimHost::numbered(n).address)
 }
 
-fn replace() -> Change {
+fn replace_n4_with_n5() -> Change {
     Change::replace(["n4"], ["n5"])
 }
 
@@ -129,15 +130,16 @@ const REPLACED: &str = "joined n5, leaving n4 empty, removed n4 down";
 
 #[tokio::test]
 async fn hooks_run_after_join_before_stop_and_after_removal() {
-    let two = || Change::replace(["n3", "n4"], ["n5", "n6"]);
+    let replace_two = || Change::replace(["n3", "n4"], ["n5", "n6"]);
     let drains = Options { drain: true, ..Options::default() };
+
     for (change, calls) in [
         (
-            two().options(drains),
+            replace_two().options(drains),
             "joined n5, joined n6, leaving n3 empty, leaving n4 empty, removed n3 down, removed n4 down",
         ),
         (
-            two().one_by_one(),
+            replace_two().one_by_one(),
             "joined n5, leaving n3 empty, removed n3 down, joined n6, leaving n4 empty, removed n4 down",
         ),
         (
@@ -145,7 +147,7 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
             "leaving n4 empty",
         ),
     ] {
-        let (cluster, recorder) = with(Recorder::new(&world(), &[])).await;
+        let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world(), &[])).await;
         start(&cluster, change).await.wait().await.unwrap();
         assert_eq!(recorder.calls(), calls);
     }
@@ -160,30 +162,28 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
         (Hook::Removed, Fault::Fails, "503"),
     ] {
         let world = world();
-        let (cluster, recorder) =
-            with(Recorder { deadline: Duration::from_millis(20), ..Recorder::new(&world, &[(hook, fault)]) })
-                .await;
-        let stopped = start(&cluster, replace()).await.wait().await.unwrap_err();
-        assert!(
-            stopped.reason() == Some(StopReason::Hook) && stopped.to_string().contains(error),
-            "{stopped}"
-        );
+        let faulty =
+            Recorder { deadline: Duration::from_millis(20), ..Recorder::new(&world, &[(hook, fault)]) };
+        let (cluster, recorder) = cluster_with_hooks(faulty).await;
+
+        let stopped = start(&cluster, replace_n4_with_n5()).await.wait().await.unwrap_err();
+        assert_eq!(stopped.reason(), Some(StopReason::Hook), "{stopped}");
+        assert!(stopped.to_string().contains(error), "{stopped}");
+
+        // A handle without hooks cannot skip the failed one.
         let progressed = cluster.status().await.unwrap().last_progress.unwrap();
         world.advance(Duration::from_secs(60));
-        let without = Cluster::simulated(&world)
-            .resume(&newest(&cluster).await)
-            .await
-            .unwrap()
-            .wait()
-            .await
-            .unwrap_err();
-        assert!(without.to_string().contains("no longer configured"), "{without}");
+        let without_hooks = Cluster::simulated(&world);
+        let stopped = without_hooks.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
+        assert!(stopped.to_string().contains("no longer configured"), "{stopped}");
         assert_eq!(
             cluster.status().await.unwrap().last_progress,
             Some(progressed),
             "a resume is no progress"
         );
-        assert_eq!(runs(&world, 4), hook != Hook::Removed);
+        assert_eq!(is_listening(&world, 4), hook != Hook::Removed);
+
+        // Once the hook works, the operation finishes.
         recorder.faults.lock().unwrap().clear();
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
         assert_eq!(recorder.calls(), REPLACED);
@@ -193,12 +193,13 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
 #[tokio::test]
 async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
     let world = world();
-    let (with, without) = (with(Recorder::new(&world, &[])).await.0, Cluster::simulated(&world));
-    for (planner, starter) in [(&with, &without), (&without, &with)] {
-        let plan = planner.plan_within(replace(), PATIENCE).await.unwrap();
+    let with_hooks = cluster_with_hooks(Recorder::new(&world, &[])).await.0;
+    let without_hooks = Cluster::simulated(&world);
+    for (planner, starter) in [(&with_hooks, &without_hooks), (&without_hooks, &with_hooks)] {
+        let plan = planner.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
         assert!(matches!(starter.start(plan).await, Err(Error::Refused(_))));
     }
-    let mut plan = Plan::clone(&with.plan(replace()).await.unwrap());
+    let mut plan = Plan::clone(&with_hooks.plan(replace_n4_with_n5()).await.unwrap());
     let stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
     plan.steps.swap(stop - 1, stop);
     assert!(check(&plan, None).iter().any(|violation| violation.rule == "hooks-as-asked"));
@@ -207,40 +208,45 @@ async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
 #[tokio::test]
 async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
     let world = world();
-    let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     recorder.blocked.notified().await;
     crate::take_over::mark(&world, 4, false).await;
     recorder.release.notify_one();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Recommissioned));
     operation.undo().await.unwrap();
-    assert!(runs(&world, 4) && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
+    assert!(is_listening(&world, 4) && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
 }
 
 #[tokio::test]
 async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
     let world = world();
-    let (cluster, recorder) =
-        with(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks), (Hook::Joined, Fault::Fails)])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(
+        &world,
+        &[(Hook::Leaving, Fault::Blocks), (Hook::Joined, Fault::Fails)],
+    ))
+    .await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     recorder.blocked.notified().await;
+
+    // Release the hook only after the undo has made n4 a member again.
     let (undone, ()) = tokio::join!(operation.undo(), async {
         while cluster.status().await.unwrap().members < 4 {
             tokio::task::yield_now().await;
         }
         recorder.release.notify_one();
     });
+
     let undone = undone.unwrap().to_string();
-    assert!(
-        undone.contains("the joined hook for n4 (node 4) failed")
-            && recorder.calls().starts_with("leaving n4"),
-        "{undone}"
-    );
+    assert!(undone.contains("the joined hook for n4 (node 4) failed"), "{undone}");
+    assert!(recorder.calls().starts_with("leaving n4"), "{undone}");
 }
 
 #[tokio::test]
 async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
-    let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Leaving, Fault::Blocks)])).await;
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::new(&world(), &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::replace(["n3", "n4"], ["n5", "n6"]).one_by_one()).await;
     recorder.blocked.notified().await;
     operation.suspend().unwrap();
@@ -253,17 +259,19 @@ async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
 #[tokio::test]
 async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
     let world = World::started(5);
-    let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Leaving, Fault::Fails)])).await;
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::new(&world, &[(Hook::Leaving, Fault::Fails)])).await;
     start(&cluster, Change::remove(["n4", "n5"])).await.wait().await.unwrap_err();
     recorder.faults.lock().unwrap().clear();
     let paused = cluster.suspend(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
     assert_eq!((paused.reason(), recorder.calls()), (Some(StopReason::Suspended), String::new()));
-    assert!(runs(&world, 4) && runs(&world, 5));
+    assert!(is_listening(&world, 4) && is_listening(&world, 5));
 }
 
 #[tokio::test]
 async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
-    let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
     start(&cluster, Change::add(["n5"])).await.wait().await.unwrap_err();
     let older = newest(&cluster).await;
     start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
@@ -275,13 +283,18 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
 #[tokio::test]
 async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     let world = world();
-    let (cluster, recorder) =
-        with(Recorder::new(&world, &[(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(
+        &world,
+        &[(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)],
+    ))
+    .await;
     assert!(world.kill("n4"));
     world.advance(Duration::from_secs(30));
-    let operation = start(&cluster, replace().gone()).await;
+
+    let operation = start(&cluster, replace_n4_with_n5().gone()).await;
     until(&operation, |now| now.waiting_for.as_ref().is_some_and(|what| what.contains("hook"))).await;
     assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
+
     cluster.simulate_crash().await;
     recorder.release.notify_one();
     let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
@@ -292,7 +305,7 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
 #[tokio::test]
 async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
     let world = world();
-    let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
     assert!(world.kill("n4"));
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     world.advance(Duration::from_secs(30));
@@ -306,38 +319,52 @@ async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
 #[ignore = "slow"]
 async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
     let scene = world();
-    let change = replace().options(Options { await_balance: false, drain: true, ..Options::default() });
-    let plan = with(Recorder::new(&scene, &[])).await.0.plan_within(change, PATIENCE).await.unwrap();
+    let change =
+        replace_n4_with_n5().options(Options { await_balance: false, drain: true, ..Options::default() });
+    let plan =
+        cluster_with_hooks(Recorder::new(&scene, &[])).await.0.plan_within(change, PATIENCE).await.unwrap();
+
     let mut repeated = 0;
     for (record, writes) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = scene.fork();
-        let (ports, recorder) = (world.ports(), Arc::new(Recorder::new(&world, &[])));
+        let ports = world.ports();
+        let recorder = Arc::new(Recorder::new(&world, &[]));
+
+        // Run until the journal crashes, before or after it has written the record.
         let journal = Arc::new(Crashing { inner: ports.journal.clone(), left: record.into(), writes });
         let mut operation =
             execute::Operation::begin(Plan::clone(&plan), Ports { journal, ..ports.clone() }).await.unwrap();
         operation.set_hooks(recorder.clone());
         operation.run().await;
         drop(operation);
+
+        // If there is nothing to resume, every record has been covered.
         let Ok(mut operation) = execute::Operation::resume(ports).await else { break };
         operation.set_hooks(recorder.clone());
         assert!(matches!(operation.run().await, End::Done(_)), "record {record}");
+
         let calls = &mut *recorder.calls.lock().unwrap();
         repeated += calls.len() - 3;
         calls.dedup();
         assert_eq!(calls.join(", "), REPLACED, "record {record}");
     }
+
     assert_eq!(repeated, 3, "each hook runs again only if its end was not recorded");
 }
 
 #[tokio::test]
 async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() {
     let world = world();
-    let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Removed, Fault::Fails)])).await;
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::new(&world, &[(Hook::Removed, Fault::Fails)])).await;
     start(&cluster, Change::remove(["n4"])).await.wait().await.unwrap_err();
     let old = newest(&cluster).await;
+
+    // The host rejoins with a new store.
     recorder.faults.lock().unwrap().clear();
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     start(&cluster, Change::add(["n4"])).await.wait().await.unwrap();
+
     let proof = cluster.resume(&old).await.unwrap().wait().await.unwrap().to_string();
     assert!(proof.contains("removed hook for n4 (node 4) was skipped: node 5 has its address"), "{proof}");
     assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
@@ -345,7 +372,8 @@ async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() 
 
 #[tokio::test]
 async fn recommission_runs_the_joined_hook() {
-    let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
     let options = Options { finish: kwdb_scale::Finish::LeaveDrained, ..Options::default() };
     start(&cluster, Change::remove(["n4"]).options(options)).await.wait().await.unwrap();
     let error = cluster.recommission(&[NodeId(4)]).await.unwrap_err().to_string();
@@ -358,9 +386,9 @@ async fn recommission_runs_the_joined_hook() {
 #[tokio::test]
 async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
     let world = world();
-    let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
-    until(&operation, |_| !runs(&world, 4)).await;
+    until(&operation, |_| !is_listening(&world, 4)).await;
     operation.undo().await.unwrap();
     assert_eq!(recorder.calls(), "leaving n4 empty, removed n4 down");
 }
@@ -368,13 +396,16 @@ async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
 #[tokio::test]
 async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
     let world = world();
-    let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
     assert!(world.kill("n4"));
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     world.advance(Duration::from_secs(30));
+
+    // A new node joins at the dead one's address, and stays after the undo.
     let operation = start(&cluster, Change::replace([NodeId(4)], ["n4"]).gone()).await;
     until(&operation, |_| !operation.ledger().started.is_empty()).await;
     operation.undo().await.unwrap();
+
     let plan = cluster.plan_within(Change::remove([NodeId(4)]).gone(), PATIENCE).await.unwrap();
     assert_eq!(plan.host_of(NodeId(4)), None);
     let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();

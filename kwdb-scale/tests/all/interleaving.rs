@@ -14,7 +14,7 @@ use crate::large::PATIENCE;
 use crate::suspend::newest;
 
 /// Runs a change with separate journals, as another operator's machine would.
-async fn elsewhere(world: &World, change: Change) {
+async fn run_with_other_journals(world: &World, change: Change) {
     let other = ClusterBuilder::simulated(world).journals(Arc::new(MemJournals::default()));
     let other = other.build().await.unwrap();
     other.start(other.plan_within(change, PATIENCE).await.unwrap()).await.unwrap().wait().await.unwrap();
@@ -67,7 +67,8 @@ async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
     (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), 2).await;
-    elsewhere(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one()).await;
+    run_with_other_journals(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one())
+        .await;
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert!(!world.cluster().listening(&SimHost::numbered(4).address));
 }
@@ -79,7 +80,7 @@ async fn resumed_operation_completes_after_a_dead_member_was_removed() {
     let past = interrupted(&world, Change::remove(["n5"]), 3).await;
     world.kill("n2");
     world.advance(Duration::from_secs(30));
-    elsewhere(&world, Change::remove(["n2"]).gone()).await;
+    run_with_other_journals(&world, Change::remove(["n2"]).gone()).await;
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
 }
 
@@ -96,7 +97,7 @@ async fn node_removed_during_a_pause_is_not_mistaken_for_a_concurrent_scale_in()
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let past = paused_scale_in(&cluster, "n6").await;
-    elsewhere(&world, Change::remove(["n5"])).await;
+    run_with_other_journals(&world, Change::remove(["n5"])).await;
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().replica_count(NodeId(6)), 0);
 }
@@ -107,7 +108,7 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     let cluster = Cluster::simulated(&world);
     let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
     let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), 2).await;
-    elsewhere(&world, Change::remove(["n3"])).await;
+    run_with_other_journals(&world, Change::remove(["n3"])).await;
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
     assert!(stopped.to_string().contains("2 live members would remain"), "{stopped}");
@@ -127,9 +128,11 @@ async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement(
         let past = interrupted(&world, drains.clone(), steps).await;
         world.kill("n2");
         world.advance(Duration::from_secs(30));
+
         let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
         assert_eq!(world.cluster().gateway(&SimHost::numbered(5).address).is_ok(), steps == 2);
+
         let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
         cluster.start(repair).await.unwrap().wait().await.unwrap();
     }
@@ -140,11 +143,14 @@ async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let paused = paused_scale_in(&cluster, "n6").await;
+
+    // The node comes back after its removal was planned.
     world.kill("n2");
     world.advance(Duration::from_secs(30));
     let repair = cluster.plan(Change::remove(["n2"]).gone()).await.unwrap();
     world.restart("n2");
     world.advance(Duration::from_secs(30));
+
     let refused = cluster.start(repair).await.unwrap().wait().await.unwrap_err();
     assert_eq!(refused.reason(), Some(StopReason::Refused));
     assert_eq!(cluster.history().await.unwrap().get(paused.id()).unwrap().why(), Some(Why::Suspended));
@@ -169,7 +175,7 @@ async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
 #[tokio::test]
 async fn removed_node_is_not_recommissioned() {
     let world = World::started(4);
-    elsewhere(&world, Change::remove(["n4"])).await;
+    run_with_other_journals(&world, Change::remove(["n4"])).await;
 
     let cluster = Cluster::simulated(&world);
     let refusal = cluster.recommission(&[NodeId(4)]).await.unwrap_err();

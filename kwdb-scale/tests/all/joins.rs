@@ -11,7 +11,7 @@ use kwdb_scale_sim::model::{Config, Security};
 
 /// Starts a node on n4 whose certificate the members reject, and calls `meanwhile` a minute later. Returns
 /// the reason for the stop, its text, and the seconds until it.
-async fn stranded(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
+async fn stop_of_stranded_join(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
     let signed_by = |ca: &str, number| SimHost {
         security: Security::Ca(ca.into()),
         node_certificate: true,
@@ -36,7 +36,7 @@ async fn stranded(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
 
 #[tokio::test]
 async fn join_times_out_and_shows_the_log_of_the_node() {
-    let (reason, text, seconds) = stranded(|_| {}).await;
+    let (reason, text, seconds) = stop_of_stranded_join(|_| {}).await;
     assert!(
         reason == StopReason::Deadline && seconds > 900 && text.contains("awaiting init command or join"),
         "{seconds} s: {text}"
@@ -46,7 +46,8 @@ async fn join_times_out_and_shows_the_log_of_the_node() {
 #[tokio::test]
 async fn join_fails_early_if_the_node_process_exits() {
     let (reason, text, seconds) =
-        stranded(|world| assert!(world.cluster().kill_node(&SimHost::numbered(4).address))).await;
+        stop_of_stranded_join(|world| assert!(world.cluster().kill_node(&SimHost::numbered(4).address)))
+            .await;
     assert!(
         reason == StopReason::ActFailed && seconds < 90 && text.contains("exited before it joined"),
         "{seconds} s: {text}"

@@ -20,7 +20,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 type Control = Arc<Faulty<dyn DecommissionControl>>;
 
 /// Returns a handle whose answers `edit` changes.
-fn editing(world: &World, edit: impl Fn(&mut Answer) + Send + Sync + 'static) -> ClusterBuilder {
+fn with_edited_answers(world: &World, edit: impl Fn(&mut Answer) + Send + Sync + 'static) -> ClusterBuilder {
     let fault = Fault::Falsify(Arc::new(move |_: &Query, answer: &mut Answer| edit(answer)));
     let facts = Arc::new(Faulty::new(world, world.ports().facts).with(Call::Fetch, Which::All, fault));
     ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: facts.clone(), ..ports })
@@ -37,7 +37,7 @@ fn mark_in(answer: &mut Answer) -> Option<&mut bool> {
 }
 
 /// Returns an edit that keeps showing this state of the mark for some seconds after it has ended.
-fn lingering(state: bool) -> impl Fn(&mut Answer) + Send + Sync {
+fn lingering_mark(state: bool) -> impl Fn(&mut Answer) + Send + Sync {
     let shown_until = Mutex::new(None);
     move |answer| {
         let now = answer.server_time;
@@ -81,7 +81,7 @@ async fn recommission_is_not_repeated_while_its_effect_spreads() {
     world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 
-    let builder = with_control(editing(&world, lingering(true)), &control);
+    let builder = with_control(with_edited_answers(&world, lingering_mark(true)), &control);
     let operation = start(builder, Change::remove([LEAVING]).pace(Pace::Server)).await;
     events_within(MINUTE, &world, &operation).await;
     assert_eq!(control.count(Call::Recommission), 1);
@@ -94,7 +94,7 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     let fault = Fault::LoseAnswer(PortErrorKind::CommandFailed);
     let control = Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::Nth(1), fault));
 
-    let builder = with_control(editing(&world, lingering(false)), &control);
+    let builder = with_control(with_edited_answers(&world, lingering_mark(false)), &control);
     start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
 }
 
@@ -105,7 +105,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
         let requests = Arc::new(Mutex::new(Vec::new()));
 
         let so_far = requests.clone();
-        let builder = editing(&world, move |answer| {
+        let builder = with_edited_answers(&world, move |answer| {
             let differs = does_n4_differ && answer.gateway == SimHost::numbered(4).address;
             if differs
                 && !so_far.lock().unwrap().is_empty()
@@ -115,7 +115,8 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
             }
         });
 
-        let (times, clock) = (requests.clone(), world.clone());
+        let times = requests.clone();
+        let clock = world.clone();
         let mut queue = MockReplicateQueue::new();
         queue.expect_enqueue().returning(move |_, _, _, _| {
             times.lock().unwrap().push(clock.now());
@@ -135,7 +136,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
 #[tokio::test(start_paused = true)]
 async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_stall_time() {
     let world = World::started(5);
-    let builder = editing(&world, |answer| {
+    let builder = with_edited_answers(&world, |answer| {
         let Rows::Ranges(ranges) = &mut answer.rows else { return };
         if let Some(range) =
             ranges.iter_mut().find(|range| range.range_id == RangeId(1) && range.replicas.len() == 3)
@@ -170,7 +171,7 @@ async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
     world.advance(3 * MINUTE);
 
     let rival = world.clone();
-    let builder = editing(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
+    let builder = with_edited_answers(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
     let operation = start(builder, Change::replace(["n3"], ["n4"]).gone()).await;
     assert!(events_within(MINUTE, &world, &operation).await.contains("someone else has raised"));
 }

@@ -54,12 +54,12 @@ pub(crate) fn settings(world: &World) -> Vec<Option<String>> {
     names.map(|name| world.cluster().setting(name).map(str::to_owned)).collect()
 }
 
-fn at(pace: Pace) -> Change {
+fn remove_n4_at(pace: Pace) -> Change {
     Change::remove(["n4"]).options(Options { pace, ..Options::default() })
 }
 
 /// Returns the seconds until n4 is empty in a copy of `world`, and the bytes of the interrupted copies.
-async fn emptied(world: &World, change: Change) -> (f64, u64) {
+async fn measure_emptying(world: &World, change: Change) -> (f64, u64) {
     let world = world.fork();
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
@@ -71,7 +71,7 @@ async fn emptied(world: &World, change: Change) -> (f64, u64) {
 
 /// Returns the lower bound for emptying n4, in seconds: the time that the busiest receiver needs to copy its
 /// ranges of 128 MiB.
-async fn limit(world: &World) -> f64 {
+async fn least_seconds_to_empty(world: &World) -> f64 {
     let observation = Cluster::simulated(world).observe().await.unwrap();
     let is_on = |range: &RangeRow, node| {
         range
@@ -91,31 +91,46 @@ async fn limit(world: &World) -> f64 {
 #[tokio::test]
 #[ignore = "slow"]
 async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
-    let (mut least, mut alone, mut default, mut raised) = (0.0, 0.0, 0.0, 0.0);
+    let mut lower_bound = 0.0;
+    let mut server_pace = 0.0;
+    let mut default_pace = 0.0;
+    let mut raised_rate = 0.0;
+
     for seed in 1..=5 {
         let world = world(seed, 4, RangeKind::Relational, 12, 128);
-        least += limit(&world).await;
-        alone += emptied(&world, at(Pace::Server)).await.0;
-        default += emptied(&world, at(Pace::Tail)).await.0;
-        raised += emptied(&world, at(Pace::Full).rate("1GiB".parse().unwrap())).await.0;
+        lower_bound += least_seconds_to_empty(&world).await;
+        server_pace += measure_emptying(&world, remove_n4_at(Pace::Server)).await.0;
+        default_pace += measure_emptying(&world, remove_n4_at(Pace::Tail)).await.0;
+        raised_rate +=
+            measure_emptying(&world, remove_n4_at(Pace::Full).rate("1GiB".parse().unwrap())).await.0;
     }
-    let seconds =
-        format!("on the virtual clock: limit {least}, alone {alone}, default {default}, raised {raised}");
-    assert!(default <= 1.3 * least && default <= 0.9 * alone && raised <= 0.2 * alone, "{seconds}");
+
+    let seconds = format!(
+        "on the virtual clock: limit {lower_bound}, alone {server_pace}, default {default_pace}, raised {raised_rate}"
+    );
+    assert!(default_pace <= 1.3 * lower_bound, "{seconds}");
+    assert!(default_pace <= 0.9 * server_pace, "{seconds}");
+    assert!(raised_rate <= 0.2 * server_pace, "{seconds}");
 }
 
 /// KWDB's scanner would reach the range during a long copy that we requested, and restart the copy.
 #[tokio::test]
 async fn move_requests_do_not_restart_copies_of_large_ranges() {
     for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
-        let (_, abandoned) = emptied(&world(seed, 4, RangeKind::Relational, 4, 500), at(pace)).await;
+        let (_, abandoned) =
+            measure_emptying(&world(seed, 4, RangeKind::Relational, 4, 500), remove_n4_at(pace)).await;
         assert!(abandoned < 500 << 20, "seed {seed}: {abandoned} bytes");
     }
 }
 
 /// Records each request, and whether a node was down.
 #[derive(Debug)]
-struct Recorded(Arc<dyn ReplicateQueue>, World, Mutex<Vec<(RangeId, bool)>>);
+struct Recorded {
+    inner: Arc<dyn ReplicateQueue>,
+    world: World,
+    /// Each requested range, and whether a member was down at that time.
+    requests: Mutex<Vec<(RangeId, bool)>>,
+}
 
 #[async_trait]
 impl ReplicateQueue for Recorded {
@@ -126,14 +141,15 @@ impl ReplicateQueue for Recorded {
         range: RangeId,
         deadline: Duration,
     ) -> Result<Enqueued, PortError> {
-        let Rows::Liveness(rows) = self.1.cluster().rows(&via.sql_address, &Query::Liveness).unwrap().rows
+        let Rows::Liveness(rows) =
+            self.world.cluster().rows(&via.sql_address, &Query::Liveness).unwrap().rows
         else {
             panic!()
         };
         let is_down =
-            rows.iter().any(|row| row.expiration.unwrap() + SignedDuration::from_secs(5) < self.1.now());
-        self.2.lock().unwrap().push((range, is_down));
-        self.0.enqueue(via, node, range, deadline).await
+            rows.iter().any(|row| row.expiration.unwrap() + SignedDuration::from_secs(5) < self.world.now());
+        self.requests.lock().unwrap().push((range, is_down));
+        self.inner.enqueue(via, node, range, deadline).await
     }
 }
 
@@ -145,10 +161,17 @@ async fn no_move_is_requested_while_a_member_is_down() {
         .create_table(TableSpec { bytes_per_range: 128 << 20, ..TableSpec::new("app", "rows", 200) })
         .unwrap();
     world.advance(Duration::from_secs(7200));
+
     let cluster = Cluster::simulated(&world);
-    let plan = cluster.plan_within(at(Pace::Full), PATIENCE).await.unwrap();
-    let queue = Arc::new(Recorded(world.ports().queue.unwrap(), world.clone(), Mutex::default()));
+    let plan = cluster.plan_within(remove_n4_at(Pace::Full), PATIENCE).await.unwrap();
+    let queue = Arc::new(Recorded {
+        inner: world.ports().queue.unwrap(),
+        world: world.clone(),
+        requests: Mutex::default(),
+    });
     let ports = Ports { queue: Some(queue.clone()), ..world.ports() };
+
+    // Node 6 dies 30 seconds into the scale-in, which then runs for two more minutes.
     let mut operation = Operation::begin(Plan::clone(&plan), ports).await.unwrap();
     operation.advance(Duration::from_secs(30)).await;
     world.cluster().kill_node(&SimHost::numbered(6).address);
@@ -156,7 +179,8 @@ async fn no_move_is_requested_while_a_member_is_down() {
     while world.now() < until {
         operation.advance(Duration::from_secs(10)).await;
     }
-    let requests = queue.2.lock().unwrap().clone();
+
+    let requests = queue.requests.lock().unwrap().clone();
     assert!(requests.len() > 10 && world.cluster().replica_count(NodeId(4)) > 0, "{requests:?}");
     assert!(!requests.iter().any(|(_, is_down)| *is_down), "{requests:?}");
 }
@@ -165,17 +189,16 @@ async fn no_move_is_requested_while_a_member_is_down() {
 async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
     let world = world(1, 4, RangeKind::TimeSeries, 2, 8 << 10);
     world.add_host(SimHost::numbered(5));
-    let (cluster, before) = (Cluster::simulated(&world), settings(&world));
+    let cluster = Cluster::simulated(&world);
+    let before = settings(&world);
+
     let plan =
         cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
     // The time budget is ten times the time to copy twice the largest range at 16 MiB/s.
     let set = [(TIME_BUDGET, "2h51m0s"), (REBALANCE_RATE, "1.5 GiB"), (RECOVERY_RATE, "1.5 GiB")];
-    assert!(
-        plan.steps.starts_with(
-            &set.map(|(name, value)| Step::SetSetting { name: name.into(), value: value.into() })
-        ),
-        "{plan}"
-    );
+    let first_steps = set.map(|(name, value)| Step::SetSetting { name: name.into(), value: value.into() });
+    assert!(plan.steps.starts_with(&first_steps), "{plan}");
+
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert_eq!(settings(&world), before);
 }
@@ -196,7 +219,8 @@ async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
 async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
     for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
         let cluster = Cluster::simulated(&world(1, 4, kind, 200, 512));
-        let review = cluster.review(ReviewRequest::new(at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
+        let review =
+            cluster.review(ReviewRequest::new(remove_n4_at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
         let forecast = review.forecast.unwrap();
         let faster = forecast.faster.as_ref().unwrap();
         assert_eq!(faster.duration * 2 < *forecast.duration.known().unwrap(), saves, "{forecast}");
@@ -209,8 +233,9 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
     let world = world(1, 4, RangeKind::Relational, 4, 500);
     let cluster = Cluster::simulated(&world);
     let operation =
-        cluster.start(cluster.plan_within(at(Pace::Full), PATIENCE).await.unwrap()).await.unwrap();
-    let (mut events, mut with_large) = (operation.events(), Vec::new());
+        cluster.start(cluster.plan_within(remove_n4_at(Pace::Full), PATIENCE).await.unwrap()).await.unwrap();
+    let mut events = operation.events();
+    let mut with_large = Vec::new();
     while let Some(event) = events.next().await {
         if let Event::Progress { progress: Progress::Bytes { left, eta: Some(eta), .. }, .. } = event {
             with_large.extend((left >= 500 << 20).then_some(eta));
@@ -223,12 +248,15 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
 #[tokio::test]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = world(1, 4, RangeKind::Relational, 400, 512);
-    let plan = Cluster::simulated(&world).plan_within(at(Pace::Server), PATIENCE).await.unwrap();
+    let plan = Cluster::simulated(&world).plan_within(remove_n4_at(Pace::Server), PATIENCE).await.unwrap();
+
+    // At this rate, one copy takes longer than `stall_after`.
     world.cluster().set_setting(RECOVERY_RATE, "1 MiB").unwrap();
     let mut plan = Plan::clone(&plan);
     plan.policy.stall_after = SignedDuration::from_mins(4);
     plan.policy.empty_deadline = SignedDuration::from_mins(10);
     plan.policy.poll = SignedDuration::from_secs(20);
+
     let mut operation = Operation::begin(plan, world.ports()).await.unwrap();
     let until = world.now() + Duration::from_secs(3600);
     while world.now() < until {

@@ -16,21 +16,21 @@ struct SlowRelease(AtomicBool);
 #[async_trait]
 impl OperationLock for SlowRelease {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        match self.0.swap(true, Ordering::Relaxed) {
-            true => Err(PortError::new(PortErrorKind::Denied, "the lock is still held")),
-            false => MemLock::default().acquire(label).await,
+        if self.0.swap(true, Ordering::Relaxed) {
+            return Err(PortError::new(PortErrorKind::Denied, "the lock is still held"));
         }
+        MemLock::default().acquire(label).await
     }
 }
 
-async fn with(lock: Arc<dyn OperationLock>) -> Cluster {
+async fn cluster_with_lock(lock: Arc<dyn OperationLock>) -> Cluster {
     let builder = ClusterBuilder::simulated(&World::started(4));
     builder.ports(move |ports| Ports { lock: lock.clone(), ..ports }).build().await.unwrap()
 }
 
 #[tokio::test]
 async fn start_takes_the_lock_once() {
-    let cluster = with(Arc::new(SlowRelease::default())).await;
+    let cluster = cluster_with_lock(Arc::new(SlowRelease::default())).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
@@ -47,7 +47,7 @@ impl OperationLock for WrongPassword {
 
 #[tokio::test]
 async fn a_lock_that_fails_is_not_reported_as_busy() {
-    let cluster = with(Arc::new(WrongPassword)).await;
+    let cluster = cluster_with_lock(Arc::new(WrongPassword)).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     let error = cluster.start(plan).await.unwrap_err();
     assert!(matches!(&error, Error::Port { error, .. } if error.kind() == PortErrorKind::Authentication));

@@ -158,26 +158,29 @@ async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs(
 
 #[tokio::test(start_paused = true)]
 async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
-    let hangs: Script = |state, record, world| {
+    // In each script, node 2 dies as soon as the leaving node is marked.
+    let journal_hangs: Script = |state, record, world| {
         if is_marked(record) {
             state.journal = Some(PortErrorKind::Deadline);
             world.cluster().kill_node(&N2.into());
         }
     };
-    let is_down: Script = |state, record, world| {
+    let store_is_down: Script = |state, record, world| {
         if is_marked(record) {
-            (state.journal, state.lease) =
-                (Some(PortErrorKind::Unreachable), Some(PortErrorKind::Unreachable));
+            state.journal = Some(PortErrorKind::Unreachable);
+            state.lease = Some(PortErrorKind::Unreachable);
             world.cluster().kill_node(&N2.into());
         }
     };
-    let is_full: Script = |state, record, world| match record {
+    let journal_is_full: Script = |state, record, world| match record {
         _ if is_marked(record) => drop(world.cluster().kill_node(&N2.into())),
         Record::Intent { act: Act::Recommission { .. }, .. } => state.journal = Some(PortErrorKind::Other),
         _ => {}
     };
-    for script in [hangs, is_down, is_full] {
+
+    for script in [journal_hangs, store_is_down, journal_is_full] {
         let (store, result) = scale_in(script).await;
+
         let stopped = result.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::Journal), "{stopped}");
         assert!(stopped.to_string().contains("were recommissioned") && !store.is_marked(), "{stopped}");
@@ -249,10 +252,12 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
     let mut forged = kwdb_scale::core::plan::Plan::clone(&plan);
     forged.steps.remove(1);
     plan = forged.into();
+
     let journal = world.journals().open("1").await.unwrap();
     for (seq, record) in (1..).zip([Record::Begun { plan: Box::new((*plan).clone()) }, Record::Admitted]) {
         journal.append(&JournalRecord { seq, at: world.now(), record }).await.unwrap();
     }
+
     let [unfinished] = Cluster::simulated(&world).unfinished().await.unwrap().try_into().unwrap();
     assert!(matches!(unfinished.resume().await, Err(Error::Unsound { .. })));
     assert_eq!(journal.records().await.unwrap().len(), 2);

@@ -63,18 +63,18 @@ impl NodeLifecycle for Watched {
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
         self.see(format!("reach {host} {to:?}"));
-        match self.1.firewall_drops.load(Ordering::Relaxed) {
-            true => Ok(vec![Fact::Known(PortState::NoAnswer); to.len()]),
-            false => self.0.lifecycle.reach(host, to, deadline).await,
+        if self.1.firewall_drops.load(Ordering::Relaxed) {
+            return Ok(vec![Fact::Known(PortState::NoAnswer); to.len()]);
         }
+        self.0.lifecycle.reach(host, to, deadline).await
     }
 
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.see(format!("check_stop {}", node.node));
-        match self.1.stop_fails.load(Ordering::Relaxed) {
-            true => Err(PortError::new(PortErrorKind::CommandFailed, "kwbase is broken")),
-            false => Ok(()),
+        if self.1.stop_fails.load(Ordering::Relaxed) {
+            return Err(PortError::new(PortErrorKind::CommandFailed, "kwbase is broken"));
         }
+        Ok(())
     }
 
     async fn start(&self, _node: &StartNode) -> Result<StartOutcome, PortError> {
@@ -94,8 +94,9 @@ impl NodeLifecycle for Watched {
     }
 }
 
-async fn watched() -> (Cluster, Arc<Reads>) {
-    let (world, reads) = (World::started(4), Arc::new(Reads::default()));
+async fn cluster_that_records_reads() -> (Cluster, Arc<Reads>) {
+    let world = World::started(4);
+    let reads = Arc::new(Reads::default());
     world.add_host(SimHost::numbered(5));
     let shared = reads.clone();
     let wrap = move |ports: Ports| {
@@ -111,7 +112,7 @@ fn replace() -> Change {
 
 #[tokio::test]
 async fn preflight_repeats_every_read_of_planning() {
-    let (cluster, reads) = watched().await;
+    let (cluster, reads) = cluster_that_records_reads().await;
     let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
     let planned = std::mem::take(&mut *reads.seen.lock().unwrap());
     assert!(planned.contains("check_stop node 4"), "{planned:?}");
@@ -123,7 +124,7 @@ async fn preflight_repeats_every_read_of_planning() {
 #[tokio::test]
 async fn preflight_refuses_if_stopping_or_connectivity_broke_after_planning() {
     for check in ["stop-works", "host-reach"] {
-        let (cluster, reads) = watched().await;
+        let (cluster, reads) = cluster_that_records_reads().await;
         let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
         if check == "stop-works" { &reads.stop_fails } else { &reads.firewall_drops }
             .store(true, Ordering::Relaxed);

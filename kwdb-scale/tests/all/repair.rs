@@ -486,6 +486,7 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
             }
         }
     }));
+
     let facts =
         Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, count_polls));
     let builder =

@@ -107,10 +107,10 @@ impl Journals for Breakable {
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        match self.is_broken.load(Ordering::Relaxed) {
-            true => Err(PortError::new(PortErrorKind::Malformed, "line 2 is not JSON")),
-            false => self.inner.open(id).await,
+        if self.is_broken.load(Ordering::Relaxed) {
+            return Err(PortError::new(PortErrorKind::Malformed, "line 2 is not JSON"));
         }
+        self.inner.open(id).await
     }
 }
 
@@ -146,10 +146,10 @@ async fn resume_options_set_the_initiator_and_ignore_streams() {
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), 1).await;
     world.cluster().set_stream("s", true);
-    let operation = cluster
-        .resume_with(&past, ResumeOptions::default().by("autoscaler: 100% full").ignore_streams())
-        .await
-        .unwrap();
+
+    let options = ResumeOptions::default().by("autoscaler: 100% full").ignore_streams();
+    let operation = cluster.resume_with(&past, options).await.unwrap();
+
     assert_eq!(operation.snapshot().by.as_deref(), Some("autoscaler: 100% full"));
     let history = cluster.history().await.unwrap();
     let resumption = history.get(past.id()).unwrap().resumed().last().unwrap();

@@ -61,7 +61,7 @@ impl NodeLifecycle for Wrapper {
     }
 }
 
-async fn wrapped(world: &World, forwards: bool) -> Cluster {
+async fn cluster_with_wrapped_lifecycle(world: &World, forwards: bool) -> Cluster {
     let wrap = move |ports: Ports| Ports {
         lifecycle: Arc::new(Wrapper { inner: ports.lifecycle, forwards }),
         ..ports
@@ -72,7 +72,8 @@ async fn wrapped(world: &World, forwards: bool) -> Cluster {
 #[tokio::test]
 async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
     for forwards in [true, false] {
-        let plan = wrapped(&world(), forwards).await.plan(Change::add(["n5"])).await.unwrap();
+        let plan =
+            cluster_with_wrapped_lifecycle(&world(), forwards).await.plan(Change::add(["n5"])).await.unwrap();
         let warns =
             plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn);
         assert_eq!(warns, !forwards);
@@ -82,13 +83,17 @@ async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
 #[tokio::test]
 async fn panic_in_a_port_stops_the_operation_as_panicked() {
     let world = world();
-    let cluster = wrapped(&world, true).await;
+    let cluster = cluster_with_wrapped_lifecycle(&world, true).await;
+
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
+
     assert_eq!(stopped.to_string(), "stopped: a port panicked: a bug");
     assert!(!stopped.evidence().is_empty() && operation.snapshot().end.is_some());
     let past = newest(&cluster).await;
     assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
+
+    // A handle whose ports work can resume it.
     let options = ResumeOptions::default().by("ops");
     Cluster::simulated(&world).resume_with(&past, options).await.unwrap().wait().await.unwrap();
     assert_eq!(json!(newest(&cluster).await).pointer("/resumed/0/by"), Some(&json!("ops")));
@@ -100,19 +105,21 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
     let cluster = Cluster::simulated(&world);
     assert!(world.kill("n3"));
     world.advance(Duration::from_secs(30));
+
     for change in
         [Change::members(["n1", "n2", "n3", "n4"]), Change::members(["n1", "n2", "n3", "n4"]).gone()]
     {
         let error = cluster.plan(change).await.unwrap_err();
-        assert!(
-            error.to_string().contains("node 3")
-                && matches!(error.cures().first(), Some(Cure::PlanIfGone(_))),
-            "{error}"
-        );
+        assert!(error.to_string().contains("node 3"), "{error}");
+        assert!(matches!(error.cures().first(), Some(Cure::PlanIfGone(_))), "{error}");
     }
+
+    // A list without the dead node needs `gone`.
     let members = Vec::from_iter(["n1", "n2", "n5"].map(String::from));
     let change: Change = serde_json::from_value(json!(Change::members(&members).gone())).unwrap();
     assert!(matches!(cluster.plan(Change::members(&members)).await, Err(Error::Refused(_))));
+
+    // The first operation removes the dead node, and the second the live one.
     for (gone, removed) in [(vec![NodeId(3)], NodeId(3)), (Vec::new(), NodeId(4))] {
         let plan = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
         assert_eq!((plan.gone(), &plan.change.remove), (gone, &vec![removed]));
@@ -124,21 +131,22 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
 #[tokio::test]
 async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
     let world = world();
-    let (cluster, replica) = (Cluster::simulated(&world), Cluster::simulated(&world));
+    let cluster = Cluster::simulated(&world);
+    let other_instance = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
+
+    // The death of n2 stalls the operation for ten minutes.
     assert!(world.kill("n2"));
     let died = world.now();
     while world.now() < died + Duration::from_secs(600) {
         tokio::task::yield_now().await;
     }
+
     let status = cluster.status().await.unwrap();
     let soon_after = died..died + Duration::from_secs(120);
-    assert!(
-        status.running.is_some() && soon_after.contains(&status.last_progress.unwrap()),
-        "{:?}",
-        status.last_progress
-    );
+    assert!(status.running.is_some());
+    assert!(soon_after.contains(&status.last_progress.unwrap()), "{:?}", status.last_progress);
     let down = Vec::from_iter(
         status
             .nodes
@@ -146,9 +154,11 @@ async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
             .filter_map(|node| Some((node.host.clone()?, soon_after.contains(&node.down_since?)))),
     );
     assert_eq!(down, [("n2".into(), true)]);
-    assert_eq!(json!(replica.status().await.unwrap()).pointer("/last/why"), Some(&json!("running")));
+
+    // Another instance of the service sees it running, and then interrupted.
+    assert_eq!(json!(other_instance.status().await.unwrap()).pointer("/last/why"), Some(&json!("running")));
     assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Shutdown));
-    assert_eq!(replica.unfinished().await.unwrap().first().unwrap().why(), Why::Interrupted);
+    assert_eq!(other_instance.unfinished().await.unwrap().first().unwrap().why(), Why::Interrupted);
 }
 
 #[tokio::test]

@@ -33,13 +33,17 @@ async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
     for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
-        let wrap = move |ports: Ports| match can_reset {
-            true => ports,
-            false => Ports { settings: Arc::new(WithoutReset(ports.settings.clone())), ..ports },
+        let wrap = move |mut ports: Ports| {
+            if !can_reset {
+                ports.settings = Arc::new(WithoutReset(ports.settings.clone()));
+            }
+            ports
         };
         let cluster = ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap();
+
         let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
+
         let model = world.cluster();
         assert_eq!(model.stored_setting(RECOVERY_RATE), Some("15000000"));
         assert_eq!(model.stored_setting(REBALANCE_RATE), rebalance_row);
@@ -51,15 +55,15 @@ async fn plan_and_undo_report_the_current_rate_settings() {
     let world = World::started(4);
     world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
     let cluster = Cluster::simulated(&world);
+
     let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
     let finding = |check: &str| plan.findings.iter().find(|finding| finding.check == check).unwrap().clone();
     assert!(finding("rate-restored").message.contains(&format!("{REBALANCE_RATE} = 16 MiB")));
     let warning = finding("rate-not-default");
-    assert!(
-        warning.severity == Severity::Warn
-            && warning.message.ends_with(&format!(": {RECOVERY_RATE} = 32 MiB"))
-    );
+    assert_eq!(warning.severity, Severity::Warn);
+    assert!(warning.message.ends_with(&format!(": {RECOVERY_RATE} = 32 MiB")));
 
+    // Someone else changes the rate during the operation.
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
     world.cluster().set_setting(RECOVERY_RATE, "128 MiB").unwrap();

@@ -16,7 +16,7 @@ use kwdb_scale::{Change, Cluster, Pace, StopReason};
 use crate::large::{PATIENCE, world};
 
 /// Returns three settled nodes with a relational table named `large`, and the spare hosts n4 and n5.
-fn three(seed: u64, ranges: u32, mib: u64) -> World {
+fn three_members(seed: u64, ranges: u32, mib: u64) -> World {
     let world = world(seed, 3, RangeKind::Relational, ranges, mib);
     (4..=5).for_each(|n| world.add_host(SimHost::numbered(n)));
     world
@@ -198,29 +198,39 @@ fn is_of(range: &RangeRow, table: &str) -> bool {
 
 #[tokio::test]
 async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_forecast() {
-    let world = three(1, 300, 0);
+    let world = three_members(1, 300, 0);
+
     let mut results = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         let mut run = Run::add(&world, pace).await;
         let spread = run.spread().await;
         let run = run.finish().await;
-        let (took, forecast) = (run.seconds(), run.forecast);
+
+        let took = run.seconds();
+        let forecast = run.forecast;
         assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
         let first = run.queue.requests.lock().unwrap().first().map(|r| r.at.duration_since(run.began));
         results.push((spread, run.moves(), first));
     }
+
     println!("{results:?}");
     let [server, tail, full] = results[..] else { panic!() };
-    assert!(full.0 <= 0.25 * server.0 && tail.0 < server.0, "{results:?}");
-    assert!(full.1.max(tail.1) <= 1.3 * server.1, "{results:?}");
-    assert!(server.2.is_none() && full.2.is_some() && full.2 < tail.2, "{results:?}");
+    let (server_seconds, server_moves, server_first_request) = server;
+    let (tail_seconds, tail_moves, tail_first_request) = tail;
+    let (full_seconds, full_moves, full_first_request) = full;
+
+    assert!(full_seconds <= 0.25 * server_seconds && tail_seconds < server_seconds, "{results:?}");
+    assert!(full_moves.max(tail_moves) <= 1.3 * server_moves, "{results:?}");
+    assert!(server_first_request.is_none(), "{results:?}");
+    assert!(full_first_request.is_some() && full_first_request < tail_first_request, "{results:?}");
 }
 
 #[tokio::test]
 async fn full_pace_applies_to_balancing_after_replace_and_members() {
     // n4 has few replicas, so that its successor gets most of its share by balancing.
     let join = Change::add(["n4"]).await_balance(false);
-    let world = Run::new(&three(1, 300, 0), join).await.finish().await.world;
+    let world = Run::new(&three_members(1, 300, 0), join).await.finish().await.world;
+
     for change in [Change::replace(["n4"], ["n5"]), Change::members(["n1", "n2", "n3", "n4", "n5"])] {
         let mut run = Run::new(&world, change.clone().pace(Pace::Full)).await;
         let is_balancing = |run: &Run| {
@@ -228,35 +238,47 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
             ledger.plan.steps.get(ledger.cursor) == Some(&Step::AwaitBalance)
         };
         run.until(is_balancing).await;
-        let before = run.count(|_| true);
+        let requests_before = run.count(|_| true);
+
         let run = run.finish().await;
-        assert!(run.count(|_| true) > before + 10, "{change:?}");
+        assert!(run.count(|_| true) > requests_before + 10, "{change:?}");
     }
 }
 
 #[tokio::test]
 async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_share() {
-    let (mut alone, mut ours, mut large_alone, mut large, mut requests) = (0.0, 0.0, 0, 0, 0);
+    let mut server_seconds = 0.0;
+    let mut full_seconds = 0.0;
+    let mut server_share = 0;
+    let mut full_share = 0;
+    let mut requests = 0;
+
     for seed in 1..=4 {
-        let world = three(seed, 12, 128);
+        let world = three_members(seed, 12, 128);
         let mut run = Run::add(&world, Pace::Server).await;
-        alone += run.spread().await;
-        large_alone += run.finish().await.on_n4("large");
+        server_seconds += run.spread().await;
+        server_share += run.finish().await.on_n4("large");
+
         let mut run = Run::add(&world, Pace::Full).await;
-        ours += run.spread().await;
+        full_seconds += run.spread().await;
         let run = run.finish().await;
         requests += run.count(|r| is_of(&r.range, "large"));
         assert_eq!(run.count(|r| is_of(&r.range, "large") && r.beside.iter().any(|o| is_of(o, "large"))), 0);
-        large += run.on_n4("large");
+        full_share += run.on_n4("large");
     }
-    let figures = format!("{ours} s against {alone} s, {large} large ranges against {large_alone}");
+
+    let figures = format!(
+        "{full_seconds} s against {server_seconds} s, {full_share} large ranges against {server_share}"
+    );
     println!("{figures}");
-    assert!(requests > 0 && ours <= 1.2 * alone && large * 10 >= large_alone * 8, "{figures}");
+    assert!(requests > 0, "{figures}");
+    assert!(full_seconds <= 1.2 * server_seconds, "{figures}");
+    assert!(full_share * 10 >= server_share * 8, "{figures}");
 }
 
 #[tokio::test]
 async fn rebalance_rate_decides_which_ranges_count_as_large() {
-    let world = three(1, 300, 4);
+    let world = three_members(1, 300, 4);
     world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
     let mut run = Run::add(&world, Pace::Full).await;
     run.until_n4_has(60).await;
@@ -271,16 +293,22 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
     world.add_host(SimHost::numbered(4));
     add_table(&world, "large", RangeKind::Relational, 200, 0);
     add_table(&world, "series", RangeKind::TimeSeries, 60, 0);
+
     let mut shares = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         let run = Run::add(&world, pace).await.finish().await;
         shares.push(run.on_n4("series"));
+
         assert_eq!(run.count(|r| r.range.kind == RangeKind::TimeSeries), 0);
         assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
-        assert!(pace != Pace::Full || run.count(|_| true) > 100);
-        let (took, forecast) = (run.seconds(), run.forecast);
+        if pace == Pace::Full {
+            assert!(run.count(|_| true) > 100);
+        }
+        let took = run.seconds();
+        let forecast = run.forecast;
         assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
     }
+
     println!("time-series ranges on the new node: {shares:?}");
     let [server, tail, full] = shares[..] else { panic!() };
     assert!(tail * 10 >= server * 9 && full * 5 >= server * 2, "{shares:?}");
@@ -289,7 +317,7 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
 #[tokio::test]
 async fn new_node_gets_its_share_of_a_single_time_series_table() {
     for seed in 1..=6 {
-        let world = three(seed, 1, 0);
+        let world = three_members(seed, 1, 0);
         add_table(&world, "series", RangeKind::TimeSeries, 5, 0);
         for pace in [Pace::Tail, Pace::Full] {
             let run = Run::add(&world, pace).await.finish().await;
@@ -301,13 +329,17 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
 
 #[tokio::test]
 async fn large_time_series_ranges_are_requested_one_at_a_time_whatever_the_rate() {
-    let world = three(1, 1, 0);
+    let world = three_members(1, 1, 0);
     add_table(&world, "series", RangeKind::TimeSeries, 20, 32);
 
     let change = Change::add(["n4"]).pace(Pace::Full).rate("1GiB".parse().unwrap());
     let run = Run::new(&world, change).await.finish().await;
     assert!(run.series_requests() > 0);
     assert_eq!(run.count(|r| is_of(&r.range, "series") && r.beside.iter().any(|o| is_of(o, "series"))), 0);
+}
+
+fn ranges_with_learners(world: &World) -> Vec<RangeRow> {
+    ranges(world).into_iter().filter(|range| !range.learners.is_empty()).collect()
 }
 
 #[tokio::test]
@@ -319,22 +351,22 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
     world.add_host(SimHost::numbered(4));
     add_table(&world, "rows", RangeKind::Relational, 40, 1);
     let mut run = Run::add(&world, Pace::Full).await;
-    let mut seen = 0;
+
+    let mut learners_seen = 0;
     while run.seconds() < 90.0 {
-        let learners = |run: &Run| {
-            Vec::from_iter(
-                ranges(&run.world).into_iter().filter(|r| !r.learners.is_empty()).map(|r| r.range_id),
-            )
-        };
-        let (before, since, start) = (learners(&run), run.world.now(), run.seconds());
+        let before: Vec<_> = ranges_with_learners(&run.world).iter().map(|range| range.range_id).collect();
+        let since = run.world.now();
+        let start = run.seconds();
         run.until(|run| run.seconds() > start).await;
+
         // The executor cannot know of a learner that appeared after it last listed the ranges.
         let is_known =
             |r: &Request| r.at > since + Duration::from_secs(2) && before.contains(&r.range.range_id);
         assert_eq!(run.count(|r| is_known(r) && !r.range.learners.is_empty()), 0);
-        seen += before.len();
+        learners_seen += before.len();
     }
-    assert!(run.count(|_| true) > 10 && seen > 30, "{seen}");
+
+    assert!(run.count(|_| true) > 10 && learners_seen > 30, "{learners_seen}");
 }
 
 #[tokio::test]
@@ -347,7 +379,7 @@ async fn no_move_is_requested_in_a_single_replica_cluster() {
 
 #[tokio::test]
 async fn no_move_is_requested_while_balancing_is_off() {
-    let mut run = Run::add(&three(1, 600, 0), Pace::Full).await;
+    let mut run = Run::add(&three_members(1, 600, 0), Pace::Full).await;
     run.until_n4_has(50).await;
     run.world.cluster().set_setting(REBALANCE_THRESHOLD, "1000").unwrap();
     let off = run.seconds();
@@ -361,7 +393,7 @@ async fn no_move_is_requested_while_balancing_is_off() {
 
 #[tokio::test]
 async fn no_move_is_requested_after_a_pause_is_due() {
-    let mut run = Run::add(&three(1, 300, 0), Pace::Full).await;
+    let mut run = Run::add(&three_members(1, 300, 0), Pace::Full).await;
     run.until_n4_has(30).await;
     let due = run.world.now() + Duration::from_secs(3);
     run.operation.canceller().suspend_at(due);
@@ -391,7 +423,8 @@ async fn no_move_is_requested_while_a_member_is_down() {
 #[tokio::test]
 async fn move_requests_stop_if_they_have_no_effect() {
     let change = Change::add(["n4"]).pace(Pace::Full);
-    let run = Run::with(&three(1, 600, 0), change, Some(Enqueued::Processed), true).await.finish().await;
+    let run =
+        Run::with(&three_members(1, 600, 0), change, Some(Enqueued::Processed), true).await.finish().await;
     let requests = run.count(|_| true);
     assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
 
@@ -402,7 +435,8 @@ async fn move_requests_stop_if_they_have_no_effect() {
 
 #[tokio::test]
 async fn without_the_admin_rpc_the_pace_changes_nothing() {
-    let (world, mut seconds) = (three(1, 100, 0), Vec::new());
+    let world = three_members(1, 100, 0);
+    let mut seconds = Vec::new();
     for pace in [Pace::Server, Pace::Full] {
         seconds.push(
             Run::with(&world, Change::add(["n4"]).pace(pace), None, false).await.finish().await.seconds(),

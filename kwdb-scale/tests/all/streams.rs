@@ -20,7 +20,7 @@ fn world() -> World {
     world
 }
 
-fn warns(plan: &Plan) -> bool {
+fn warns_of_streams(plan: &Plan) -> bool {
     plan.findings.iter().any(|finding| finding.check.starts_with("streams"))
 }
 
@@ -49,6 +49,7 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
     world.cluster().set_stream("off", false);
+
     for change in [Change::add(["n5"]), Change::remove(["n4"]), Change::replace(["n4"], ["n5"]).one_by_one()]
     {
         let Err(Error::Refused(refusal)) = cluster.plan_within(change.clone(), PATIENCE).await else {
@@ -56,8 +57,13 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
         };
         let [reason] = refusal.reasons().collect::<Vec<_>>()[..] else { panic!("{refusal}") };
         assert!(reason.check == "streams" && reason.message.starts_with("stream s is enabled"), "{reason}");
-        assert!(warns(&cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap()));
+
+        assert!(warns_of_streams(
+            &cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap()
+        ));
     }
+
+    // A change that does nothing is not refused.
     assert!(cluster.plan(Change::members(["n1", "n2", "n3", "n4"])).await.unwrap().is_empty());
 }
 
@@ -100,11 +106,12 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
         let address = SimHost::numbered(host).address;
         world.cluster().set_stream("s", true);
         world.cluster().set_stream("s", false);
-        let off = world.now();
-        let runs = || world.cluster().gateway(&address).is_ok();
-        let ran = runs();
+        let disabled_at = world.now();
+        let is_serving = || world.cluster().gateway(&address).is_ok();
+        let was_serving = is_serving();
+
         let stopped = enable_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
-        assert_eq!((stopped.reason(), runs()), (Some(StopReason::Streams), ran), "{stopped}");
+        assert_eq!((stopped.reason(), is_serving()), (Some(StopReason::Streams), was_serving), "{stopped}");
 
         let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
         let again = cluster.resume(paused.past()).await.unwrap().wait().await.unwrap_err();
@@ -112,8 +119,8 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
 
         let options = ResumeOptions::default().ignore_streams();
         let proof = cluster.resume_with(paused.past(), options).await.unwrap().wait().await.unwrap();
-        assert_ne!(runs(), ran);
-        assert_eq!(off.duration_since(missing_from(&proof.to_string())).as_secs(), 60, "{proof}");
+        assert_ne!(is_serving(), was_serving);
+        assert_eq!(disabled_at.duration_since(missing_from(&proof.to_string())).as_secs(), 60, "{proof}");
     }
 }
 
@@ -149,7 +156,7 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let off = world.now();
     world.advance(Duration::from_secs(3600));
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
-    assert!(!warns(&plan));
+    assert!(!warns_of_streams(&plan));
     let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
     assert_eq!(off.duration_since(missing_from(&proof)).as_secs(), 60, "{proof}");
 }
@@ -163,8 +170,10 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
     world.cluster().kill_node(&SimHost::numbered(4).address);
     let died = world.now();
     world.advance(Duration::from_secs(600));
+
     let plan = cluster.plan_within(Change::replace(["n4"], ["n5"]).gone(), PATIENCE).await.unwrap();
-    assert!(warns(&plan));
+    assert!(warns_of_streams(&plan));
+
     let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
     let margin = died.duration_since(missing_from(&proof));
     assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{proof}");
@@ -179,6 +188,6 @@ async fn releases_before_3_0_have_no_streams() {
     );
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
-    assert!(!warns(&plan));
+    assert!(!warns_of_streams(&plan));
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }

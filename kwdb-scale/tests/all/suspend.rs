@@ -18,7 +18,7 @@ use crate::large::{PATIENCE, settings, until, world};
 const N6: NodeId = NodeId(6);
 
 /// Returns six members with both kinds of data, and the empty host n7.
-fn six() -> World {
+fn six_members() -> World {
     let world = world(1, 6, RangeKind::TimeSeries, 10, 8);
     world
         .cluster()
@@ -37,7 +37,7 @@ pub(crate) async fn newest(cluster: &Cluster) -> Past {
     cluster.history().await.unwrap().operations().next().unwrap().clone()
 }
 
-async fn suspended(world: &World, cluster: &Cluster, change: Change) -> Past {
+async fn start_and_suspend(world: &World, cluster: &Cluster, change: Change) -> Past {
     let operation = cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap();
     operation.suspend_at(world.now() + Duration::from_secs(25)).unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
@@ -57,18 +57,20 @@ fn nothing_moves(world: &World) {
 
 #[tokio::test]
 async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
-    let scene = six();
+    let scene = six_members();
     for is_undone in [false, true] {
         let world = scene.fork();
-        let (cluster, before) = (Cluster::simulated(&world), settings(&world));
-        let past = suspended(&world, &cluster, scale_in()).await;
+        let cluster = Cluster::simulated(&world);
+        let before = settings(&world);
+
+        let past = start_and_suspend(&world, &cluster, scale_in()).await;
         assert_eq!(settings(&world)[..3], before[..3], "the rates are restored");
         nothing_moves(&world);
         assert!(world.cluster().replica_count(N6) > 0);
-        assert!(matches!(
-            cluster.start(cluster.plan(Change::add(["n7"])).await.unwrap()).await,
-            Err(Error::Unfinished { .. })
-        ));
+
+        let other = cluster.plan(Change::add(["n7"])).await.unwrap();
+        assert!(matches!(cluster.start(other).await, Err(Error::Unfinished { .. })));
+
         let operation = if is_undone { cluster.undo(&past).await } else { cluster.resume(&past).await };
         operation.unwrap().wait().await.unwrap();
         assert_eq!(settings(&world), before);
@@ -78,9 +80,10 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
 
 #[tokio::test]
 async fn scale_out_can_be_suspended_during_balancing() {
-    let world = six();
-    let (cluster, before) = (Cluster::simulated(&world), settings(&world));
-    let past = suspended(&world, &cluster, Change::add(["n7"])).await;
+    let world = six_members();
+    let cluster = Cluster::simulated(&world);
+    let before = settings(&world);
+    let past = start_and_suspend(&world, &cluster, Change::add(["n7"])).await;
     nothing_moves(&world);
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert_eq!(settings(&world), before);
@@ -88,9 +91,9 @@ async fn scale_out_can_be_suspended_during_balancing() {
 
 #[tokio::test]
 async fn resume_repeats_the_checks_before_it_decommissions_again() {
-    let world = six();
+    let world = six_members();
     let cluster = Cluster::simulated(&world);
-    let past = suspended(&world, &cluster, scale_in()).await;
+    let past = start_and_suspend(&world, &cluster, scale_in()).await;
     let paused = settings(&world);
     world.cluster().set_stream("s", true);
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
@@ -107,27 +110,28 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
-    let scene = six();
+    let scene = six_members();
     for (is_suspended, dead) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
         let world = scene.fork();
-        let (cluster, before) = (Cluster::simulated(&world), settings(&world));
+        let cluster = Cluster::simulated(&world);
+        let before = settings(&world);
         if is_suspended {
-            suspended(&world, &cluster, scale_in()).await;
+            start_and_suspend(&world, &cluster, scale_in()).await;
         } else {
             let operation =
                 cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
             until(&operation, |now| now.replicas.is_some()).await;
             operation.stop().await.unwrap_err();
         }
+
         world.cluster().kill_node(&SimHost::numbered(dead).address);
         world.advance(Duration::from_secs(30));
-        let plan = cluster
-            .plan_within(Change::replace([format!("n{dead}")], ["n7"]).gone(), PATIENCE)
-            .await
-            .unwrap();
+        let replace = Change::replace([format!("n{dead}")], ["n7"]).gone();
+        let plan = cluster.plan_within(replace, PATIENCE).await.unwrap();
         let repair = cluster.start(plan).await.unwrap();
         assert_eq!(repair.suspend().unwrap_err().reason(), Some(kwdb_scale::ErrorReason::CannotPause));
         repair.wait().await.unwrap();
+
         assert_eq!(settings(&world), before);
         assert!(cluster.unfinished().await.unwrap().is_empty());
         assert_eq!(cluster.observe().await.unwrap().members().len(), 6);
@@ -164,21 +168,23 @@ async fn suspend(world: &World, ports: Ports) -> End {
     operation.run().await
 }
 
-fn is(end: &End, reason: StopReason) -> bool {
+fn is_stopped_by(end: &End, reason: StopReason) -> bool {
     matches!(end, End::Stopped(stopped) if stopped.reason == reason)
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
-    let scene = six();
-    let (plan, before) =
-        (Cluster::simulated(&scene).plan_within(scale_in(), PATIENCE).await.unwrap(), settings(&scene));
-    let mut crashes = [0, 0];
+    let scene = six_members();
+    let plan = Cluster::simulated(&scene).plan_within(scale_in(), PATIENCE).await.unwrap();
+    let before = settings(&scene);
+
+    let mut crashed_suspensions = 0;
+    let mut crashed_resumes = 0;
     for (record, writes) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = scene.fork();
         let ports = world.ports();
-        let crashing = || Ports {
+        let crashing_ports = || Ports {
             journal: Arc::new(Crashing { inner: ports.journal.clone(), left: record.into(), writes }),
             ..ports.clone()
         };
@@ -187,27 +193,30 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
             .unwrap()
             .advance(Duration::from_secs(15))
             .await;
-        if !is(&suspend(&world, crashing()).await, StopReason::Journal) {
+
+        // The first suspension crashes, and the second succeeds.
+        if !is_stopped_by(&suspend(&world, crashing_ports()).await, StopReason::Journal) {
             // Every record of the suspension has been covered.
             break;
         }
-        crashes[0] += 1;
+        crashed_suspensions += 1;
         let end = suspend(&world, ports.clone()).await;
-        assert!(is(&end, StopReason::Suspended), "record {record}: {end}");
+        assert!(is_stopped_by(&end, StopReason::Suspended), "record {record}: {end}");
         nothing_moves(&world);
-        let mut end = Operation::resume(crashing()).await.unwrap().run().await;
-        if is(&end, StopReason::Journal) {
-            crashes[1] += 1;
+
+        // The same for the resume.
+        let mut end = Operation::resume(crashing_ports()).await.unwrap().run().await;
+        if is_stopped_by(&end, StopReason::Journal) {
+            crashed_resumes += 1;
             end = Operation::resume(ports.clone()).await.unwrap().run().await;
         }
         assert!(matches!(end, End::Done(_)), "record {record}: {end}");
-        assert_eq!(
-            (settings(&world), world.cluster().replica_count(N6)),
-            (before.clone(), 0),
-            "record {record}"
-        );
+        assert_eq!(settings(&world), before, "record {record}");
+        assert_eq!(world.cluster().replica_count(N6), 0, "record {record}");
     }
-    assert!(crashes.iter().all(|count| *count >= 36), "{crashes:?}");
+
+    assert!(crashed_suspensions >= 36, "{crashed_suspensions}");
+    assert!(crashed_resumes >= 36, "{crashed_resumes}");
 }
 
 #[tokio::test]
@@ -220,11 +229,19 @@ async fn an_accepted_undo_or_pause_survives_a_crash() {
         let operation = cluster.start(plan).await.unwrap();
         until(&operation, |now| now.replicas.is_some()).await;
         operation.stop().await.unwrap_err();
+
         let past = newest(&cluster).await;
-        if is_undo { cluster.undo(&past).await } else { cluster.suspend(&past).await }.unwrap();
+        if is_undo {
+            cluster.undo(&past).await.unwrap();
+        } else {
+            cluster.suspend(&past).await.unwrap();
+        }
         cluster.simulate_crash().await;
+
         let past = newest(&cluster).await;
         assert_eq!(past.why(), Some(Why::Interrupted));
+
+        // The resume completes the undo or the pause, and not the scale-in.
         let _ = cluster.resume(&past).await.unwrap().wait().await;
         assert_eq!(newest(&cluster).await.why(), (!is_undo).then_some(Why::Suspended));
         assert!(world.cluster().listening(&SimHost::numbered(4).address));
@@ -233,7 +250,7 @@ async fn an_accepted_undo_or_pause_survives_a_crash() {
 
 #[tokio::test]
 async fn suspend_running_returns_when_the_journal_has_the_request() {
-    let cluster = Cluster::simulated(&six());
+    let cluster = Cluster::simulated(&six_members());
     let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
     cluster.suspend_running(&newest(&cluster).await).await.unwrap();
@@ -283,7 +300,7 @@ async fn emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
 
 #[tokio::test]
 async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
-    let scene = six();
+    let scene = six_members();
     for halted in [Why::Suspended, Why::Paused] {
         let cluster = Cluster::simulated(&scene.fork());
         emptying_n6(&cluster).await;
@@ -328,7 +345,7 @@ impl OperationLock for PausesWhenRead {
 
 #[tokio::test]
 async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted() {
-    let world = six();
+    let world = six_members();
     let lock = Arc::new(PausesWhenRead(emptying_n6(&Cluster::simulated(&world)).await));
     let service = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lock: lock.clone(), ..ports });
 

@@ -26,7 +26,7 @@ pub(crate) async fn mark(world: &World, node: u32, is_set: bool) {
 }
 
 /// Returns five members, of which n5 is marked.
-async fn marked() -> (World, Cluster) {
+async fn five_members_with_n5_marked() -> (World, Cluster) {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "rows", 60)).unwrap();
     world.advance(Duration::from_secs(600));
@@ -43,47 +43,60 @@ async fn start(cluster: &Cluster) -> Operation {
     cluster.start(cluster.plan(slow).await.unwrap()).await.unwrap()
 }
 
-async fn class(cluster: &Cluster) -> NodeClass {
+async fn class_of_n5(cluster: &Cluster) -> NodeClass {
     cluster.status().await.unwrap().nodes.iter().find(|node| node.id == NodeId(5)).unwrap().class
 }
 
 #[tokio::test]
 async fn take_over_finishes_a_manual_decommission_at_any_stage() {
     for seconds in [0, 30, 600] {
-        let (world, cluster) = marked().await;
+        let (world, cluster) = five_members_with_n5_marked().await;
         world.advance(Duration::from_secs(seconds));
         world.cluster().set_setting("kv.snapshot_recovery.max_rate", "1.0 GiB").unwrap();
+
         let plan = cluster.plan(take_over()).await.unwrap();
         assert_eq!((plan.members_before, plan.members_after), (5, 4));
-        let says = |check: &str, words: &str| {
+        let has_finding = |check: &str, words: &str| {
             plan.findings.iter().any(|it| it.check == check && it.to_string().contains(words))
         };
         assert!(
-            says("factor-shrinks", "5 → 3") && says("take-over-settings", "max_rate = 1.0 GiB"),
+            has_finding("factor-shrinks", "5 → 3") && has_finding("take-over-settings", "max_rate = 1.0 GiB"),
             "{plan}"
         );
+
         cluster.start(plan).await.unwrap().wait().await.unwrap();
-        assert_eq!((class(&cluster).await, world.cluster().under_replicated()), (NodeClass::Removed, 0));
+        assert_eq!(
+            (class_of_n5(&cluster).await, world.cluster().under_replicated()),
+            (NodeClass::Removed, 0)
+        );
+    }
+}
+
+/// Returns the first cure of a change that the check `take-over` refuses.
+async fn first_cure(cluster: &Cluster, change: Change) -> Cure {
+    match cluster.plan_within(change, Duration::ZERO).await {
+        Err(Error::Refused(refusal)) if refusal.reasons().next().unwrap().check == "take-over" => {
+            refusal.cures.first().unwrap().clone()
+        }
+        other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
 async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up() {
-    let first_cure = async |cluster: &Cluster, change| match cluster.plan_within(change, Duration::ZERO).await
-    {
-        Err(Error::Refused(refusal)) if refusal.reasons().next().unwrap().check == "take-over" => {
-            refusal.cures.first().unwrap().clone()
-        }
-        other => panic!("{other:?}"),
-    };
-    let (world, cluster) = marked().await;
+    let (world, cluster) = five_members_with_n5_marked().await;
+
     assert!(matches!(cluster.plan(Change::remove(["n5"])).await, Err(Error::Refused(_))));
     assert!(matches!(first_cure(&cluster, Change::remove(["n4"]).take_over()).await, Cure::Person(_)));
+
+    // A remaining member is down, or the marked node itself.
+
     for host in ["n2", "n5"] {
         let world = world.fork();
         assert!(world.kill(host));
         world.advance(Duration::from_secs(20));
         let cluster = Cluster::simulated(&world);
+
         let error = cluster.plan(take_over()).await.unwrap_err();
         match host {
             "n2" => assert_eq!(first_cure(&cluster, take_over()).await, Cure::Recommission(vec![NodeId(5)])),
@@ -98,9 +111,10 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
 
 #[tokio::test]
 async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
-    let (world, cluster) = marked().await;
+    let (world, cluster) = five_members_with_n5_marked().await;
     let plan = cluster.plan(take_over()).await.unwrap();
     assert!(world.kill("n2"));
+
     let operation = cluster.start(plan).await.unwrap();
     let mut events = operation.events();
     while !matches!(
@@ -108,10 +122,11 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
         Event::Progress { progress: Progress::Acting { act: Act::Recommission { .. } }, .. }
     ) {}
     operation.stop().await.unwrap_err();
-    assert_eq!(class(&cluster).await, NodeClass::Member);
+    assert_eq!(class_of_n5(&cluster).await, NodeClass::Member);
+
     assert!(world.restart("n2"));
     cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
-    assert_eq!((class(&cluster).await, world.cluster().under_replicated()), (NodeClass::Removed, 0));
+    assert_eq!((class_of_n5(&cluster).await, world.cluster().under_replicated()), (NodeClass::Removed, 0));
 }
 
 #[tokio::test]
@@ -119,16 +134,17 @@ async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it()
     for (is_paused, says, after) in
         [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
     {
-        let (_, cluster) = marked().await;
+        let (_, cluster) = five_members_with_n5_marked().await;
         let operation = start(&cluster).await;
         until(&operation, |now| now.replicas.is_some()).await;
         if is_paused {
             operation.suspend().unwrap();
             assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
         }
+
         let undone = operation.undo().await.unwrap().to_string();
         assert!(undone.contains(says), "{undone}");
-        assert_eq!(class(&cluster).await, after);
+        assert_eq!(class_of_n5(&cluster).await, after);
     }
 }
 
@@ -150,7 +166,7 @@ async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
 
 #[tokio::test]
 async fn status_calls_no_decommission_unrecorded_while_the_store_is_down() {
-    let (world, _) = marked().await;
+    let (world, _) = five_members_with_n5_marked().await;
     let store = MemStore::new(&world);
     let cluster = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();
     assert_eq!(cluster.status().await.unwrap().leaving_without_record, [NodeId(5)]);

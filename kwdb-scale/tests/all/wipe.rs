@@ -29,6 +29,8 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
         let consent = plan.consent().unwrap_or_default();
         cluster.start(plan.approve(&consent)).await.unwrap().wait().await.unwrap();
     };
+
+    // An operation stops n6, whereas n5 dies.
     apply(Change::remove(["n6"])).await;
     world.cluster().kill_node(&SimHost::numbered(5).address);
     world.advance(PATIENCE);
@@ -40,6 +42,7 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let details = cluster.details(&observation).await;
     let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);
     assert!(!answer.is_yes() && answer.to_string().contains("only copy"), "{answer}");
+
     assert!(safe_to_wipe_with(&observation, &details, &[NodeId(6)]).is_yes());
     let answer = cluster.safe_to_wipe(["n6"]).await.unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("is not running on host n6"), "{answer}");

@@ -50,6 +50,7 @@ async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
 #[tokio::test]
 #[ignore = "slow"]
 async fn disk_forecast_accounts_for_zones() {
+    // Each letter is the zone of one host.
     for (members, spare, change) in [
         ("abcabc", "", Change::remove(["n6"])),
         ("abcabcab", "", Change::remove(["n7", "n8"])),
@@ -59,9 +60,11 @@ async fn disk_forecast_accounts_for_zones() {
         let world = world(members, spare);
         let cluster = Cluster::simulated(&world);
         let (plan, forecast) = forecast(&cluster, change).await;
+
         cluster.start(plan).await.unwrap().wait().await.unwrap();
         world.advance(Duration::from_secs(3 * 3600));
         let after = cluster.observe().await.unwrap();
+
         // KWDB balances counts, so the bytes within a zone that gains a node need not become even.
         let is_in_new_zone =
             |disk: &DiskUse| members.chars().nth(disk.node.unwrap().0 as usize - 1) == spare.chars().next();
@@ -70,6 +73,8 @@ async fn disk_forecast_accounts_for_zones() {
             let percent = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
             assert!(percent.abs_diff(disk.after.into()) <= 3, "{members}+{spare}: {percent} %, not {disk:?}");
         }
+
+        // The only node of a new zone receives all the bytes that move.
         if spare == "c" {
             let host = format!("n{}", members.len() + 1);
             let store = &after.nodes[&world.node_on(&host).unwrap()].stores.values().next().unwrap().status;
@@ -82,8 +87,11 @@ async fn disk_forecast_accounts_for_zones() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_replicas() {
-    let (majority, moves) = ("locality-majority", "locality-moves");
-    for (members, spare, change, shown, others) in [
+    let majority = "locality-majority";
+    let moves = "locality-moves";
+
+    // Each letter is the zone of one host.
+    for (members, spare, change, shown, other_findings) in [
         ("abcabc", "", Change::remove(["n6"]), Some("zone=c 2 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[][..]),
         (
             "aaabbc",
@@ -99,13 +107,18 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
     ] {
         let world = world(members, spare);
         let plan = Cluster::simulated(&world).plan_within(change, PATIENCE).await.unwrap();
+
         let message =
             |check: &str| plan.findings.iter().find(|it| it.check == check).map(|it| it.message.clone());
         assert_eq!(message("localities"), shown.map(|zones| format!("members of each zone: {zones}")));
         for check in [majority, moves] {
-            assert_eq!(message(check).is_some(), others.contains(&check), "{members}+{spare}: {plan}");
+            assert_eq!(
+                message(check).is_some(),
+                other_findings.contains(&check),
+                "{members}+{spare}: {plan}"
+            );
         }
-        assert_eq!(plan.regrowth().is_some(), others.contains(&moves));
+        assert_eq!(plan.regrowth().is_some(), other_findings.contains(&moves));
     }
 }
 

@@ -348,7 +348,8 @@ async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
 #[tokio::test]
 async fn fenced_machine_is_named_at_once_if_its_repair_cannot_start() {
     let mut scene = Scene::new().await;
-    let (world, store) = (scene.world.clone(), scene.store.clone());
+    let world = scene.world.clone();
+    let store = scene.store.clone();
     scene.site.state().after_fence =
         Some(Box::new(move || store.fail_during(world.now()..world.now() + 10 * MINUTE)));
     scene.world.kill("n3");
