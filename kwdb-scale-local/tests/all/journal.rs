@@ -16,7 +16,7 @@ fn record(seq: u64) -> JournalRecord {
     JournalRecord { seq, at: "2025-01-02T03:04:05Z".parse().unwrap(), record }
 }
 
-async fn written(path: &Path, records: u64) -> Vec<JournalRecord> {
+async fn write_journal(path: &Path, records: u64) -> Vec<JournalRecord> {
     let journal = FileJournal::create_at(path).await.unwrap();
     for seq in 1..=records {
         journal.append(&record(seq)).await.unwrap();
@@ -61,7 +61,7 @@ async fn latest_returns_the_newest_journal_in_the_directory() {
 async fn an_existing_journal_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
-    let before = written(&path, 2).await;
+    let before = write_journal(&path, 2).await;
     let error = FileJournal::create_at(&path).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("resume"), "{error}");
@@ -74,15 +74,19 @@ async fn an_existing_journal_is_never_overwritten() {
 async fn a_crash_at_any_byte_loses_the_torn_record_only() {
     let dir = tempfile::tempdir().unwrap();
     let whole = dir.path().join("whole.jsonl");
-    let records = written(&whole, 3).await;
+    let records = write_journal(&whole, 3).await;
     let bytes = fs::read(&whole).unwrap();
     let torn = dir.path().join("torn.jsonl");
+
     for length in 0..=bytes.len() {
         fs::write(&torn, &bytes[..length]).unwrap();
         let survivors = bytes[..length].iter().filter(|b| **b == b'\n').count();
+
         let journal = FileJournal::open(&torn).await.unwrap();
         assert_eq!(journal.records().await.unwrap(), records[..survivors], "cut at byte {length}");
         assert_eq!(fs::read(&torn).unwrap().len(), length, "opening changes nothing");
+
+        // The next record replaces the torn one.
         let next = survivors as u64 + 1;
         journal.append(&record(next)).await.unwrap();
         let mut expected = records[..survivors].to_vec();
@@ -96,22 +100,23 @@ async fn a_crash_at_any_byte_loses_the_torn_record_only() {
 async fn corruption_before_the_last_line_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
-    written(&path, 3).await;
+    write_journal(&path, 3).await;
     let good = fs::read(&path).unwrap();
     let lines: Vec<&[u8]> = good.split_inclusive(|b| *b == b'\n').collect();
-    let flipped = |at: usize, byte: u8| {
+    let with_byte = |at: usize, byte: u8| {
         let mut bad = good.clone();
         bad[at] = byte;
         bad
     };
-    let second = lines[0].len() + lines[1].len() / 2;
+    let in_line_2 = lines[0].len() + lines[1].len() / 2;
+
     for (what, bad) in [
-        ("a byte changed", flipped(second, b'!')),
-        ("not UTF-8", flipped(second, 0xff)),
+        ("a byte changed", with_byte(in_line_2, b'!')),
+        ("not UTF-8", with_byte(in_line_2, 0xff)),
         ("a line missing", [lines[0], lines[2]].concat()),
         ("a line twice", [lines[0], lines[0]].concat()),
         ("a line torn in the middle", [lines[0], &lines[1][..20], b"\n", lines[2]].concat()),
-        ("not UTF-8, and a torn end", [&flipped(second, 0xff), &b"{\"seq"[..]].concat()),
+        ("not UTF-8, and a torn end", [&with_byte(in_line_2, 0xff), &b"{\"seq"[..]].concat()),
     ] {
         fs::write(&path, bad).unwrap();
         let error = FileJournal::open(&path).await.unwrap_err();
@@ -121,6 +126,8 @@ async fn corruption_before_the_last_line_is_an_error() {
             "{what}: {error}"
         );
     }
+
+    // A journal of a newer schema is not called corrupt.
     let newer = String::from_utf8(good.clone()).unwrap().replace(SCHEMA, "kwdb-scale.journal/v2");
     fs::write(&path, newer).unwrap();
     assert_eq!(FileJournal::open(&path).await.unwrap_err().kind(), PortErrorKind::Unsupported);
@@ -145,10 +152,13 @@ async fn appending_fails_after_another_writer_changed_the_file() {
     let first = FileJournal::create_at(&path).await.unwrap();
     let second = FileJournal::open(&path).await.unwrap();
     first.append(&record(1)).await.unwrap();
+
     // The second handle has not seen that record, so it tries to write record 1 again.
     assert_eq!(second.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Malformed);
     let again = second.append(&record(1)).await.unwrap_err();
     assert!(again.to_string().contains("then resume"), "{again}");
+
+    // The first handle works until the file is removed.
     first.append(&record(2)).await.unwrap();
     assert_eq!(first.records().await.unwrap(), [record(1), record(2)]);
     fs::remove_file(&path).unwrap();
@@ -161,8 +171,10 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     let lock = FileLock::in_dir(dir.path().join("made"));
     lock.must_be_free().await.unwrap();
     assert!(!lock.path().exists(), "a look makes nothing");
+
     let held = lock.acquire("scale-in of n4\nand n5").await.unwrap();
     assert_eq!(held.held_until(), None);
+
     let seen = lock.must_be_free().await.unwrap_err();
     let error = lock.acquire("scale-out").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied);
@@ -170,11 +182,13 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     assert!(error.to_string().contains(&expected), "{error}");
     assert!(error.to_string().contains(lock.path().to_str().unwrap()), "{error}");
     assert_eq!((seen.kind(), seen.to_string()), (error.kind(), error.to_string()));
+
     drop(held);
     lock.must_be_free().await.unwrap();
     let held = lock.acquire("short").await.unwrap();
     let error = FileLock::at(lock.path()).acquire("third").await.unwrap_err();
     assert!(error.to_string().contains("held by short (process"), "{error}");
+
     drop(held);
     assert_eq!(fs::read(lock.path()).unwrap(), b"", "nobody is named when nobody holds it");
 }

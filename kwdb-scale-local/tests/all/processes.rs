@@ -26,13 +26,13 @@ fn sh(script: &str) -> Command {
 }
 
 /// Returns a command that runs the test `name` of this executable as the child, with its files in `dir`.
-fn again(name: &str, dir: &Path) -> std::process::Command {
+fn rerun_test_as_child(name: &str, dir: &Path) -> std::process::Command {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     command.args([&format!("processes::{name}"), "--exact", "--test-threads=1"]).env(PART, dir);
     command
 }
 
-async fn file(path: &Path) -> Option<String> {
+async fn read_if_complete(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }
 
@@ -58,12 +58,15 @@ async fn programs_that_cannot_be_started_give_the_right_error_kind() {
     let dir = tempfile::tempdir().unwrap();
     let local = LocalTransport::any_host();
     let path = dir.path().join("text").to_str().unwrap().to_owned();
+
     local.put(&n1(), &path, b"#!/bin/sh\n", 0o644).await.unwrap();
     let error = local.run(&n1(), &Command::new([path.clone()])).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::NotFound, "not executable: {}", error.chain());
+
     local.put(&n1(), &path, b"\x7fELF, or rather not", 0o755).await.unwrap();
     let error = local.run(&n1(), &Command::new([path.clone()])).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::NotFound, "not a program: {}", error.chain());
+
     let error = local.run(&n1(), &Command::new(["echo", "a\0hunter2"])).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"));
@@ -78,7 +81,7 @@ async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
     let stubborn = sh(&format!("trap '' TERM; echo $$ >'{}'; exec sleep 300", path.display()));
     let id = tokio::select! {
         ended = local.run(&host, &stubborn) => panic!("it does not end by itself: {ended:?}"),
-        id = until("it runs", async || file(&path).await) => id.trim().parse().unwrap(),
+        id = until("it runs", async || read_if_complete(&path).await) => id.trim().parse().unwrap(),
     };
     local.clone().wait_idle().await.unwrap();
     assert!(test_kill_process(pid(id)).is_err());
@@ -113,8 +116,10 @@ fn a_command_is_killed_when_its_runtime_shuts_down() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let script = format!("echo $$ >'{}'; exec sleep 300", path.display());
     runtime.spawn(async move { LocalTransport::any_host().run(&n1(), &sh(&script)).await.map(drop) });
-    let id = runtime.block_on(until("it runs", || file(&path))).trim().parse().unwrap();
+    let id = runtime.block_on(until("it runs", || read_if_complete(&path))).trim().parse().unwrap();
+
     runtime.shutdown_background();
+
     // A second runtime reaps the process that the first one killed.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -143,16 +148,18 @@ async fn a_dead_detached_command_is_reaped() {
 /// Exit code of a caller that was interrupted.
 const INTERRUPTED: i32 = 130;
 
+/// Returns a command that writes its process id to `started`, and runs until `stop` exists in `dir`.
+fn command_that_waits_in(dir: &Path) -> Detached {
+    let d = dir.display();
+    let script = format!(
+        "echo $$ >'{d}/started'; while [ -d '{d}' ] && [ ! -e '{d}/stop' ]; do sleep 0.05; done; echo finished"
+    );
+    let output_file = dir.join("log").to_str().unwrap().to_owned();
+    Detached { command: sh(&script), output_file, wait: Duration::from_secs(300) }
+}
+
 #[tokio::test]
 async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
-    let command_for = |dir: &Path| {
-        let d = dir.display();
-        let script = format!(
-            "echo $$ >'{d}/started'; while [ -d '{d}' ] && [ ! -e '{d}/stop' ]; do sleep 0.05; done; echo finished"
-        );
-        let output_file = dir.join("log").to_str().unwrap().to_owned();
-        Detached { command: sh(&script), output_file, wait: Duration::from_secs(300) }
-    };
     if let Some(dir) = std::env::var_os(PART) {
         // The child: starts the command and waits until it is killed. It installs its own SIGINT handler,
         // because a background job starts with that signal ignored.
@@ -160,36 +167,36 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
         let transport = LocalTransport::any_host();
         let host = n1();
-        let command = command_for(Path::new(&dir));
+        let command = command_that_waits_in(Path::new(&dir));
         tokio::select! {
             ended = transport.spawn(&host, &command) => panic!("it ended before its caller: {ended:?}"),
             _ = interrupt.recv() => std::process::exit(INTERRUPTED),
         }
     }
+
     for (signal, to_the_group) in [(Signal::INT, true), (Signal::KILL, false)] {
         let dir = tempfile::tempdir().unwrap();
-        let mut caller = again("a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller", dir.path())
-            .process_group(0)
-            .spawn()
-            .unwrap();
+        let mut caller =
+            rerun_test_as_child("a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller", dir.path())
+                .process_group(0)
+                .spawn()
+                .unwrap();
         let started = dir.path().join("started");
-        let id: u32 = until("it runs", || file(&started)).await.trim().parse().unwrap();
+        let id: u32 = until("it runs", || read_if_complete(&started)).await.trim().parse().unwrap();
+
         if to_the_group {
             // As the terminal does with Ctrl-C.
             kill_process_group(pid(caller.id()), signal).unwrap();
+            assert_eq!(caller.wait().unwrap().code(), Some(INTERRUPTED));
         } else {
             kill_process(pid(caller.id()), signal).unwrap();
+            assert_eq!(caller.wait().unwrap().signal(), Some(signal.as_raw()));
         }
-        let status = caller.wait().unwrap();
-        if to_the_group {
-            assert_eq!(status.code(), Some(INTERRUPTED));
-        } else {
-            assert_eq!(status.signal(), Some(signal.as_raw()));
-        }
+
         assert_eq!(getpgid(Some(pid(id))).unwrap(), pid(id), "it is there and leads its own group");
         std::fs::write(dir.path().join("stop"), "").unwrap();
         let log = dir.path().join("log");
-        assert_eq!(until("it finishes", || file(&log)).await, "finished\n");
+        assert_eq!(until("it finishes", || read_if_complete(&log)).await, "finished\n");
     }
 }
 
@@ -208,7 +215,8 @@ async fn kwbase_variables_of_the_caller_are_cleared() {
         );
         return;
     }
-    let status = again("kwbase_variables_of_the_caller_are_cleared", Path::new("/"))
+
+    let status = rerun_test_as_child("kwbase_variables_of_the_caller_are_cleared", Path::new("/"))
         .envs([
             ("KWBASE_URL", "postgres://x"),
             ("KWBASE_CERTS_DIR", "/nowhere"),
@@ -231,15 +239,18 @@ async fn the_lock_of_a_dead_holder_is_free() {
         drop(held);
         panic!("it was not killed");
     }
+
     let dir = tempfile::tempdir().unwrap();
-    let mut holder = again("the_lock_of_a_dead_holder_is_free", dir.path()).spawn().unwrap();
+    let mut holder = rerun_test_as_child("the_lock_of_a_dead_holder_is_free", dir.path()).spawn().unwrap();
     let held = dir.path().join("held");
-    until("the lock is held", || file(&held)).await;
+    until("the lock is held", || read_if_complete(&held)).await;
+
     let lock = FileLock::in_dir(dir.path());
     let refused = lock.acquire("scale-in").await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::Denied);
     let holder_shown = format!("held by scale-out by n5 (process {})", holder.id());
     assert!(refused.to_string().contains(&holder_shown), "{refused}");
+
     kill_process(pid(holder.id()), Signal::KILL).unwrap();
     holder.wait().unwrap();
     lock.acquire("scale-in").await.unwrap();

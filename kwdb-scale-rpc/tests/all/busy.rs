@@ -190,15 +190,20 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
 #[tokio::test]
 async fn shutdown_treats_a_closed_connection_as_success() {
     let rpc = insecure();
+
     let fake = Fake::start(vec![Say::Cut]).await;
     rpc.shutdown(&fake.address, DEADLINE).await.unwrap();
     assert_eq!(fake.counts(), (1, 1), "sent once");
+
     let fake = Fake::start(vec![Say::Code(Code::Unavailable, "transport is closing")]).await;
     rpc.shutdown(&fake.address, DEADLINE).await.unwrap();
+
+    // Other failures remain errors.
     let waits = "node waiting for init; /kwbase.server.serverpb.Admin/Drain not available";
     let fake = Fake::start(vec![Say::Code(Code::Unavailable, waits)]).await;
     let error = fails(rpc.shutdown(&fake.address, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::NotInitialised, "{error}");
+
     let fake = Fake::start(vec![Say::Hang]).await;
     let error = fails(rpc.shutdown(&fake.address, Duration::from_millis(300)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
@@ -225,10 +230,12 @@ async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
         ("aborted during DistSender.Send: context deadline exceeded", "cut off"),
         ("context canceled", "cut off"),
     ];
-    for (words, outcome) in rows {
+
+    for (words, expected) in rows {
         let fake = Fake::start(vec![Say::Enqueued(words)]).await;
         let via = gateway(1, &fake.address);
-        let (is, text) = match insecure().enqueue(&via, NodeId(4), RangeId(7), DEADLINE).await {
+
+        let (actual, text) = match insecure().enqueue(&via, NodeId(4), RangeId(7), DEADLINE).await {
             Ok(Enqueued::Processed) => ("processed", String::new()),
             Ok(Enqueued::Stale(text)) => ("stale", text),
             Ok(Enqueued::Raced(text)) => ("raced", text),
@@ -237,7 +244,7 @@ async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
             Err(e) if e.kind() == PortErrorKind::Deadline => ("cut off", e.to_string()),
             other => panic!("{words}: {other:?}"),
         };
-        assert_eq!((is, text.as_str()), (outcome, words), "the server's own words are kept");
+        assert_eq!((actual, text.as_str()), (expected, words), "the server's own words are kept");
     }
 }
 
@@ -277,6 +284,7 @@ async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
             let _ = stream.read_to_end(&mut Vec::new()).await;
         }
     });
+
     let error = fails(hasty().status(&gateway(1, &http), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     assert!(error.to_string().contains("RPC address"), "{error}");

@@ -11,7 +11,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StartMode, StoreId};
 use kwdb_scale_local::SystemClock;
-use kwdb_scale_rpc::{EnqueueErrorKind, EnqueueRange, Enqueued, Readiness, RpcStop};
+use kwdb_scale_rpc::{AdminRpc, EnqueueErrorKind, EnqueueRange, Enqueued, Readiness, RpcStop};
 use kwdb_scale_sim::contract::{self, ControlFixture};
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
@@ -43,6 +43,7 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
     let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), None, 0).await;
     let rpc = insecure();
     let (_taken, nobody) = refusing_address().unwrap();
+
     contract::decommission_control_single_replica(&ControlFixture {
         control: &rpc,
         facts: &facts(&sim),
@@ -52,6 +53,7 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
         nobody,
     })
     .await;
+
     let error = fails(rpc.recommission(&sim.via(1), &[NodeId(2)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::SingleReplica, "{}", error.chain());
     // A status request works even in single-replica mode.
@@ -64,12 +66,14 @@ async fn no_node_is_decommissioned_if_one_id_is_unknown() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let rpc = insecure();
     let via = sim.via(1);
+
     let error = fails(rpc.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::UnknownNode);
     let raw = "unable to get liveness for 99: node not in the liveness table";
     assert!(error.chain().contains(raw), "{}", error.chain());
     let text = error.to_string();
     assert!(text.starts_with(via.address.as_str()) && text.contains("asked about 4, 99"), "{text}");
+
     let all = rpc.status(&via, &[1, 2, 3, 4].map(NodeId), DEADLINE).await.unwrap().unwrap();
     assert!(all.iter().all(|s| !s.decommissioning && s.is_live), "{all:?}");
 
@@ -98,9 +102,10 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
     cluster.advance(Duration::from_secs(3));
     let mut listeners = Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Times(1.0));
     listeners.open(&addresses[0]).await.unwrap();
+
     let rpc = hasty();
-    let of = async |at: &Address| rpc.ready(at, DEADLINE).await;
-    assert_eq!(of(&addresses[0]).await.unwrap(), Readiness::WaitingForInit);
+    let readiness_of = async |at: &Address| rpc.ready(at, DEADLINE).await;
+    assert_eq!(readiness_of(&addresses[0]).await.unwrap(), Readiness::WaitingForInit);
     let error = fails(rpc.status(&sim::gateway(1, &addresses[0]), &[NodeId(1)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::NotInitialised, "{}", error.chain());
     assert!(
@@ -108,30 +113,30 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
             "node waiting for init; /kwbase.server.serverpb.Admin/DecommissionStatus not available"
         )
     );
-    let closed = of(&addresses[1]).await.unwrap();
+    let closed = readiness_of(&addresses[1]).await.unwrap();
     assert!(matches!(&closed, Readiness::Unreachable(why) if why.contains("refused")), "{closed:?}");
 
     // Nodes that have joined.
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
-    assert_eq!(of(&sim.addresses[3]).await.unwrap(), Readiness::Ready);
+    assert_eq!(readiness_of(&sim.addresses[3]).await.unwrap(), Readiness::Ready);
     rpc.drain(&sim.addresses[3], DEADLINE, |_| {}).await.unwrap();
-    assert_eq!(of(&sim.addresses[3]).await.unwrap(), Readiness::ShuttingDown);
+    assert_eq!(readiness_of(&sim.addresses[3]).await.unwrap(), Readiness::ShuttingDown);
     // A draining node still answers status requests.
     let status = rpc.status(&sim.via(4), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert!(status[0].draining && status[0].is_live, "{status:?}");
 
     // A frozen node gives a timeout, both on the existing channel and on a new one.
-    assert_eq!(of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
+    assert_eq!(readiness_of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
     sim.cluster.lock().unwrap().freeze_node(&sim.addresses[2], true);
     for _ in 0..2 {
         let error = fails(rpc.ready(&sim.addresses[2], Duration::from_millis(600)).await);
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     }
     sim.cluster.lock().unwrap().freeze_node(&sim.addresses[2], false);
-    assert_eq!(of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
+    assert_eq!(readiness_of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
 }
 
-fn stop(sim: &SimCluster, n: usize) -> StopNode {
+fn stop_request(sim: &SimCluster, n: usize) -> StopNode {
     let node = sim.via(n);
     StopNode { node: node.node, address: node.address, host: None, via: sim.via(1), deadline: DEADLINE }
 }
@@ -140,38 +145,43 @@ fn stop(sim: &SimCluster, n: usize) -> StopNode {
 async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
     let world = World::over(Arc::clone(&sim.cluster));
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&told);
-    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle)
-        .with_progress(move |node, progress| heard.lock().unwrap().push((node.node, progress.clone())));
-    let four = stop(&sim, 4);
+    let reports = Arc::new(Mutex::new(Vec::new()));
+    let shared_reports = Arc::clone(&reports);
+    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle).with_progress(move |node, progress| {
+        shared_reports.lock().unwrap().push((node.node, progress.clone()))
+    });
+    let four = stop_request(&sim, 4);
+
     assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running);
     let before = insecure().drain_progress(&four.address, DEADLINE).await.unwrap();
     assert!(!before.is_draining && before.description.is_empty(), "{before:?}");
 
     lifecycle.drain(&four).await.unwrap();
     let steps: Vec<(bool, u64)> =
-        told.lock().unwrap().iter().map(|(_, p)| (p.is_draining, p.remaining)).collect();
+        reports.lock().unwrap().iter().map(|(_, p)| (p.is_draining, p.remaining)).collect();
     assert_eq!(steps[0], (false, 0), "the question before");
     assert!(steps[1].0 && steps[1].1 > 1, "{steps:?}");
     assert_eq!(*steps.last().unwrap(), (true, 0));
-    let words = told.lock().unwrap()[1].1.description.clone();
-    assert!(words.starts_with("liveness record: 1, range lease iterations: "), "{words}");
+    let description = reports.lock().unwrap()[1].1.description.clone();
+    assert!(description.starts_with("liveness record: 1, range lease iterations: "), "{description}");
     assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "draining ends nothing");
 
+    // The stop is refused until the node is marked and empty.
     let error = fails(lifecycle.stop(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "not marked: {error}");
     insecure().mark(&four.via, &[four.node], DEADLINE).await.unwrap();
     let error = fails(lifecycle.stop(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "not empty: {error}");
     assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "a refusal stops nothing");
-    empty(&sim, four.node).await;
+
+    move_replicas_off(&sim, four.node).await;
     lifecycle.stop(&four).await.unwrap();
     let begun = Instant::now();
     while lifecycle.process(&four).await.unwrap() != ProcessState::Stopped {
         assert!(begun.elapsed() < Duration::from_secs(5), "the process is there for ever");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     // The port closes shortly after the process ends.
     tokio::time::sleep(Duration::from_millis(200)).await;
     lifecycle.stop(&four).await.unwrap();
@@ -185,7 +195,7 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
 async fn a_drain_blocked_by_an_open_transaction_times_out() {
     let sim = SimCluster::plain(4, Pace::Times(4.0)).await;
     insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
-    empty(&sim, NodeId(4)).await;
+    move_replicas_off(&sim, NodeId(4)).await;
     {
         let mut cluster = sim.cluster.lock().unwrap();
         let until = cluster.now() + Duration::from_secs(60);
@@ -198,18 +208,23 @@ async fn a_drain_blocked_by_an_open_transaction_times_out() {
 #[tokio::test]
 async fn an_empty_node_is_drained_once_and_then_shut_down() {
     // In the second case the drain does not fit into the deadline.
-    for (drain_wait, deadline, calls) in [("5s", DEADLINE, 1), ("1h0m0s", Duration::from_secs(4), 0)] {
+    for (drain_wait, deadline, finished_drains) in
+        [("5s", DEADLINE, 1), ("1h0m0s", Duration::from_secs(4), 0)]
+    {
         let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
         sim.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
         insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
-        empty(&sim, NodeId(4)).await;
+        move_replicas_off(&sim, NodeId(4)).await;
+
         let finished = Arc::new(Mutex::new(0));
         let count = Arc::clone(&finished);
         let lifecycle = RpcStop::new(insecure(), World::over(Arc::clone(&sim.cluster)).ports().lifecycle)
             .with_progress(move |_, progress| *count.lock().unwrap() += usize::from(progress.is_draining));
-        let node = StopNode { deadline, ..stop(&sim, 4) };
+        let node = StopNode { deadline, ..stop_request(&sim, 4) };
+
         lifecycle.stop(&node).await.unwrap();
-        assert_eq!(*finished.lock().unwrap(), calls, "{drain_wait}");
+        assert_eq!(*finished.lock().unwrap(), finished_drains, "{drain_wait}");
+
         let mut cluster = sim.cluster.lock().unwrap();
         let later = cluster.now() + Duration::from_secs(1);
         cluster.advance_to(later);
@@ -223,6 +238,7 @@ async fn the_client_reconnects_after_a_node_restarts() {
     let rpc = insecure();
     let via = sim.via(4);
     rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap();
+
     sim.cluster.lock().unwrap().kill_node(&via.address);
     tokio::time::sleep(Duration::from_millis(300)).await;
     let error = fails(rpc.mark(&via, &[NodeId(3)], DEADLINE).await);
@@ -235,15 +251,16 @@ async fn the_client_reconnects_after_a_node_restarts() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
+
     // Many concurrent calls on one channel.
     let nodes = [NodeId(1)];
     let crowd = (0..50).map(|_| rpc.status(&via, &nodes, DEADLINE));
-    for answer in futures(crowd).await {
+    for answer in join_all(crowd).await {
         answer.unwrap();
     }
 }
 
-async fn futures<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
+async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut all: Vec<_> = all.map(Box::pin).collect();
     let mut done: Vec<Option<F::Output>> = all.iter().map(|_| None).collect();
     std::future::poll_fn(|cx| {
@@ -271,7 +288,7 @@ async fn ranges_on(sim: &SimCluster, node: NodeId) -> Vec<RangeId> {
 }
 
 /// Enqueues a range on every node. Returns the leaseholder's response, and the refusals of the other nodes.
-async fn everywhere(sim: &SimCluster, range: RangeId) -> (Option<Enqueued>, Vec<Enqueued>) {
+async fn enqueue_on_every_node(sim: &SimCluster, range: RangeId) -> (Option<Enqueued>, Vec<Enqueued>) {
     let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
     let answers = insecure().enqueue_range(&sim.via(1), &job, DEADLINE).await.unwrap();
     let refused = |a: &Enqueued| {
@@ -285,7 +302,7 @@ async fn everywhere(sim: &SimCluster, range: RangeId) -> (Option<Enqueued>, Vec<
 
 /// Enqueues the ranges of a decommissioning node until it has none. Returns the number of calls that moved a
 /// replica.
-async fn empty(sim: &SimCluster, node: NodeId) -> usize {
+async fn move_replicas_off(sim: &SimCluster, node: NodeId) -> usize {
     let mut rounds = 0;
     let mut moved = 0;
     loop {
@@ -296,7 +313,7 @@ async fn empty(sim: &SimCluster, node: NodeId) -> usize {
         rounds += 1;
         assert!(rounds < 20, "{ranges:?} stay");
         for range in ranges {
-            let (holder, others) = everywhere(sim, range).await;
+            let (holder, others) = enqueue_on_every_node(sim, range).await;
             assert_eq!(others.len() + usize::from(holder.is_some()), 4, "every node answers");
             if let Some(Enqueued { error: None, events, .. }) = holder {
                 assert!(events.iter().all(|e| e.time.is_some()) && !events.is_empty(), "{events:?}");
@@ -312,9 +329,11 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(4.0), None, 60).await;
     let rpc = insecure();
     rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+
     let begun = Instant::now();
-    let moved = empty(&sim, NodeId(4)).await;
+    let moved = move_replicas_off(&sim, NodeId(4)).await;
     assert!(moved > 20, "{moved} ranges were moved by the calls");
+
     let model_seconds = begun.elapsed().as_secs_f64() * 4.0;
     let status = rpc.status(&sim.via(2), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!((status[0].replicas, status[0].decommissioning), (0, true), "after {model_seconds:.0} s");
@@ -329,9 +348,11 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     let via = sim.via(1);
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
     let range = ranges_on(&sim, NodeId(3)).await[5];
+
     // A leaving leaseholder first transfers its lease, without an error.
-    let first = everywhere(&sim, range).await.0.unwrap();
-    let told = if first.error.is_none() { everywhere(&sim, range).await.0.unwrap() } else { first };
+    let first = enqueue_on_every_node(&sim, range).await.0.unwrap();
+    let told =
+        if first.error.is_none() { enqueue_on_every_node(&sim, range).await.0.unwrap() } else { first };
     let error = told.error.unwrap();
     assert_eq!(error.kind, EnqueueErrorKind::NoPlace);
     let seen = "0 of 2 live stores are able to take a new replica for the range (2 already have a replica); likely not \
@@ -339,51 +360,73 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     assert_eq!(error.text, seen);
     rpc.recommission(&via, &[NodeId(3)], DEADLINE).await.unwrap();
 
-    // Requests for unknown or invalid ranges, queues and nodes.
-    let of = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
-    let stale = of(EnqueueRange::replicate(NodeId(2), RangeId(9_999))).await.unwrap();
+    assert_invalid_requests_are_reported(&sim, &rpc, range).await;
+    assert_idle_and_dead_nodes_are_reported(&sim, &rpc, range).await;
+}
+
+/// Sends requests for unknown or invalid ranges, queues and nodes.
+async fn assert_invalid_requests_are_reported(sim: &SimCluster, rpc: &AdminRpc, range: RangeId) {
+    let via = sim.via(1);
+    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
+
+    let stale = enqueue(EnqueueRange::replicate(NodeId(2), RangeId(9_999))).await.unwrap();
     let error = stale[0].error.clone().unwrap();
     assert_eq!(
         (error.kind, error.text.as_str()),
         (EnqueueErrorKind::NoReplica, "n2 has no replica for r9999")
     );
+
     let job = EnqueueRange { queue: "replicat".to_owned(), ..EnqueueRange::replicate(NodeId(2), range) };
-    let error = of(job).await.unwrap()[0].error.clone().unwrap();
+    let error = enqueue(job).await.unwrap()[0].error.clone().unwrap();
     assert_eq!(
         (error.kind, error.text.as_str()),
         (EnqueueErrorKind::Other, "unknown queue type \"replicat\"")
     );
+
     assert_eq!(
-        fails(of(EnqueueRange::replicate(NodeId(99), range)).await).kind(),
+        fails(enqueue(EnqueueRange::replicate(NodeId(99), range)).await).kind(),
         PortErrorKind::UnknownNode
     );
     let no_queue = EnqueueRange { queue: String::new(), ..EnqueueRange::replicate(NodeId(2), range) };
-    assert_eq!(fails(of(no_queue).await).kind(), PortErrorKind::Config);
-    assert_eq!(fails(of(EnqueueRange::replicate(NodeId(2), RangeId(0))).await).kind(), PortErrorKind::Config);
-    assert_eq!(fails(of(EnqueueRange::replicate(NodeId(0), range)).await).kind(), PortErrorKind::Config);
+    assert_eq!(fails(enqueue(no_queue).await).kind(), PortErrorKind::Config);
+    assert_eq!(
+        fails(enqueue(EnqueueRange::replicate(NodeId(2), RangeId(0))).await).kind(),
+        PortErrorKind::Config
+    );
+    assert_eq!(fails(enqueue(EnqueueRange::replicate(NodeId(0), range)).await).kind(), PortErrorKind::Config);
+}
+
+async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRpc, range: RangeId) {
+    let via = sim.via(1);
+    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
+
     // Without `skip_should_queue`, a queue that has no work does nothing.
     let job =
         EnqueueRange { node: None, skip_should_queue: false, ..EnqueueRange::replicate(NodeId(1), range) };
-    let asked = of(job).await.unwrap();
+    let asked = enqueue(job).await.unwrap();
     assert!(asked.iter().any(|a| a.error.is_none() && a.events.len() == 1), "{asked:?}");
+
     // All nodes have a replica, and those without the lease report that.
     let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
     let not_the_holder = format!(",r{}:", range.0);
-    for error in of(job.clone()).await.unwrap().into_iter().filter_map(|a| a.error) {
+    for error in enqueue(job.clone()).await.unwrap().into_iter().filter_map(|a| a.error) {
         assert_eq!(error.kind, EnqueueErrorKind::NotLeaseholder, "{error:?}");
         assert!(error.text.starts_with("replica [n") && error.text.contains(&not_the_holder), "{error:?}");
         assert!(error.text.ends_with("] does not have the range lease"), "{error:?}");
     }
+
+    // Node 2 dies.
     sim.cluster.lock().unwrap().kill_node(&sim.addresses[1]);
-    let down = of(EnqueueRange::replicate(NodeId(2), range)).await.unwrap();
+    let down = enqueue(EnqueueRange::replicate(NodeId(2), range)).await.unwrap();
     assert_eq!(
         (down[0].node, down[0].error.as_ref().unwrap().kind),
         (Some(NodeId(2)), EnqueueErrorKind::NodeUnreachable)
     );
     let error = fails(rpc.enqueue(&via, NodeId(2), range, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
+
     // The dead node is also reported in a request to all nodes.
-    let all = of(job).await.unwrap();
+    let all = enqueue(job).await.unwrap();
     let down = all.iter().find(|a| a.node == Some(NodeId(2))).and_then(|a| a.error.clone()).unwrap();
     assert_eq!(down.kind, EnqueueErrorKind::NodeUnreachable);
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");
@@ -396,6 +439,8 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
     let sim = SimCluster::plain(4, Pace::Times(0.2)).await;
     let rpc = insecure();
     let via = sim.via(1);
+
+    // The collision depends on timing, so try ranges until one shows it.
     for range in ranges_on(&sim, NodeId(4)).await {
         rpc.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         // Recommission once the move has begun. The second run then plans no removal, and collides with the
@@ -403,9 +448,10 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
         let second = async {
             tokio::time::sleep(Duration::from_millis(60)).await;
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-            everywhere(&sim, range).await.0
+            enqueue_on_every_node(&sim, range).await.0
         };
-        let (_, second) = tokio::join!(everywhere(&sim, range), second);
+        let (_, second) = tokio::join!(enqueue_on_every_node(&sim, range), second);
+
         let Some(error) = second.and_then(|second| second.error) else { continue };
         assert_eq!(error.kind, EnqueueErrorKind::DescriptorChanged, "{error:?}");
         let start = format!("change replicas of r{0} failed: descriptor changed: [expected] r{0}:", range.0);
@@ -430,8 +476,11 @@ async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
     let sim = SimCluster::plain(4, Pace::Times(0.5)).await;
     let rpc = insecure();
     rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+
+    // The race depends on timing, so try ranges until one shows it.
     for range in ranges_on(&sim, NodeId(4)).await {
-        let (first, second) = tokio::join!(everywhere(&sim, range), everywhere(&sim, range));
+        let (first, second) =
+            tokio::join!(enqueue_on_every_node(&sim, range), enqueue_on_every_node(&sim, range));
         let errors = [first.0, second.0].into_iter().flatten().filter_map(|a| a.error);
         if let Some(error) = errors.into_iter().find(|e| e.kind == EnqueueErrorKind::TargetNotFound) {
             let text = format!("change replicas of r{} failed: target n4,s14 not found", range.0);

@@ -106,31 +106,35 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
     assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
     assert!(chosen.queue.is_some());
+
+    // Marks and questions about processes use the RPC, and no command.
     let four = NodeId(4);
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     assert!(chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
-    let stop = |node: usize, host: Option<&str>| StopNode {
+    let stop_request = |node: usize, host: Option<&str>| StopNode {
         node: NodeId(u32::try_from(node).unwrap()),
         address: sim.addresses[node - 1].clone(),
         host: host.map(HostName::new),
         via: via.clone(),
         deadline: DEADLINE,
     };
-    assert_eq!(chosen.lifecycle.process(&stop(4, None)).await.unwrap(), ProcessState::Running);
-    let gone = StopNode { address: nobody.address.clone(), ..stop(4, None) };
+    assert_eq!(chosen.lifecycle.process(&stop_request(4, None)).await.unwrap(), ProcessState::Running);
+    let gone = StopNode { address: nobody.address.clone(), ..stop_request(4, None) };
     assert_eq!(chosen.lifecycle.process(&gone).await.unwrap(), ProcessState::Stopped);
-    let elsewhere = StopNode { host: Some(HostName::new("n5")), ..gone.clone() };
-    assert_eq!(chosen.lifecycle.process(&elsewhere).await.unwrap(), ProcessState::Stopped);
+    let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..gone.clone() };
+    assert_eq!(chosen.lifecycle.process(&on_unknown_host).await.unwrap(), ProcessState::Stopped);
     assert_eq!(commands.take(), Vec::<&str>::new());
+
     // For a configured host, a closed port is not enough: the host itself is checked.
-    let there = StopNode { host: Some(HostName::new("n4")), ..gone };
-    assert_eq!(chosen.lifecycle.process(&there).await.unwrap(), ProcessState::Unknown);
+    let on_configured_host = StopNode { host: Some(HostName::new("n4")), ..gone };
+    assert_eq!(chosen.lifecycle.process(&on_configured_host).await.unwrap(), ProcessState::Unknown);
     assert_eq!(commands.take(), ["process"]);
+
     // If no host is known, an earlier run cannot have left a command running on one.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
-    let work = BegunWork::Stop { node: stop(4, None), via: vec![via.clone()] };
+    let work = BegunWork::Stop { node: stop_request(4, None), via: vec![via.clone()] };
     assert_eq!(chosen.lifecycle.work_under_way(&work).await.unwrap(), None);
     let known = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
     assert!(chosen.control.mark_under_way(&known).await.is_err());
@@ -146,11 +150,12 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let text =
         format!("the admin RPC (a test; node 1 at {} accepts it; marks by commands on hosts)", via.address);
     assert_eq!(chosen.means.to_string(), text);
+
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     assert!(!chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
-    chosen.lifecycle.stop(&stop(4, Some("unit"))).await.unwrap();
-    chosen.lifecycle.process(&stop(4, Some("unit"))).await.unwrap();
-    let error = fails(chosen.lifecycle.stop(&stop(3, Some("n3"))).await);
+    chosen.lifecycle.stop(&stop_request(4, Some("unit"))).await.unwrap();
+    chosen.lifecycle.process(&stop_request(4, Some("unit"))).await.unwrap();
+    let error = fails(chosen.lifecycle.stop(&stop_request(3, Some("n3"))).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
     assert_eq!(commands.take(), ["mark", "stop", "process"]);
 }
@@ -164,24 +169,29 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     let certs = tempfile::tempdir().unwrap();
     kwdb_scale_sim::certs::create(certs.path(), &["127.0.0.1"], &["root"]).unwrap();
     let tls = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
-    let unbuilt = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
+    let without_certificate = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
+
     for (rpc, gateways, kind, words) in [
         (Ok(hasty()), vec![nobody], PortErrorKind::Unreachable, "refused"),
         (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live remaining member is known"),
         (tls, vec![sim.via(1)], PortErrorKind::Tls, "TLS"),
-        (unbuilt, vec![sim.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
+        (without_certificate, vec![sim.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
     ] {
-        let again = || match &rpc {
+        let copy_of_rpc = || match &rpc {
             Ok(rpc) => Ok(rpc.clone()),
             Err(e) => Err(PortError::new(e.kind(), e.chain())),
         };
-        let chosen = Prefer::new(again(), commands.clone()).choose(&gateways).await;
+
+        let chosen = Prefer::new(copy_of_rpc(), commands.clone()).choose(&gateways).await;
         let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
         assert!(why.starts_with("the admin RPC is not available: ") && why.contains(words), "{why}");
         assert!(chosen.queue.is_none() && chosen.control.means().as_ref() == Some(&chosen.means));
         assert_eq!(chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
-        let error = fails(Prefer::new(again(), commands.clone()).demand(&gateways, "a test").await);
+
+        // A caller that demands the RPC gets the error instead.
+        let error = fails(Prefer::new(copy_of_rpc(), commands.clone()).demand(&gateways, "a test").await);
         assert_eq!(error.kind(), kind, "{}", error.chain());
+
         chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
         assert_eq!(commands.take(), ["mark"]);
     }

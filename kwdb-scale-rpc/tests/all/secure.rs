@@ -44,10 +44,14 @@ async fn a_renewed_client_certificate_is_used_after_a_refusal() {
     install("ca.crt");
     let rpc = rpc(Secure::certs_dir(dir.path(), "root"));
     let via = sim.via(1);
+
+    // The client's certificate is still that of another CA.
     fails(rpc.status(&via, &[NodeId(1)], DEADLINE).await);
+
     // The certificate does not match the old key.
     install("client.root.crt");
     fails(rpc.status(&via, &[NodeId(1)], DEADLINE).await);
+
     install("client.root.key");
     assert!(rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap().is_some());
 }
@@ -57,6 +61,7 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
     let ours = &*OURS;
     let sim = SimCluster::secure(4, ours.path()).await;
     let via = sim.via(1);
+
     for user in ["root", "node"] {
         let rpc = rpc(Secure::certs_dir(ours.path(), user));
         assert_eq!(rpc.ready(&via.address, DEADLINE).await.unwrap(), Readiness::Ready);
@@ -65,6 +70,8 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         let cleared = rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         assert!(!cleared[0].decommissioning);
     }
+
+    // The certificates may also be given as text.
     let pem = |file: &str| text(ours.path(), file);
     let by_text = Secure::ca_pem(pem("ca.crt"))
         .client_cert_pem(pem("client.root.crt"), Secret::new(pem("client.root.key")))
@@ -72,7 +79,7 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
 
     let theirs = certs(&["127.0.0.1"]);
-    let of = async |secure: Secure| {
+    let error_of_every_call = async |secure: Secure| {
         let rpc = rpc(secure);
         let errors = [
             fails(rpc.ready(&via.address, DEADLINE).await),
@@ -86,19 +93,22 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         assert_eq!(first.to_string().lines().count(), 1, "{first}");
         first
     };
-    let alice = of(Secure::certs_dir(ours.path(), "alice")).await;
+
+    let alice = error_of_every_call(Secure::certs_dir(ours.path(), "alice")).await;
     assert_eq!(alice.kind(), PortErrorKind::Denied, "{alice}");
     assert!(alice.to_string().contains("root or node"), "{alice}");
     assert!(alice.chain().contains("user [alice] is not allowed to perform this RPC"), "{}", alice.chain());
 
-    let pair = |dir: &Path| (dir.join("client.root.crt"), dir.join("client.root.key"));
-    let (cert, key) = pair(theirs.path());
-    let foreign = of(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(cert, key)).await;
+    let root_files = |dir: &Path| (dir.join("client.root.crt"), dir.join("client.root.key"));
+    let (cert, key) = root_files(theirs.path());
+    let foreign =
+        error_of_every_call(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(cert, key)).await;
     assert_eq!(foreign.kind(), PortErrorKind::Authentication, "{}", foreign.chain());
     assert!(foreign.to_string().contains("refused the client certificate"), "{foreign}");
 
-    let (cert, key) = pair(ours.path());
-    let wrong_ca = of(Secure::ca_file(theirs.path().join("ca.crt")).client_cert_files(cert, key)).await;
+    let (cert, key) = root_files(ours.path());
+    let wrong_ca =
+        error_of_every_call(Secure::ca_file(theirs.path().join("ca.crt")).client_cert_files(cert, key)).await;
     assert_eq!(wrong_ca.kind(), PortErrorKind::Tls, "{}", wrong_ca.chain());
     assert!(wrong_ca.to_string().contains("not signed by the given CA"), "{wrong_ca}");
 
@@ -106,14 +116,14 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         Secure::certs_dir(ours.path(), "root").server_name("kw9.example"),
         Secure::certs_dir(ours.path(), "root").server_name_of(via.address.clone(), "kw9.example"),
     ] {
-        let name = of(secure).await;
+        let name = error_of_every_call(secure).await;
         assert_eq!(name.kind(), PortErrorKind::Tls, "{}", name.chain());
         assert!(
             name.to_string().contains("another name") && name.to_string().contains("kw9.example"),
             "{name}"
         );
     }
-    let none = of(Secure::certs_dir(ours.path(), "root").server_name("no name")).await;
+    let none = error_of_every_call(Secure::certs_dir(ours.path(), "root").server_name("no name")).await;
     assert_eq!(none.kind(), PortErrorKind::Config, "{none}");
 
     let plaintext = fails(insecure().mark(&via, &[NodeId(4)], DEADLINE).await);
@@ -136,7 +146,7 @@ async fn tls_to_an_insecure_node_reports_that_it_lacks_tls() {
 }
 
 /// Calls `path` without a client certificate, and returns the gRPC code and message of the response.
-async fn raw(address: &Address, ca: Option<&Path>, path: &str) -> (String, String) {
+async fn call_without_certificate(address: &Address, ca: Option<&Path>, path: &str) -> (String, String) {
     let stream = tokio::net::TcpStream::connect(address.as_str()).await.unwrap();
     let request = http::Request::post(format!("http://{address}{path}"))
         .header("content-type", "application/grpc")
@@ -183,16 +193,19 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
     let ours = &*OURS;
     let sim = SimCluster::secure(3, ours.path()).await;
     let ca = ours.path().join("ca.crt");
+
     for method in ["Health", "DecommissionStatus", "Decommission", "Drain", "EnqueueRange"] {
         let path = format!("/kwbase.server.serverpb.Admin/{method}");
-        let said = raw(&sim.addresses[0], Some(&ca), &path).await;
+        let said = call_without_certificate(&sim.addresses[0], Some(&ca), &path).await;
         assert_eq!(said, ("2".to_owned(), "no client certificates in request".to_owned()), "{method}");
     }
+
     let plain = SimCluster::plain(3, Pace::Times(20.0)).await;
-    let unknown = raw(&plain.addresses[0], None, "/kwbase.server.serverpb.Admin/Nope").await;
+    let unknown =
+        call_without_certificate(&plain.addresses[0], None, "/kwbase.server.serverpb.Admin/Nope").await;
     let text = "unknown method Nope for service kwbase.server.serverpb.Admin";
     assert_eq!(unknown, ("12".to_owned(), text.to_owned()));
-    let unknown = raw(&plain.addresses[0], None, "/grpc.health.v1.Health/Check").await;
+    let unknown = call_without_certificate(&plain.addresses[0], None, "/grpc.health.v1.Health/Check").await;
     assert_eq!(unknown, ("12".to_owned(), "unknown service grpc.health.v1.Health".to_owned()));
 }
 

@@ -17,7 +17,7 @@ fn source(seed: &Address) -> SqlSource {
 }
 
 /// Returns a source with short timeouts, for nodes that do not respond.
-fn hasty(seed: &Address) -> SqlSource {
+fn source_with_short_timeouts(seed: &Address) -> SqlSource {
     SqlSource::builder([seed.clone()])
         .connect_timeout(Duration::from_millis(300))
         .startup_timeout(Duration::from_millis(300))
@@ -45,7 +45,7 @@ fn rows(query: &Query) -> Rows {
     }
 }
 
-async fn good() -> Fake {
+async fn healthy_node() -> Fake {
     Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
@@ -67,6 +67,7 @@ async fn consecutive_queries_reuse_one_connection() {
     })
     .await;
     let source = source(&node.address);
+
     let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
     assert_eq!(answer.gateway, node.address);
     assert_eq!(answer.server_time.to_string(), "2026-11-23T13:44:29.277952469Z");
@@ -86,7 +87,7 @@ async fn consecutive_queries_reuse_one_connection() {
 
 #[tokio::test]
 async fn an_idle_connection_is_closed() {
-    let node = good().await;
+    let node = healthy_node().await;
     let source = source(&node.address);
     for (idle, connections) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
@@ -100,8 +101,9 @@ async fn an_idle_connection_is_closed() {
 
 #[tokio::test]
 async fn concurrent_queries_to_one_node_share_a_connection() {
-    let node = good().await;
+    let node = healthy_node().await;
     let source = source(&node.address);
+
     let asked: Vec<_> = (1..=8)
         .map(|n| {
             let source = source.clone();
@@ -112,6 +114,7 @@ async fn concurrent_queries_to_one_node_share_a_connection() {
             })
         })
         .collect();
+
     for task in asked {
         let (got, wanted) = task.await.unwrap();
         assert_eq!(got, wanted);
@@ -148,12 +151,22 @@ async fn statement_errors_map_to_the_right_error_kind() {
             Ok(())
         })
         .await;
+
         let e = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
         assert_eq!(e.kind(), kind, "{e}");
         let line = e.to_string();
         assert!(line.starts_with(&format!("{}: ", node.address)) && line.contains(says), "{line}");
         assert!(!line.contains('\n'));
     }
+}
+
+async fn node_that_rejects_logins(code: &'static str, text: &'static str) -> Fake {
+    Fake::start(move |_, stream, heard| async move {
+        let mut talk = Talk::new(stream, heard);
+        talk.startup().await?;
+        talk.send(&error(code, text)).await
+    })
+    .await
 }
 
 #[tokio::test]
@@ -172,12 +185,8 @@ async fn login_errors_map_to_the_right_error_kind() {
         ),
         ("XXUUU", "operation \"get-user-timeout\" timed out after 10s", PortErrorKind::Unreachable),
     ] {
-        let node = Fake::start(move |_, stream, heard| async move {
-            let mut talk = Talk::new(stream, heard);
-            talk.startup().await?;
-            talk.send(&error(code, text)).await
-        })
-        .await;
+        let node = node_that_rejects_logins(code, text).await;
+
         let e = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
         assert_eq!(e.kind(), kind, "{e}");
     }
@@ -227,48 +236,54 @@ async fn login_to_a_node_that_waits_for_init_times_out_with_a_hint() {
         talk.message().await.map(drop)
     })
     .await;
-    let e = hasty(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
+    let e =
+        source_with_short_timeouts(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Deadline);
     assert!(e.to_string().contains("it waits for init"), "{e}");
     node.wait_for("end").await;
 }
 
+/// Starts a node that accepts connections and never responds.
+async fn silent_node() -> Fake {
+    Fake::start(|_, stream, _| async move {
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        drop(stream);
+        Ok(())
+    })
+    .await
+}
+
 /// While it waits for one seed, the source connects to the others.
 #[tokio::test]
 async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
-    let silent = || async {
-        Fake::start(|_, stream, _| async move {
-            tokio::time::sleep(Duration::from_secs(60)).await;
-            drop(stream);
-            Ok(())
-        })
-        .await
-    };
-    let one = silent().await;
-    let two = silent().await;
-    let three = silent().await;
-    let good = good().await;
+    let one = silent_node().await;
+    let two = silent_node().await;
+    let three = silent_node().await;
+    let good = healthy_node().await;
     let seeds = [&one, &two, &three].map(|node| node.address.clone());
-    let within = |seeds: Vec<Address>, secs: u64| {
+    let source_with_startup_timeout = |seeds: Vec<Address>, secs: u64| {
         let builder = SqlSource::builder(seeds).connect_timeout(Duration::from_secs(1));
         builder.startup_timeout(Duration::from_secs(secs)).build().unwrap()
     };
+
     let begun = Instant::now();
-    let error = within(seeds.to_vec(), 2).fetch_any(&seeds, &Query::Cluster).await.unwrap_err();
+    let error =
+        source_with_startup_timeout(seeds.to_vec(), 2).fetch_any(&seeds, &Query::Cluster).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     assert!(begun.elapsed() < Duration::from_secs(6), "three of them took {:?}", begun.elapsed());
 
     // If another seed responds, the source does not wait out the timeout of the unresponsive one.
     let seeds = [seeds[0].clone(), good.address.clone()];
     let begun = Instant::now();
-    let answer = within(seeds.to_vec(), 30).fetch_any(&seeds, &Query::Cluster).await.unwrap();
+    let answer =
+        source_with_startup_timeout(seeds.to_vec(), 30).fetch_any(&seeds, &Query::Cluster).await.unwrap();
     assert_eq!(answer.gateway, good.address);
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
 }
 
-#[tokio::test]
-async fn a_timeout_closes_the_connection_and_the_next_query_reconnects() {
-    let node = Fake::start(|number, stream, heard| async move {
+/// Starts a node that answers no query on its first connection, and every query on later ones.
+async fn node_that_hangs_once() -> Fake {
+    Fake::start(|number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
         if number == 1 {
@@ -277,33 +292,33 @@ async fn a_timeout_closes_the_connection_and_the_next_query_reconnects() {
         }
         talk.serve(rows).await
     })
-    .await;
+    .await
+}
+
+#[tokio::test]
+async fn a_timeout_closes_the_connection_and_the_next_query_reconnects() {
+    let node = node_that_hangs_once().await;
     let source = SqlSource::builder([node.address.clone()]).deadline(Duration::from_secs(2)).build().unwrap();
+
     let e = source.fetch(&node.address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Deadline);
     assert!(e.to_string().contains("no answer within 2 s (cluster)"), "{e}");
     node.wait_for("end").await;
+
     assert_eq!(source.fetch(&node.address, &Query::Cluster).await.unwrap().rows, rows(&Query::Cluster));
     assert_eq!(node.connections(), 2);
 }
 
 #[tokio::test]
 async fn cancelling_a_query_closes_its_connection() {
-    let node = Fake::start(|number, stream, heard| async move {
-        let mut talk = Talk::new(stream, heard);
-        talk.log_in().await?;
-        if number == 1 {
-            talk.message().await?;
-            return talk.message().await.map(drop);
-        }
-        talk.serve(rows).await
-    })
-    .await;
+    let node = node_that_hangs_once().await;
     let source = source(&node.address);
+
     let one = Query::ReplicaCounts(vec![StoreId(1)]);
     let asking = tokio::time::timeout(Duration::from_millis(200), source.fetch(&node.address, &one));
     assert!(asking.await.is_err());
     node.wait_for("end").await;
+
     let two = Query::ReplicaCounts(vec![StoreId(2)]);
     assert_eq!(source.fetch(&node.address, &two).await.unwrap().rows, rows(&two));
 }
@@ -344,6 +359,7 @@ async fn reconnects_and_retries_when_a_reused_connection_has_died() {
         })
         .await;
         let source = source(&node.address);
+
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
         assert_eq!(source.fetch(&node.address, &Query::Cluster).await.unwrap().rows, rows(&Query::Cluster));
         assert_eq!(node.connections(), 2);
@@ -376,6 +392,7 @@ async fn a_parse_error_names_the_column_and_the_value() {
         talk.message().await.map(drop)
     })
     .await;
+
     let query = Query::ReplicaCounts(vec![StoreId(4)]);
     let e = source(&node.address).fetch(&node.address, &query).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Malformed);
@@ -415,6 +432,7 @@ async fn secure_mode_sends_nothing_to_a_node_that_refuses_tls() {
         .security(Secure::ca_pem(ca).password(Secret::new("Alice_12345")))
         .build()
         .unwrap();
+
     let e = source.fetch(&node.address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Tls);
     assert!(e.to_string().contains("does not support TLS"), "{e}");
@@ -450,20 +468,11 @@ async fn invalid_addresses_are_rejected_before_connecting() {
 #[tokio::test]
 async fn the_next_gateway_is_tried_only_after_a_transient_error() {
     let dead = nobody().await;
-    let alive = good().await;
-    let draining = Fake::start(|_, stream, heard| async move {
-        let mut talk = Talk::new(stream, heard);
-        talk.startup().await?;
-        talk.send(&error("57P01", "server is not accepting clients")).await
-    })
-    .await;
-    let refusing = Fake::start(|_, stream, heard| async move {
-        let mut talk = Talk::new(stream, heard);
-        talk.startup().await?;
-        talk.send(&error("XXUUU", "password authentication failed for user root")).await
-    })
-    .await;
+    let alive = healthy_node().await;
+    let draining = node_that_rejects_logins("57P01", "server is not accepting clients").await;
+    let refusing = node_that_rejects_logins("XXUUU", "password authentication failed for user root").await;
     let source = source(&dead);
+
     let gateways = [dead.clone(), draining.address.clone(), alive.address.clone(), refusing.address.clone()];
     let answer = source.fetch_any(&gateways, &Query::Cluster).await.unwrap();
     assert_eq!(answer.gateway, alive.address);
@@ -480,14 +489,15 @@ async fn the_next_gateway_is_tried_only_after_a_transient_error() {
             && line.contains(dead.as_str())
             && line.contains(draining.address.as_str())
     );
+
     let e = source.fetch_any(&[dead], &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
     assert_eq!(source.fetch_any(&[], &Query::Cluster).await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
-#[tokio::test]
-async fn settings_are_read_and_set() {
-    let node = Fake::start(|_, stream, heard| async move {
+/// Starts a node that accepts every setting except those named `unknown.*`.
+async fn node_with_settings() -> Fake {
+    Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
         while let Some((_, text)) = talk.message().await? {
@@ -503,10 +513,16 @@ async fn settings_are_read_and_set() {
         }
         Ok(())
     })
-    .await;
+    .await
+}
+
+#[tokio::test]
+async fn settings_are_read_and_set() {
+    let node = node_with_settings().await;
     let source = source(&node.address);
     let gateway = &node.address;
     let name = "server.time_until_store_dead";
+
     assert_eq!(source.get(gateway, name).await.unwrap().as_deref(), Some("30m0s"));
     assert_eq!(source.get(gateway, "SERVER.time_until_store_dead").await.unwrap().as_deref(), Some("30m0s"));
     assert_eq!(source.get(gateway, "unknown.x").await.unwrap(), None);
@@ -517,6 +533,7 @@ async fn settings_are_read_and_set() {
     let e = source.set(gateway, "unknown.x", "1").await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unsupported);
 
+    // An invalid name is never sent to the node.
     let before = node.heard().len();
     let e = source.set(gateway, "a = 1; DROP DATABASE app; --", "1").await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Config);

@@ -256,28 +256,34 @@ fn missing_or_invalid_credentials_are_rejected_before_connecting() {
     let key = KeyPair::generate().unwrap();
     let other = KeyPair::generate().unwrap();
     let certificate = ca.sign("alice", &[], &key);
+
     let ca_file = write(dir.path(), "ca.crt", &ca.pem());
     let cert_file = write(dir.path(), "alice.crt", &certificate);
     let no_key = write(dir.path(), "no.key", &certificate);
     let other_key = write(dir.path(), "other.key", &other.serialize_pem());
     let empty = write(dir.path(), "empty.crt", "nothing");
     let absent = dir.path().join("absent.key");
-    let with = |cert: &Path, key: &Path| Secure::ca_file(&ca_file).client_cert_files(cert, key);
-    for (secure, kind, says) in [
+    let with_client_files = |cert: &Path, key: &Path| Secure::ca_file(&ca_file).client_cert_files(cert, key);
+
+    for (secure, kind, expected) in [
         (Secure::ca_file(&ca_file), PortErrorKind::Config, "neither is given"),
-        (with(&cert_file, &absent), PortErrorKind::NotFound, "absent.key' cannot be read"),
-        (with(&cert_file, &no_key), PortErrorKind::Config, "no.key' is not an unencrypted"),
-        (with(&cert_file, &other_key), PortErrorKind::Config, "other.key' cannot be used together"),
-        (with(&empty, &other_key), PortErrorKind::Config, "empty.crt' holds no certificate"),
+        (with_client_files(&cert_file, &absent), PortErrorKind::NotFound, "absent.key' cannot be read"),
+        (with_client_files(&cert_file, &no_key), PortErrorKind::Config, "no.key' is not an unencrypted"),
+        (
+            with_client_files(&cert_file, &other_key),
+            PortErrorKind::Config,
+            "other.key' cannot be used together",
+        ),
+        (with_client_files(&empty, &other_key), PortErrorKind::Config, "empty.crt' holds no certificate"),
         (
             Secure::ca_file(&empty).password(Secret::new("x")),
             PortErrorKind::Config,
             "empty.crt' holds no certificate",
         ),
     ] {
-        let e = SqlSource::builder(["127.0.0.1:26257"]).security(secure).build().unwrap_err();
-        assert_eq!(e.kind(), kind, "{e}");
-        assert!(e.to_string().contains(says), "{e}");
+        let error = SqlSource::builder(["127.0.0.1:26257"]).security(secure).build().unwrap_err();
+        assert_eq!(error.kind(), kind, "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 

@@ -47,13 +47,16 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     let second = server.store("north");
     let held = first.acquire("scale-in").await.unwrap();
     held.extend(Duration::from_secs(600)).await.unwrap();
+
     // This test has one thread, and the next renewal is seconds away.
     server.sql("UPDATE kwscale_lock SET renewed_until = now()");
     assert_eq!(second.holder().await.unwrap(), None);
+
     let error = second.acquire("another").await.unwrap_err();
     assert!(error.to_string().contains("only a repair"), "{error}");
     second.acquire_for_repair("repair").await.unwrap().release().await.unwrap();
 
+    // The former holder can neither write nor extend its lease.
     let journal = first.open("1").await.unwrap();
     assert_eq!(journal.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
     until(&*held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
@@ -67,9 +70,11 @@ async fn append_and_lease_outlast_an_outage() {
     let store = server.store("north");
     let held = store.acquire("scale-in").await.unwrap();
     let journal = store.open("1").await.unwrap();
+
     server.down();
     assert!(store.list().await.unwrap_err().kind().is_transient());
     until(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
+
     let appending = tokio::spawn(async move { journal.append(&record(1)).await });
     server.up();
     appending.await.unwrap().unwrap();
@@ -81,26 +86,31 @@ async fn append_and_lease_outlast_an_outage() {
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
 }
 
+/// Asserts that taking the lock fails with `words`, and neither shows the password nor blames a rival.
+async fn assert_refused(builder: PostgresStoreBuilder, words: &str) {
+    let store = builder.build().unwrap();
+    let error = store.acquire("scale-in").await.unwrap_err();
+
+    let text = format!("{error:?} {store:?}");
+    assert!(text.contains(words), "{text}");
+    assert!(!text.contains(PASSWORD), "{text}");
+    assert_ne!(error.kind(), PortErrorKind::Denied, "{text}");
+}
+
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn unsafe_or_misconfigured_servers_are_refused() {
     let Some(server) = Postgres::start() else { return };
-    let refused = async |builder: PostgresStoreBuilder, words: &str| {
-        let store = builder.build().unwrap();
-        let error = store.acquire("scale-in").await.unwrap_err();
-        let text = format!("{error:?} {store:?}");
-        assert!(
-            text.contains(words) && !text.contains(PASSWORD) && error.kind() != PortErrorKind::Denied,
-            "{text}"
-        );
-    };
-    let plain = || server.builder("north").without_tls();
-    refused(server.builder("north"), "switch TLS off").await;
-    refused(plain().password(Secret::new("wrong")), "check the role, its password").await;
-    refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured").await;
-    refused(plain().database("missing"), "create it").await;
-    refused(plain().database("postgres"), "owner of the database").await;
+    let without_tls = || server.builder("north").without_tls();
 
+    assert_refused(server.builder("north"), "switch TLS off").await;
+    assert_refused(without_tls().password(Secret::new("wrong")), "check the role, its password").await;
+    assert_refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured")
+        .await;
+    assert_refused(without_tls().database("missing"), "create it").await;
+    assert_refused(without_tls().database("postgres"), "owner of the database").await;
+
+    // Restart the server with TLS.
     let certificate = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     let own = certificate("127.0.0.1");
     server.put("server.crt", &own.cert.pem());
@@ -108,18 +118,24 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     server.configure("ssl = on");
     server.down();
     server.up();
+
     let trusting = |secure: Secure| server.builder("north").tls(secure);
     trusting(Secure::ca_pem(own.cert.pem())).build().unwrap().list().await.unwrap();
-    refused(server.builder("north"), "configure the server's CA").await;
-    refused(trusting(Secure::ca_pem(certificate("127.0.0.1").cert.pem())), "configure the server's CA").await;
-    refused(trusting(Secure::ca_pem(own.cert.pem()).server_name("other")), "not valid for name").await;
+    assert_refused(server.builder("north"), "configure the server's CA").await;
+    assert_refused(
+        trusting(Secure::ca_pem(certificate("127.0.0.1").cert.pem())),
+        "configure the server's CA",
+    )
+    .await;
+    assert_refused(trusting(Secure::ca_pem(own.cert.pem()).server_name("other")), "not valid for name").await;
 
     server.sql("UPDATE kwscale_schema SET version = 2");
-    refused(plain(), "use a newer release").await;
+    assert_refused(without_tls(), "use a newer release").await;
+
     server.down();
     server.put("standby.signal", "");
     server.up();
-    refused(plain(), "standby").await;
+    assert_refused(without_tls(), "standby").await;
 }
 
 #[test]

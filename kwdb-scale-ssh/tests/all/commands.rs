@@ -22,7 +22,7 @@ fn is_alive(pid: u32) -> bool {
         && !std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default().contains(") Z ")
 }
 
-fn read(path: &std::path::Path) -> Option<String> {
+fn read_if_complete(path: &std::path::Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }
 
@@ -35,10 +35,11 @@ async fn an_idle_connection_is_closed() {
     let mut limits = SshLimits::default();
     limits.keepalive = Duration::from_secs(3600);
     let ssh = SshTransport::with_limits([(n1(), sshd.host())], limits).unwrap();
-    for (idle, logins) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+
+    for (idle_seconds, logins) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         sh(&ssh, "true").await;
         tokio::time::pause();
-        tokio::time::sleep(Duration::from_secs(idle)).await;
+        tokio::time::sleep(Duration::from_secs(idle_seconds)).await;
         tokio::time::resume();
         sh(&ssh, "true").await;
         assert_eq!(sshd.logins(), logins);
@@ -52,6 +53,7 @@ async fn many_commands_share_one_connection() {
     // Allow fewer sessions than the client opens at once, so that it must also wait for the server's limit.
     let sshd = Sshd::start(&program, "MaxSessions 5");
     let ssh = sshd.transport();
+
     let runs: Vec<_> = (0..40)
         .map(|i| {
             let ssh = ssh.clone();
@@ -61,6 +63,8 @@ async fn many_commands_share_one_connection() {
     for (i, run) in runs.into_iter().enumerate() {
         assert_eq!(run.await.unwrap(), format!("{i}\n"));
     }
+
+    // Two names of one host share a connection too.
     let same = SshTransport::new([(n1(), sshd.host()), ("n2".into(), sshd.host())]).unwrap();
     sh(&same, "true").await;
     same.run(&"n2".into(), &command("true")).await.unwrap();
@@ -76,18 +80,22 @@ async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
     let running = command(&text).deadline(Duration::from_secs(3));
+
     let cut = async {
-        let pid = until("it runs", async || read(&file)).await;
+        let pid = until("it runs", async || read_if_complete(&file)).await;
         sshd.cut();
         pid.trim().parse::<u32>().unwrap()
     };
     let n1 = n1();
     let (result, pid) = tokio::join!(ssh.run(&n1, &running), cut);
+
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.to_string().contains("'sh'"), "{error}");
+
     // The client can no longer terminate the command, so its watcher does at the deadline.
     until("the watcher ends it", async || (!is_alive(pid)).then_some(())).await;
+
     // The next call reconnects without an error.
     assert_eq!(ssh.run(&n1, &command("echo back")).await.unwrap().stdout, "back\n");
     sshd.cut();
@@ -122,12 +130,12 @@ async fn a_timed_out_command_gets_sigterm_before_sigkill() {
 }
 
 /// Runs a shell script, cancels the call once a process id appears in `file`, and returns that id.
-async fn dropped(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 {
+async fn run_and_cancel(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 {
     let n1 = n1();
     let command = command(text).deadline(Duration::from_secs(300));
     tokio::select! {
         ended = ssh.run(&n1, &command) => panic!("it does not end by itself: {ended:?}"),
-        pid = until("it runs", async || read(file)) => pid.trim().parse().unwrap(),
+        pid = until("it runs", async || read_if_complete(file)) => pid.trim().parse().unwrap(),
     }
 }
 
@@ -139,7 +147,7 @@ async fn a_command_cancelled_during_the_login_script_is_terminated() {
         "ForceCommand echo $$ >~/pid; until [ -e ~/go ]; do sleep 0.1; done; eval \"$SSH_ORIGINAL_COMMAND\"";
     let sshd = Sshd::start(&program, slow);
     let ssh = sshd.transport();
-    let pid = dropped(&ssh, "exec sleep 300", &sshd.path("pid")).await;
+    let pid = run_and_cancel(&ssh, "exec sleep 300", &sshd.path("pid")).await;
     std::fs::write(sshd.path("go"), "").unwrap();
     ssh.wait_idle().await.unwrap();
     assert!(!is_alive(pid));
@@ -152,7 +160,8 @@ async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
     let sshd = Sshd::start(&program, "ForceCommand [ -e ~/pid ] || eval \"$SSH_ORIGINAL_COMMAND\"");
     let ssh = sshd.transport();
     let pid =
-        dropped(&ssh, "echo $$ >~/pid; while [ -e ~/pid ]; do sleep 0.1; done", &sshd.path("pid")).await;
+        run_and_cancel(&ssh, "echo $$ >~/pid; while [ -e ~/pid ]; do sleep 0.1; done", &sshd.path("pid"))
+            .await;
     let error = ssh.wait_idle().await.unwrap_err().to_string();
     assert!(
         error.contains("may still run") && error.contains(&format!("127.0.0.1:{}", sshd.port)),
@@ -220,19 +229,23 @@ async fn a_detached_command_outlives_the_connection() {
         sshd.dir.path().display(),
         stop.display()
     );
+
     let spawned = ssh.spawn(&n1(), &detached(&text, &log, Duration::from_millis(100))).await.unwrap();
     let Spawned::Running(pid) = spawned else { panic!("{spawned:?}") };
-    let said = until("it is up", async || read(&log).filter(|l| l.contains("up\n"))).await;
+
+    let said = until("it is up", async || read_if_complete(&log).filter(|l| l.contains("up\n"))).await;
     let lines: Vec<&str> = said.lines().map(str::trim).collect();
     let ids: Vec<&str> = lines[0].split_whitespace().collect();
     assert_eq!(ids, [pid.to_string(), pid.to_string()], "it leads a session of its own: {said}");
     let log_path = log.to_str().unwrap();
     assert_eq!(lines[1..4], ["/dev/null", log_path, log_path], "{said}");
+
+    // It survives the end of the connection.
     sshd.cut();
     drop(ssh);
     assert!(is_alive(pid));
     std::fs::write(&stop, "").unwrap();
-    until("it ends by itself", async || read(&log).filter(|l| l.ends_with("finished\n"))).await;
+    until("it ends by itself", async || read_if_complete(&log).filter(|l| l.ends_with("finished\n"))).await;
 }
 
 #[tokio::test]
@@ -264,20 +277,28 @@ async fn prompts_on_a_terminal_are_answered_without_echo() {
         [ \"$one\" = 'hunter 2' ] && [ \"$two\" = \"it's\" ] && echo right";
     let answers =
         vec![Answer::new("Password:", Secret::new("hunter 2")), Answer::new("again", Secret::new("it's"))];
+
     let output = ssh.run_on_terminal(&n1(), &command(asks), answers).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(0));
     assert_eq!(output.stdout, "on a terminal\nPassword: again: right\n", "no echo, no carriage return");
+
     // An expected prompt that never appears is not an error. The command's exit status is returned.
     let never = vec![Answer::new("Passphrase", Secret::new("hunter2"))];
     let output = ssh.run_on_terminal(&n1(), &command("exit 3"), never).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(3));
+
     // A command whose prompt gets no answer ends at the deadline.
     let asks = command("read -r x").deadline(Duration::from_secs(2));
     let error = ssh.run_on_terminal(&n1(), &asks, vec![]).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
-    let mut both = command("true");
-    both.stdin = Some(vec![]);
-    assert_eq!(ssh.run_on_terminal(&n1(), &both, vec![]).await.unwrap_err().kind(), PortErrorKind::Config);
+
+    // A command on a terminal cannot also have input.
+    let mut with_input = command("true");
+    with_input.stdin = Some(vec![]);
+    assert_eq!(
+        ssh.run_on_terminal(&n1(), &with_input, vec![]).await.unwrap_err().kind(),
+        PortErrorKind::Config
+    );
 }
 
 /// A fake sudo, which needs neither the real one nor changes to its configuration. It checks its arguments,
@@ -330,12 +351,15 @@ fn sudo(user: Option<&str>, password: Option<&str>) -> Privilege {
     }
 }
 
+fn through_sudo(sshd: &Sshd, privilege: Privilege) -> SshTransport {
+    transport(sshd.host().privilege(privilege))
+}
+
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     let Some(program) = installed() else { return };
     let sshd = with_sudo(&program);
-    let with = |privilege| transport(sshd.host().privilege(privilege));
     let cases = [
         (sudo(None, None), "root"),
         (sudo(Some("kaiwudb"), None), "kaiwudb"),
@@ -344,45 +368,68 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
         // sudo does not prompt for this user, and the password must not become the command's input.
         (sudo(Some("trusted"), Some("hunter2")), "trusted"),
     ];
+
     for (privilege, expected) in cases {
-        let ssh = with(privilege.clone());
+        let ssh = through_sudo(&sshd, privilege.clone());
+
         let mut cat = command("echo \"$SUDO_AS\"; cat");
         cat.stdin = Some(b"the input".to_vec());
         let output = ssh.run(&n1(), &cat).await.unwrap();
         assert_eq!(output.stdout, format!("{expected}\nthe input"), "{privilege:?}");
         assert_eq!(output.stderr, "", "the prompt is not part of it: {privilege:?}");
+
         let path = sshd.path("file");
         let path = path.to_str().unwrap();
         ssh.put(&n1(), path, b"content", 0o600).await.unwrap();
         assert_eq!(ssh.get(&n1(), path, 100).await.unwrap(), b"content");
+
         let log = sshd.path("log");
         let spawned = ssh.spawn(&n1(), &detached("exit 4", &log, PATIENCE)).await.unwrap();
         assert_eq!(spawned, Spawned::Ended(CommandEnd::Exit(4)));
+
         let asks = command("echo \"$SUDO_AS\"; printf 'More: '; read -r more; echo \"got $more\"");
         let answers = vec![Answer::new("More: ", Secret::new("of it"))];
         let output = ssh.run_on_terminal(&n1(), &asks, answers).await.unwrap();
         let expected = format!("{expected}\nMore: got of it\n");
         assert_eq!(output.stdout, expected, "on a terminal: {privilege:?}");
+
         // Terminating a command also goes through sudo.
         let error = ssh.run(&n1(), &command("sleep 300").deadline(Duration::from_secs(1))).await.unwrap_err();
         assert!(error.to_string().contains("process group was terminated"), "{error}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn failures_under_sudo_are_reported_without_the_password() {
+    let Some(program) = installed() else { return };
+    let sshd = with_sudo(&program);
+
     // A directory in which no file can be created.
-    let error =
-        with(sudo(None, None)).put(&n1(), "/proc/kwdb-scale-file", b"content", 0o600).await.unwrap_err();
+    let error = through_sudo(&sshd, sudo(None, None))
+        .put(&n1(), "/proc/kwdb-scale-file", b"content", 0o600)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("/proc/"), "{error}");
     assert!(!error.to_string().contains("the script ended"), "{error}");
-    let ssh = with(sudo(None, Some("wrong hunter2")));
+
+    // A wrong password is offered only once.
+    let ssh = through_sudo(&sshd, sudo(None, Some("wrong hunter2")));
     let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
     let error = ssh.run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert_eq!(std::fs::read_to_string(sshd.path("sudo.failures")).unwrap(), "wrong hunter2\n");
-    // A call that needs no password still works.
-    with(sudo(Some("trusted"), Some("wrong hunter2"))).run(&n1(), &command("true")).await.unwrap();
 
-    let ssh = with(sudo(Some("forbidden"), None));
+    // A call that needs no password still works.
+    through_sudo(&sshd, sudo(Some("trusted"), Some("wrong hunter2")))
+        .run(&n1(), &command("true"))
+        .await
+        .unwrap();
+
+    // sudo does not allow this user.
+    let ssh = through_sudo(&sshd, sudo(Some("forbidden"), None));
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
@@ -395,12 +442,13 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
 #[ignore = "needs sshd"]
 async fn commands_run_and_are_terminated_through_the_real_sudo() {
     let Some(program) = installed() else { return };
-    let may =
+    let has_sudo =
         std::process::Command::new("sudo").args(["-n", "true"]).output().is_ok_and(|o| o.status.success());
-    if !can_run(may, "'sudo -n' does not work here") {
+    if !can_run(has_sudo, "'sudo -n' does not work here") {
         return;
     }
     let sshd = Sshd::start(&program, "");
+
     // The error quotes sudo's own message.
     for privilege in [sudo(Some("no-such-user"), None), sudo(Some("no-such-user"), Some("hunter2"))] {
         let ssh = transport(sshd.host().privilege(privilege));
@@ -415,15 +463,19 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
             );
         }
     }
+
+    // A command runs as root in a clean environment, and its signal is reported.
     let ssh = transport(sshd.host().privilege(sudo(None, None)));
     assert_eq!(sh(&ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await, "0\nC\n0\n");
     let output = ssh.run(&n1(), &command("kill -9 $$")).await.unwrap();
     assert_eq!(output.end, CommandEnd::Signal(9));
+
+    // A command of root is terminated at its deadline.
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
     let error = ssh.run(&n1(), &command(&text).deadline(Duration::from_secs(2))).await.unwrap_err();
     assert!(error.to_string().contains("process group was terminated"), "{error}");
-    let pid = read(&file).unwrap().trim().parse().unwrap();
+    let pid = read_if_complete(&file).unwrap().trim().parse().unwrap();
     until("it is gone", async || (!is_alive(pid)).then_some(())).await;
 }
 
@@ -437,13 +489,19 @@ async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
     let path = path.to_str().unwrap();
     let group = sh(&ssh, "id -gn").await;
     let owner = format!("{}:{}", user(), group.trim());
+
     ssh.put_owned(&n1(), path, b"x", 0o640, &owner).await.unwrap();
     assert_eq!(sh(&ssh, &format!("ls -l '{path}' | cut -c1-10")).await, "-rw-r-----\n");
+
     let error = ssh.put_owned(&n1(), path, b"y", 0o640, "no-such-user-here").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert_eq!(ssh.get(&n1(), path, 10).await.unwrap(), b"x", "the old file stays");
     let left = sh(&ssh, &format!("ls -A '{}' | grep -c kwdb-scale || true", sshd.dir.path().display())).await;
     assert_eq!(left, "0\n", "nothing is left behind");
+}
+
+fn count_files(dir: &std::path::Path) -> usize {
+    std::fs::read_dir(dir).unwrap().count()
 }
 
 #[tokio::test]
@@ -454,19 +512,34 @@ async fn an_interrupted_upload_leaves_no_file() {
     let ssh = sshd.transport();
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
-    let names = || std::fs::read_dir(&dir).unwrap().count();
     let path = dir.join("file");
     let content = vec![7; 64 << 20];
+
     let cut = async {
-        until("it has begun", async || (names() > 0).then_some(())).await;
+        until("it has begun", async || (count_files(&dir) > 0).then_some(())).await;
         sshd.cut();
     };
     let host = n1();
     let path = path.to_str().unwrap();
     let (result, ()) = tokio::join!(ssh.put(&host, path, &content, 0o600), cut);
+
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
-    until("the host has tidied up", async || (names() == 0).then_some(())).await;
+    until("the host has tidied up", async || (count_files(&dir) == 0).then_some(())).await;
+}
+
+fn send_signal(signal: &str, whom: &str) {
+    assert!(std::process::Command::new("kill").args([signal, "--", whom]).status().unwrap().success());
+}
+
+/// Returns the process group of the upload to `path`, once its watchdog is counting.
+fn group_of_watched_upload(path: &str) -> Option<String> {
+    let output = std::process::Command::new("ps").args(["-eo", "pgid=,args="]).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    let processes: Vec<_> = text.lines().filter_map(|line| line.trim().split_once(' ')).collect();
+
+    let (group, _) = processes.iter().find(|(_, args)| args.contains("dd bs=") && args.contains(path))?;
+    processes.contains(&(group, "sleep 1")).then(|| (*group).to_owned())
 }
 
 /// Simulates a connection that dies without sshd noticing, by suspending its sshd process.
@@ -476,33 +549,24 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
-    let group = sh(&ssh, "ps -o ppid= -p $$").await;
+    let connection_pid = sh(&ssh, "ps -o ppid= -p $$").await;
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
-    let names = || std::fs::read_dir(&dir).unwrap().count();
     let host = n1();
     let path = dir.join("file").to_str().unwrap().to_owned();
     let content = vec![7; 64 << 20];
-    let signal = |signal: &str, whom: &str| {
-        assert!(std::process::Command::new("kill").args([signal, "--", whom]).status().unwrap().success());
-    };
+
+    // Freeze the connection in the middle of the upload, and then terminate the watched group.
     let hang = async {
-        until("it has begun", async || (names() > 0).then_some(())).await;
-        signal("-STOP", group.trim());
-        let watched = until("its watcher counts", async || {
-            let output = std::process::Command::new("ps").args(["-eo", "pgid=,args="]).output().unwrap();
-            let text = String::from_utf8(output.stdout).unwrap();
-            let processes: Vec<_> = text.lines().filter_map(|line| line.trim().split_once(' ')).collect();
-            let (group, _) =
-                processes.iter().find(|(_, args)| args.contains("dd bs=") && args.contains(&path))?;
-            processes.contains(&(group, "sleep 1")).then(|| (*group).to_owned())
-        });
-        let watched = watched.await;
-        signal("-TERM", &format!("-{watched}"));
-        until("the host has tidied up", async || (names() == 0).then_some(())).await;
+        until("it has begun", async || (count_files(&dir) > 0).then_some(())).await;
+        send_signal("-STOP", connection_pid.trim());
+        let group = until("its watcher counts", async || group_of_watched_upload(&path)).await;
+        send_signal("-TERM", &format!("-{group}"));
+        until("the host has tidied up", async || (count_files(&dir) == 0).then_some(())).await;
         sshd.cut();
     };
     let (result, ()) = tokio::join!(ssh.put(&host, &path, &content, 0o600), hang);
+
     let error = result.unwrap_err();
     assert!(error.to_string().contains(&format!("the transfer of '{path}'")), "{error}");
 }
@@ -512,43 +576,48 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
 #[ignore = "needs sshd"]
 async fn a_failed_write_keeps_the_old_file() {
     let Some(program) = installed() else { return };
-    let line =
+    let limit_file_size =
         "ForceCommand trap '' XFSZ; ulimit -f 64; PATH=$HOME/bin:$PATH; eval \"$SSH_ORIGINAL_COMMAND\"";
-    let sshd = Sshd::start(&program, line);
+    let sshd = Sshd::start(&program, limit_file_size);
     let ssh = sshd.transport();
     let file = sshd.path("file");
     let path = file.to_str().unwrap();
     ssh.put(&n1(), path, b"old", 0o600).await.unwrap();
-    let names = || std::fs::read_dir(sshd.dir.path()).unwrap().count();
-    let before = names();
-    let check = async |content: &[u8], kind, reason: &str| {
-        let error = ssh.put(&n1(), path, content, 0o600).await.unwrap_err();
-        assert_eq!(error.kind(), kind, "{}", error.chain());
-        assert!(error.to_string().contains(reason), "{error}");
-        assert_eq!(ssh.get(&n1(), path, 10).await.unwrap(), b"old");
-        assert_eq!(names(), before, "nothing is left");
-    };
-    check(&[7; 1 << 20], PortErrorKind::CommandFailed, "File too large").await;
+
+    // The new content exceeds the limit.
+    let files_before = count_files(sshd.dir.path());
+    let error = ssh.put(&n1(), path, &[7; 1 << 20], 0o600).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::CommandFailed, "{}", error.chain());
+    assert!(error.to_string().contains("File too large"), "{error}");
+    assert_eq!(ssh.get(&n1(), path, 10).await.unwrap(), b"old");
+    assert_eq!(count_files(sshd.dir.path()), files_before, "nothing is left");
+
     // Fake an `mv` that fails, as it does on an immutable file.
     std::fs::create_dir(sshd.path("bin")).unwrap();
-    let before = names();
-    let mv = |text: &str| {
-        let mv = sshd.path("bin").join("mv");
-        kwdb_scale_sim::programs::write_program(
-            &mv,
-            &format!("#!/bin/sh\necho \"mv: cannot move: {text}\" >&2; exit 1\n"),
-            0o755,
-        )
-        .unwrap();
-    };
+    let files_before = count_files(sshd.dir.path());
     for (text, kind) in
         [("Operation not permitted", PortErrorKind::Denied), ("Input/output error", PortErrorKind::Other)]
     {
-        mv(text);
+        let failing_mv = format!("#!/bin/sh\necho \"mv: cannot move: {text}\" >&2; exit 1\n");
+        kwdb_scale_sim::programs::write_program(sshd.path("bin/mv"), &failing_mv, 0o755).unwrap();
+
         let error = ssh.put(&n1(), path, b"new", 0o600).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{}", error.chain());
-        assert_eq!((std::fs::read(&file).unwrap(), names()), (b"old".to_vec(), before));
+        assert_eq!(std::fs::read(&file).unwrap(), b"old");
+        assert_eq!(count_files(sshd.dir.path()), files_before);
     }
+}
+
+fn set_permissions(path: &std::path::Path, mode: u32) {
+    std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+}
+
+async fn upload_error(ssh: &SshTransport, path: &std::path::Path) -> PortErrorKind {
+    ssh.put(&n1(), path.to_str().unwrap(), b"y", 0o600).await.unwrap_err().kind()
+}
+
+async fn download_error(ssh: &SshTransport, path: &std::path::Path) -> PortErrorKind {
+    ssh.get(&n1(), path.to_str().unwrap(), 10).await.unwrap_err().kind()
 }
 
 /// A file that cannot be checked must not be reported as missing.
@@ -562,15 +631,11 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     std::fs::write(dir.join("file"), "x").unwrap();
     std::os::unix::fs::symlink(dir.join("file"), sshd.path("link")).unwrap();
     std::os::unix::fs::symlink("nowhere", sshd.path("loose")).unwrap();
-    let mode = |mode| {
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(mode);
-        std::fs::set_permissions(sshd.path("closed"), mode).unwrap();
-    };
-    mode(0o600);
+    set_permissions(&sshd.path("closed"), 0o600);
+
     // Root may enter any directory.
     let host = if user() == "root" {
-        std::fs::set_permissions(sshd.dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .unwrap();
+        set_permissions(sshd.dir.path(), 0o755);
         let may = std::process::Command::new("sudo").args(["-n", "-u", "nobody", "true"]).status();
         if !can_run(may.is_ok_and(|status| status.success()), "'sudo -n -u nobody' does not work here") {
             return;
@@ -580,24 +645,22 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
         sshd.host()
     };
     let ssh = transport(host);
-    let kinds = async |name: &str| {
-        let path = sshd.path(name);
-        let path = path.to_str().unwrap();
-        let put = ssh.put(&n1(), path, b"y", 0o600).await.unwrap_err();
-        (ssh.get(&n1(), path, 10).await.unwrap_err().kind(), put.kind())
-    };
-    let denied = (PortErrorKind::Denied, PortErrorKind::Denied);
+
     for name in ["closed/inner/file", "closed/inner/none", "closed/none/file", "closed/file"] {
-        assert_eq!(kinds(name).await, denied, "{name}");
+        assert_eq!(upload_error(&ssh, &sshd.path(name)).await, PortErrorKind::Denied, "{name}");
+        assert_eq!(download_error(&ssh, &sshd.path(name)).await, PortErrorKind::Denied, "{name}");
     }
-    let get =
-        async |name: &str| ssh.get(&n1(), sshd.path(name).to_str().unwrap(), 10).await.unwrap_err().kind();
-    assert_eq!(get("link").await, PortErrorKind::Denied);
+    assert_eq!(download_error(&ssh, &sshd.path("link")).await, PortErrorKind::Denied);
+
+    // Outside the closed directory, a missing file is reported as missing.
     for absent in ["none/none/file", "id.pub/file"] {
-        assert_eq!(kinds(absent).await, (PortErrorKind::NotFound, PortErrorKind::NotFound), "{absent}");
+        assert_eq!(upload_error(&ssh, &sshd.path(absent)).await, PortErrorKind::NotFound, "{absent}");
+        assert_eq!(download_error(&ssh, &sshd.path(absent)).await, PortErrorKind::NotFound, "{absent}");
     }
-    assert_eq!((get("none").await, get("loose").await), (PortErrorKind::NotFound, PortErrorKind::NotFound));
-    mode(0o700);
+    assert_eq!(download_error(&ssh, &sshd.path("none")).await, PortErrorKind::NotFound);
+    assert_eq!(download_error(&ssh, &sshd.path("loose")).await, PortErrorKind::NotFound);
+
+    set_permissions(&sshd.path("closed"), 0o700);
 }
 
 #[tokio::test]
@@ -612,10 +675,12 @@ async fn an_expired_password_or_a_login_prompt_on_a_terminal_is_reported() {
                    again!'; printf 'Current password: '; read -r x";
     let sshd = Sshd::start(&program, expired);
     let started = std::time::Instant::now();
+
     let error = sshd.transport().run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("password of the login has expired"), "{error}");
     assert!(started.elapsed() < Duration::from_secs(20), "at once");
+
     // After any other prompt the command may still start, so the call waits until the deadline.
     let asks = "ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval \"$SSH_ORIGINAL_COMMAND\"";
     let sshd = Sshd::start(&program, asks);
@@ -635,20 +700,26 @@ async fn without_tcp_forwarding_probes_use_bash_and_jumps_fail() {
     let sshd = Sshd::start(&program, "AllowTcpForwarding no");
     let ssh = sshd.transport();
     let probe = async |address: String| ssh.probe(&n1(), &address.into(), PATIENCE).await;
+
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     // The probe falls back to the host's bash.
     assert_eq!(probe(address).await.unwrap(), PortState::Open);
     let (_taken, address) = refusing_address().unwrap();
     assert_eq!(probe(address.to_string()).await.unwrap(), PortState::Closed);
-    let bare = Sshd::start(
+
+    let without_bash = Sshd::start(
         &program,
         "AllowTcpForwarding no\nForceCommand PATH=/nonexistent; eval \"$SSH_ORIGINAL_COMMAND\"",
     );
-    let error = bare.transport().probe(&n1(), &"127.0.0.1:1".into(), PATIENCE).await.unwrap_err();
+    let error = without_bash.transport().probe(&n1(), &"127.0.0.1:1".into(), PATIENCE).await.unwrap_err();
     assert!(!error.to_string().is_empty(), "an error, never a closed port");
-    let error =
-        transport(sshd.host().port(1).via(bare.host())).run(&n1(), &command("true")).await.unwrap_err();
+
+    // A jump has no such fallback.
+    let error = transport(sshd.host().port(1).via(without_bash.host()))
+        .run(&n1(), &command("true"))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unsupported, "{}", error.chain());
     assert!(error.to_string().contains("AllowTcpForwarding"), "{error}");
 }
@@ -663,6 +734,7 @@ async fn concurrent_probes_each_get_their_own_result() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let open = listener.local_addr().unwrap().to_string();
     let addresses = [open.as_str(), "127.0.0.1:1", "no-such-host.invalid:1"];
+
     let mut at_once = tokio::task::JoinSet::new();
     for n in 0..30 {
         let ssh = ssh.clone();
@@ -671,6 +743,7 @@ async fn concurrent_probes_each_get_their_own_result() {
             (n % 3, ssh.probe(&n1(), &address, PATIENCE).await.map_err(|e| e.to_string()))
         });
     }
+
     for (kind, state) in at_once.join_all().await {
         match kind {
             0 => assert_eq!(state, Ok(PortState::Open)),
@@ -691,6 +764,7 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
     let hosts =
         [("n1".into(), first.host().via(bastion.host())), ("n2".into(), second.host().via(bastion.host()))];
     let ssh = SshTransport::new(hosts).unwrap();
+
     assert_eq!(sh(&ssh, "echo \"${SSH_CONNECTION##* }\"").await, format!("{}\n", first.port));
     ssh.run(&"n2".into(), &command("true")).await.unwrap();
     assert_eq!((bastion.logins(), first.logins(), second.logins()), (1, 1, 1));
@@ -705,6 +779,7 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
         .login(KeyFile::new(bastion.path("id")));
     let error = transport(first.host().via(stranger)).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
+
     let nowhere = first.host().port(1).via(bastion.host());
     let error = transport(nowhere).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
@@ -718,18 +793,24 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
 #[tokio::test]
 async fn invalid_hosts_and_limits_are_rejected() {
     let host = || SshHost::new("h", "u", HostKeyPolicy::default_files()).login(KeyFile::new("k"));
-    let kind = |host| SshTransport::new([(n1(), host)]).unwrap_err().kind();
-    assert_eq!(kind(SshHost::new("h", "u", HostKeyPolicy::default_files())), PortErrorKind::Config);
+    let rejection_of = |host| SshTransport::new([(n1(), host)]).unwrap_err().kind();
+
+    // This host has no login method.
+    assert_eq!(rejection_of(SshHost::new("h", "u", HostKeyPolicy::default_files())), PortErrorKind::Config);
+
     for address in ["", "-oProxyCommand=x", "a b", "u@h", "*", "a,b", "[::1]"] {
         let host = SshHost::new(address, "u", HostKeyPolicy::default_files()).login(KeyFile::new("k"));
-        assert_eq!(kind(host), PortErrorKind::Config, "{address}");
+        assert_eq!(rejection_of(host), PortErrorKind::Config, "{address}");
     }
-    assert_eq!(kind(host().port(0)), PortErrorKind::Config);
-    assert_eq!(kind(host().via(host().port(0))), PortErrorKind::Config);
-    assert_eq!(kind(host().privilege(sudo(Some("-i"), None))), PortErrorKind::Config);
+
+    assert_eq!(rejection_of(host().port(0)), PortErrorKind::Config);
+    assert_eq!(rejection_of(host().via(host().port(0))), PortErrorKind::Config);
+    assert_eq!(rejection_of(host().privilege(sudo(Some("-i"), None))), PortErrorKind::Config);
+
     let mut limits = SshLimits::default();
     limits.handshakes = 0;
     assert!(SshTransport::with_limits([(n1(), host())], limits).is_err());
+
     let debug = format!("{:?}", host().privilege(sudo(None, Some("hunter2"))));
     assert!(!debug.contains("hunter2"), "{debug}");
 }

@@ -39,6 +39,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     kwdb_scale_sim::programs::write_program(&kwbase, script, 0o755).unwrap();
     let certs = sshd.path("certs");
     kwdb_scale_sim::certs::create(&certs, &["127.0.0.1"], &["root"]).unwrap();
+
     let mut host = KwbaseHost::new(n1(), Security::Certs { certs_dir: certs.to_str().unwrap().into() });
     host.program = kwbase.to_str().unwrap().into();
     host.listen_addr = Some(Address::new(format!("127.0.0.1:{}", sshd.port)));
@@ -57,6 +58,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     assert_eq!(facts.can_authenticate, Fact::Known(true));
     // The only listener is the sshd itself.
     assert_eq!(facts.listening.known().unwrap().len(), 1);
+
     let machine = facts.machine.unwrap();
     assert_eq!(machine.user, Fact::Known(user()));
     let dir = machine.certificates.known().unwrap().as_ref().unwrap();
@@ -65,6 +67,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
     assert!(node.known().unwrap().is_for("127.0.0.1"));
     assert_eq!(dir.file("node.key").map(|f| (f.mode, f.certificate.is_some())), Some((0o600, false)));
+
     // Both sides use the same clock, so the measured offset must be within the round-trip uncertainty.
     let clock = machine.clock.known().unwrap();
     assert!(clock.offset.abs() <= clock.uncertainty, "{clock:?}");
@@ -72,6 +75,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     // A second inspection takes exactly one more session.
     hosts.inspect(&n1()).await.unwrap();
     until("the second session", async || (sessions() == 2).then_some(())).await;
+
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
     let reached = hosts.reach(&n1(), &to, Duration::from_secs(10)).await.unwrap();
     assert_eq!(reached, [Fact::Known(PortState::Open), Fact::Known(PortState::Closed)]);
@@ -88,21 +92,25 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let host = KwbaseHost::new(n1(), Security::Insecure);
     let ssh = sshd::transport(sshd.host().connect_timeout(Duration::from_secs(2)));
     let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(Behind::default()));
+
     sshd.hang(true);
-    let to = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
+    let addresses = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
     let begun = Instant::now();
     let name = n1();
-    let (facts, ways) = tokio::join!(hosts.inspect(&name), hosts.reach(&name, &to, Duration::from_secs(1)));
+    let (facts, port_states) =
+        tokio::join!(hosts.inspect(&name), hosts.reach(&name, &addresses, Duration::from_secs(1)));
     let took = begun.elapsed();
     sshd.hang(false);
+
     assert!(took < Duration::from_secs(6), "{took:?}");
     let error = facts.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
     assert!(error.chain().contains("did not answer"), "{}", error.chain());
-    assert_eq!(ways.unwrap(), vec![Fact::Unknown(error.chain()); to.len()]);
+    assert_eq!(port_states.unwrap(), vec![Fact::Unknown(error.chain()); addresses.len()]);
+
     // A later request makes a new attempt.
-    let ways = hosts.reach(&n1(), &to[..1], Duration::from_secs(10)).await.unwrap();
-    assert_eq!(ways, [Fact::Known(PortState::Open)]);
+    let port_states = hosts.reach(&n1(), &addresses[..1], Duration::from_secs(10)).await.unwrap();
+    assert_eq!(port_states, [Fact::Known(PortState::Open)]);
 }
 
 /// The operator's clock advances by a day while the server does not answer, so the result does not depend on

@@ -412,7 +412,7 @@ async fn run(transport: &SshTransport) -> Result<String, PortError> {
     transport.run(&n1(), &command).await.map(|output| output.stdout)
 }
 
-async fn fails(transport: &SshTransport, kind: PortErrorKind) -> String {
+async fn expect_failure(transport: &SshTransport, kind: PortErrorKind) -> String {
     let start = Instant::now();
     let error = run(transport).await.unwrap_err();
     assert!(start.elapsed() < PATIENCE, "it ends: {:?}", start.elapsed());
@@ -432,7 +432,7 @@ async fn a_command_succeeds_on_a_well_behaved_server() {
 async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
     for play in [Play::CutAfterOutput, Play::NoEnd, Play::CutAtOnce, Play::Cut] {
         let server = Server::start(Host::new(play.clone())).await;
-        let text = fails(&server.transport(), PortErrorKind::ConnectionLost).await;
+        let text = expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
         assert!(text.contains("'prog'"), "{play:?}: {text}");
         let detached = Detached {
             command: Command::new(["prog", "hunter2"]),
@@ -449,17 +449,20 @@ async fn a_command_is_not_resent_after_a_lost_connection() {
     let host = Host::new(Play::CutAtOnce);
     let lines = Arc::clone(&host.lines);
     let server = Server::start(host).await;
-    fails(&server.transport(), PortErrorKind::ConnectionLost).await;
+    expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
     assert_eq!(lines.lock().unwrap().len(), 1, "what may have been done is not done again");
 }
 
 #[tokio::test]
 async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
     let stalled = Server::start(Host::new(Play::Stall)).await;
-    let text = fails(&stalled.transport(), PortErrorKind::Deadline).await;
+    let text = expect_failure(&stalled.transport(), PortErrorKind::Deadline).await;
     assert!(text.contains("could not be terminated"), "{text}");
+
     let login = Server::start(Host::new(Play::StallLogin)).await;
-    fails(&login.transport(), PortErrorKind::Unreachable).await;
+    expect_failure(&login.transport(), PortErrorKind::Unreachable).await;
+
+    // A stalled probe does not hold up other probes on the same connection.
     let forward = Server::start(Host::new(Play::StallForward)).await;
     let ssh = forward.transport();
     let host = n1();
@@ -474,13 +477,14 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
         state = &mut silent => panic!("{state:?}"),
         () = others => {}
     }
+
     let state = ssh.probe(&n1(), &"silent:1".into(), Duration::from_millis(300)).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
     assert_eq!(forward.connections.load(Ordering::SeqCst), 1, "it is as good as before");
 }
 
 /// Runs a command that never exits, with `stdin` as its input, and returns the error.
-async fn given(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> PortError {
+async fn error_with_input(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> PortError {
     transport.connect(&n1()).await.unwrap();
     let mut command = Command::new(["prog"]).deadline(deadline);
     command.stdin = Some(stdin);
@@ -493,16 +497,18 @@ async fn given(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> 
 
 #[tokio::test]
 async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
-    let ends = async |play: Play| {
+    let assert_ends_at_deadline = async |play: Play| {
         let server = Server::start(Host::new(play.clone())).await;
         let ssh = server.transport();
-        let error = given(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
+        let error = error_with_input(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
+
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{play:?}: {}", error.chain());
         assert!(error.to_string().contains("its process group was terminated"), "{error}");
         assert_eq!(run(&ssh).await.unwrap(), "output", "{play:?}");
         assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{play:?}: it is as good as before");
     };
-    tokio::join!(ends(Play::Narrow), ends(Play::Drip));
+
+    tokio::join!(assert_ends_at_deadline(Play::Narrow), assert_ends_at_deadline(Play::Drip));
 }
 
 #[tokio::test]
@@ -513,6 +519,7 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     let ssh = server.transport();
     let host = n1();
     let content = vec![7; 4 << 20];
+
     let start = Instant::now();
     let other = async {
         while lines.lock().unwrap().is_empty() {
@@ -522,6 +529,7 @@ async fn a_stalled_upload_does_not_block_other_commands() {
         run(&ssh).await.unwrap()
     };
     let (result, said) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), other);
+
     assert_eq!(said, "output");
     // The upload's channel closed without confirming the write.
     let error = result.unwrap_err();
@@ -534,19 +542,22 @@ async fn a_stalled_upload_does_not_block_other_commands() {
 async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
     let mut limits = SshLimits::default();
     limits.keepalive = Duration::from_millis(200);
+
     let goes_silent = async |size| {
         let server = Server::start(Host::new(Play::Deaf)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
-        let error = given(&ssh, vec![7; size], 2 * PATIENCE).await;
+        let error = error_with_input(&ssh, vec![7; size], 2 * PATIENCE).await;
         assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{size}: {}", error.chain());
         assert_eq!(run(&ssh).await.unwrap(), "output", "the next call connects anew");
     };
+
     // A server that answers keepalives counts as connected, even if the command is silent.
     let says_nothing = async {
         let server = Server::start(Host::new(Play::Stall)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
-        fails(&ssh, PortErrorKind::Deadline).await;
+        expect_failure(&ssh, PortErrorKind::Deadline).await;
     };
+
     tokio::join!(goes_silent(1), goes_silent(32 << 20), says_nothing);
 }
 
@@ -561,10 +572,10 @@ async fn a_probe_that_fails_without_a_reason_does_not_report_a_closed_port() {
 async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
     for play in [Play::RefuseExec, Play::RefuseSessions, Play::Flood] {
         let server = Server::start(Host::new(play)).await;
-        fails(&server.transport(), PortErrorKind::Denied).await;
+        expect_failure(&server.transport(), PortErrorKind::Denied).await;
     }
     let server = Server::start(Host::new(Play::Everybody)).await;
-    fails(&server.transport(), PortErrorKind::Malformed).await;
+    expect_failure(&server.transport(), PortErrorKind::Malformed).await;
 }
 
 #[tokio::test]
@@ -580,8 +591,8 @@ async fn a_changed_host_key_is_rejected_on_reconnect() {
     let new = private();
     let server = Server::with_keys(Host::new(Play::CutAfterOutput), vec![old, new.clone()]).await;
     let ssh = server.transport();
-    fails(&ssh, PortErrorKind::ConnectionLost).await;
-    let text = fails(&ssh, PortErrorKind::Authentication).await;
+    expect_failure(&ssh, PortErrorKind::ConnectionLost).await;
+    let text = expect_failure(&ssh, PortErrorKind::Authentication).await;
     let place = format!("{}:1", server.path("known_hosts").display());
     assert!(text.contains(&place) && text.contains(&new.fingerprint(HashAlg::Sha256).to_string()), "{text}");
 }
@@ -589,19 +600,22 @@ async fn a_changed_host_key_is_rejected_on_reconnect() {
 /// A man in the middle can present the known public key, but cannot sign with it.
 #[tokio::test]
 async fn a_server_without_the_private_host_key_is_rejected() {
-    let pair = || {
+    let new_key_pair = || {
         let algorithm = Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 };
         let key = PrivateKey::random(&mut safe_rng(), algorithm).unwrap();
         let KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private }) = key.key_data() else { panic!() };
         (*public, private.clone())
     };
-    let (public, _) = pair();
-    let (_, private) = pair();
+
+    // The server shows the public key of one pair, and signs with another.
+    let (public, _) = new_key_pair();
+    let (_, private) = new_key_pair();
     let shown = KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private });
     let host = Host::new(Play::Answer);
     let busy = Arc::clone(&host.busy);
     let server = Server::with_keys(host, vec![PrivateKey::new(shown, "").unwrap()]).await;
-    let text = fails(&server.transport(), PortErrorKind::Authentication).await;
+
+    let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
     assert!(text.contains("could not prove that it holds its host key"), "{text}");
     assert_eq!(busy.1.load(Ordering::SeqCst), 0, "no login was tried");
 }
@@ -612,9 +626,16 @@ async fn a_valid_key_is_rejected_for_the_wrong_user() {
     let policy = HostKeyPolicy::Strict { files: vec![server.path("known_hosts")] };
     let other = SshHost::new("127.0.0.1", "you", policy).port(server.port);
     let other = transport(other.login(KeyFile::new(server.path("id"))));
-    let text = fails(&other, PortErrorKind::Authentication).await;
+    let text = expect_failure(&other, PortErrorKind::Authentication).await;
     assert!(text.contains("rejected the login of 'you'") && text.contains("give a user"), "{text}");
     assert_eq!(run(&server.transport()).await.unwrap(), "output");
+}
+
+/// Returns a keyboard-interactive login with these prompts and their answers.
+fn interactive_login(answers: [(&str, &str); 2]) -> Login {
+    Login::KeyboardInteractive(
+        answers.map(|(prompt, answer)| Answer::new(prompt, Secret::new(answer))).into(),
+    )
 }
 
 #[tokio::test]
@@ -622,45 +643,46 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     let mut host = Host::new(Play::Answer);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
     let server = Server::start(host).await;
-    let with = |login: Login| transport(server.bare_host().login(login));
+    let connect_with = |login: Login| transport(server.bare_host().login(login));
     let password = |text: &str| Login::Password(Secret::new(text));
-    let dialogue = |code: &str| {
-        let answers = [("Password for me", "hunter2"), ("Code:", code)];
-        Login::KeyboardInteractive(answers.map(|(p, s)| Answer::new(p, Secret::new(s))).into())
-    };
-    assert_eq!(run(&with(password("hunter2"))).await.unwrap(), "output");
-    assert_eq!(run(&with(dialogue("123456"))).await.unwrap(), "output");
-    fails(&with(password("wrong hunter2")), PortErrorKind::Authentication).await;
-    fails(&with(dialogue("hunter2 1")), PortErrorKind::Authentication).await;
-    for rejected in [password("wrong hunter2"), dialogue("hunter2 1")] {
-        let text = fails(&with(rejected), PortErrorKind::Authentication).await;
+    let password_and_code = |code: &str| interactive_login([("Password for me", "hunter2"), ("Code:", code)]);
+
+    assert_eq!(run(&connect_with(password("hunter2"))).await.unwrap(), "output");
+    assert_eq!(run(&connect_with(password_and_code("123456"))).await.unwrap(), "output");
+
+    // A wrong secret is rejected, and is not offered a second time.
+    expect_failure(&connect_with(password("wrong hunter2")), PortErrorKind::Authentication).await;
+    expect_failure(&connect_with(password_and_code("hunter2 1")), PortErrorKind::Authentication).await;
+    for rejected in [password("wrong hunter2"), password_and_code("hunter2 1")] {
+        let text = expect_failure(&connect_with(rejected), PortErrorKind::Authentication).await;
         assert!(text.contains("held back"), "{text}");
     }
+
     let none = Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
-    let text = fails(&with(none), PortErrorKind::Authentication).await;
+    let text = expect_failure(&connect_with(none), PortErrorKind::Authentication).await;
     assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
+
     // The error lists the follow-up prompts, both answered and unanswered.
-    let answers = |current: &str| {
-        let answers = [("Password for me", "hunter2 old"), (current, "hunter2 now")];
-        Login::KeyboardInteractive(answers.map(|(p, s)| Answer::new(p, Secret::new(s))).into())
-    };
-    let text = fails(&with(answers("no such")), PortErrorKind::Authentication).await;
+    let unanswered = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
+    let text = expect_failure(&connect_with(unanswered), PortErrorKind::Authentication).await;
     assert!(
         text.contains("the answers to 'Password for me:' (none is given to 'Current password:')"),
         "{text}"
     );
-    let text = fails(&with(answers("Current")), PortErrorKind::Authentication).await;
+    let answered = interactive_login([("Password for me", "hunter2 old"), ("Current", "hunter2 now")]);
+    let text = expect_failure(&connect_with(answered), PortErrorKind::Authentication).await;
     let named = format!(
         "to 'Password for me:', 'Current password:' (none is given to 'New [2Jpassword:{}…')",
         " ".repeat(44)
     );
     assert!(text.contains(&named), "{text}");
+
     // Methods are tried in order, and one that the server does not offer is skipped.
     let all = server
         .bare_host()
         .login(KeyFile::new(server.path("id")))
         .login(password("wrong hunter2"))
-        .login(dialogue("123456"));
+        .login(password_and_code("123456"));
     assert_eq!(run(&transport(all)).await.unwrap(), "output");
 }
 
@@ -669,16 +691,19 @@ async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     let server = Server::start(Host::new(Play::Both)).await;
     let key = KeyFile::new(server.path("id"));
     let password = Login::Password(Secret::new("hunter2"));
+
     for first in [key.clone().into(), password.clone()] {
         // A password that is configured before the key is tried again once the server offers that method.
         let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
         assert_eq!(run(&transport(host)).await.unwrap(), "output");
     }
-    let text = fails(&server.transport(), PortErrorKind::Authentication).await;
+
+    let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
     assert!(text.contains("it accepted the key") && text.contains("it offers password; "), "{text}");
+
     // A server that keeps asking for another login.
     let host = server.host().login(Login::Password(Secret::new("hunter2 and more")));
-    let text = fails(&transport(host), PortErrorKind::Authentication).await;
+    let text = expect_failure(&transport(host), PortErrorKind::Authentication).await;
     assert!(text.contains(", then the password, then the password"), "{text}");
 }
 
@@ -693,9 +718,11 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
         let host = server.bare_host().login(Login::Password(Secret::new(text)));
         SshTransport::new([(n1(), host)]).unwrap().connect(&n1()).await
     };
+
     let start = Instant::now();
     let (right, wrong) = tokio::join!(login("hunter2 slow"), login("slow hunter2"));
     assert!(start.elapsed() < Duration::from_secs(18), "{:?}", start.elapsed());
+
     right.unwrap();
     let error = wrong.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
@@ -710,6 +737,9 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
     let gate = Arc::clone(&host.gate);
     let busy = Arc::clone(&host.busy);
     let server = Server::start(host).await;
+
+    // Six hosts lead to the one server, and two handshakes may run at once.
+
     let known = std::fs::read_to_string(server.path("known_hosts")).unwrap();
     let key = known.split_once(' ').unwrap().1;
     let names: Vec<String> = (0..6).map(|i| format!("host{i}")).collect();
@@ -718,6 +748,7 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
     let mut limits = SshLimits::default();
     limits.handshakes = 2;
     let ssh = SshTransport::with_limits(hosts, limits).unwrap();
+
     let runs: Vec<_> = names
         .into_iter()
         .map(|name| {
@@ -725,6 +756,8 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
             tokio::spawn(async move { ssh.run(&name.into(), &Command::new(["prog"])).await })
         })
         .collect();
+
+    // The server holds all handshakes until two are waiting.
     let start = Instant::now();
     while busy.0.load(Ordering::SeqCst) < 2 {
         assert!(start.elapsed() < PATIENCE);
@@ -734,6 +767,7 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
     for run in runs {
         run.await.unwrap().unwrap();
     }
+
     assert_eq!(busy.1.load(Ordering::SeqCst), 2, "the most at once");
 }
 
@@ -744,12 +778,15 @@ async fn connecting_is_retried_when_the_server_has_too_many_logins() {
     let server = Server::start(host).await;
     assert_eq!(run(&server.transport()).await.unwrap(), "output");
     assert_eq!(server.connections.load(Ordering::SeqCst), 4);
+
+    // This server turns every attempt away.
     let mut host = Host::new(Play::Answer);
     host.turns_away = usize::MAX;
     let server = Server::start(host).await;
-    let text = fails(&server.transport(), PortErrorKind::Unreachable).await;
+    let text = expect_failure(&server.transport(), PortErrorKind::Unreachable).await;
     assert!(text.contains("MaxStartups") && !text.contains("not an SSH server"), "{text}");
     assert!(server.connections.load(Ordering::SeqCst) > 1);
+
     // A caller whose deadline expires before the last attempt gets the same explanation.
     let hurried = Command::new(["prog"]).deadline(Duration::from_millis(700));
     let error = server.transport().run(&n1(), &hurried).await.unwrap_err();
@@ -757,7 +794,7 @@ async fn connecting_is_retried_when_the_server_has_too_many_logins() {
 }
 
 /// Starts a plain TCP server that handles each connection with `serve`, and returns a transport to it.
-async fn raw<F, Fut>(serve: F) -> (SshTransport, JoinHandle<()>, tempfile::TempDir)
+async fn start_tcp_server<F, Fut>(serve: F) -> (SshTransport, JoinHandle<()>, tempfile::TempDir)
 where
     F: Fn(TcpStream) -> Fut + Send + 'static,
     Fut: Future<Output = ()> + Send + 'static,
@@ -785,7 +822,7 @@ async fn a_non_ssh_server_is_reported_without_retries() {
     ] {
         let connections = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&connections);
-        let (other, task, _dir) = raw(move |mut stream| {
+        let (other, task, _dir) = start_tcp_server(move |mut stream| {
             counted.fetch_add(1, Ordering::SeqCst);
             async move {
                 // Such a server reads the request first.
@@ -794,7 +831,8 @@ async fn a_non_ssh_server_is_reported_without_retries() {
             }
         })
         .await;
-        let text = fails(&other, PortErrorKind::Unreachable).await;
+
+        let text = expect_failure(&other, PortErrorKind::Unreachable).await;
         assert!(text.contains("is not an SSH server") && text.contains(shown), "{text}");
         assert_eq!(connections.load(Ordering::SeqCst), 1);
         task.abort();
@@ -804,26 +842,27 @@ async fn a_non_ssh_server_is_reported_without_retries() {
 #[tokio::test]
 async fn servers_that_send_nothing_or_garbage_are_unreachable() {
     // The cases: silence, an endless banner, another protocol, SSH 1.5, and garbage after the version.
-    let (silent, task, _dir) = raw(|stream| async move {
+    let (silent, task, _dir) = start_tcp_server(|stream| async move {
         pending::<()>().await;
         drop(stream);
     })
     .await;
-    fails(&silent, PortErrorKind::Unreachable).await;
+    expect_failure(&silent, PortErrorKind::Unreachable).await;
     task.abort();
+
     for text in [
         "no end\r\n",
         "HTTP/1.1 400 Bad Request\r\n\r\n",
         "SSH-1.5-old\r\n",
         "SSH-2.0-x\r\n\0\0\0\x0c\x0a\x14",
     ] {
-        let (flood, task, _dir) = raw(move |mut stream| async move {
+        let (flood, task, _dir) = start_tcp_server(move |mut stream| async move {
             while stream.write_all(text.as_bytes()).await.is_ok() {
                 tokio::task::yield_now().await;
             }
         })
         .await;
-        fails(&flood, PortErrorKind::Unreachable).await;
+        expect_failure(&flood, PortErrorKind::Unreachable).await;
         task.abort();
     }
 }
@@ -832,7 +871,7 @@ async fn servers_that_send_nothing_or_garbage_are_unreachable() {
 async fn a_handshake_that_trickles_in_times_out() {
     // The version, then the start of a 4 KiB packet.
     let begin = b"SSH-2.0-x\r\n\0\0\x10\0\x04\x14";
-    let (slow, task, _dir) = raw(move |mut stream| async move {
+    let (slow, task, _dir) = start_tcp_server(move |mut stream| async move {
         for byte in begin.iter().chain(std::iter::repeat(&0)) {
             if stream.write_all(&[*byte]).await.is_err() {
                 break;
@@ -841,6 +880,6 @@ async fn a_handshake_that_trickles_in_times_out() {
         }
     })
     .await;
-    fails(&slow, PortErrorKind::Unreachable).await;
+    expect_failure(&slow, PortErrorKind::Unreachable).await;
     task.abort();
 }

@@ -13,14 +13,14 @@ use kwdb_scale_ssh::{Agent, HostKeyPolicy, KeyFile, SshHost};
 use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, transport, user};
 
 /// Runs `true` on the host.
-async fn reach(host: SshHost) -> Result<(), PortError> {
+async fn log_in(host: SshHost) -> Result<(), PortError> {
     let command = kwdb_scale_core::ports::Command::new(["true"]);
     let result = transport(host).run(&n1(), &command).await;
     result.map(|output| assert!(output.end.success(), "{output:?}"))
 }
 
-async fn refused(host: SshHost) -> PortError {
-    let error = reach(host).await.unwrap_err();
+async fn login_error(host: SshHost) -> PortError {
+    let error = log_in(host).await.unwrap_err();
     assert!(!error.chain().contains("hunter2"), "no secret is shown: {}", error.chain());
     assert!(!error.to_string().contains('\n'), "one line: {error}");
     error
@@ -31,7 +31,7 @@ fn authorize(sshd: &Sshd, keys: &[&Path]) {
     std::fs::write(sshd.path("authorized_keys"), text).unwrap();
 }
 
-fn accept(sshd: &Sshd, file: &Path) -> SshHost {
+fn host_accepting_new_keys(sshd: &Sshd, file: &Path) -> SshHost {
     let policy = HostKeyPolicy::AcceptNew { file: file.into(), also: vec![], hashed: false };
     SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(sshd.path("id")))
 }
@@ -41,6 +41,7 @@ fn accept(sshd: &Sshd, file: &Path) -> SshHost {
 async fn login_works_with_every_key_type_and_format() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
+
     for (kind, passphrase) in
         [("ed25519", ""), ("ecdsa", ""), ("rsa", ""), ("ed25519", "hunter2"), ("rsa", "hunter2")]
     {
@@ -49,8 +50,21 @@ async fn login_works_with_every_key_type_and_format() {
         authorize(&sshd, &[&path]);
         let file = KeyFile::new(&path);
         let file = if passphrase.is_empty() { file } else { file.passphrase(Secret::new(passphrase)) };
-        reach(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{name}: {}", e.chain()));
+
+        log_in(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{name}: {}", e.chain()));
     }
+
+    let pem = sshd.path("pem");
+    keygen(&["-t", "rsa", "-m", "PEM", "-N", "", "-f", pem.to_str().unwrap()]);
+    authorize(&sshd, &[&pem]);
+    log_in(sshd.bare_host().login(KeyFile::new(&pem))).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
+    let Some(program) = installed() else { return };
+    let sshd = Sshd::start(&program, "");
     // This key's private scalar starts with a zero byte, like one key in 256.
     let short = sshd.path("ecdsa-short");
     std::fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/ecdsa-short"), &short).unwrap();
@@ -59,18 +73,16 @@ async fn login_works_with_every_key_type_and_format() {
     let shown = Command::new("ssh-keygen").args(["-y", "-f", path]).output().unwrap();
     std::fs::write(short.with_extension("pub"), shown.stdout).unwrap();
     authorize(&sshd, &[&short]);
-    reach(sshd.bare_host().login(KeyFile::new(&short))).await.unwrap();
-    for (before, cipher) in [("", "aes256-ctr"), ("hunter2", "aes256-gcm@openssh.com")] {
-        keygen(&["-p", "-P", before, "-N", "hunter2", "-Z", cipher, "-f", path]);
-        let error = refused(sshd.bare_host().login(KeyFile::new(&short))).await;
+
+    log_in(sshd.bare_host().login(KeyFile::new(&short))).await.unwrap();
+
+    for (old_passphrase, cipher) in [("", "aes256-ctr"), ("hunter2", "aes256-gcm@openssh.com")] {
+        keygen(&["-p", "-P", old_passphrase, "-N", "hunter2", "-Z", cipher, "-f", path]);
+        let error = login_error(sshd.bare_host().login(KeyFile::new(&short))).await;
         assert!(error.to_string().contains("give its passphrase"), "{error}");
         let file = KeyFile::new(&short).passphrase(Secret::new("hunter2"));
-        reach(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{cipher}: {}", e.chain()));
+        log_in(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{cipher}: {}", e.chain()));
     }
-    let pem = sshd.path("pem");
-    keygen(&["-t", "rsa", "-m", "PEM", "-N", "", "-f", pem.to_str().unwrap()]);
-    authorize(&sshd, &[&pem]);
-    reach(sshd.bare_host().login(KeyFile::new(&pem))).await.unwrap();
 }
 
 #[tokio::test]
@@ -78,34 +90,41 @@ async fn login_works_with_every_key_type_and_format() {
 async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
+
     let stranger = key(sshd.dir.path(), "stranger", "ed25519", "");
-    let error = refused(sshd.bare_host().login(KeyFile::new(&stranger))).await;
+    let error = login_error(sshd.bare_host().login(KeyFile::new(&stranger))).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let text = error.to_string();
     assert!(text.contains("stranger") && text.contains(&user()) && text.contains("publickey"), "{text}");
+
     // After a rejected key, the next one is tried on the same connection.
-    reach(sshd.bare_host().login(KeyFile::new(&stranger)).login(KeyFile::new(sshd.path("id"))))
+    log_in(sshd.bare_host().login(KeyFile::new(&stranger)).login(KeyFile::new(sshd.path("id"))))
         .await
         .unwrap();
 
+    // An encrypted key with no passphrase, and with a wrong one.
     let locked = key(sshd.dir.path(), "locked", "ed25519", "hunter2");
-    let error = refused(sshd.bare_host().login(KeyFile::new(&locked))).await;
+    let error = login_error(sshd.bare_host().login(KeyFile::new(&locked))).await;
     assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("passphrase"), "{error}");
     let wrong = KeyFile::new(&locked).passphrase(Secret::new("hunter22"));
-    let error = refused(sshd.bare_host().login(wrong)).await;
+    let error = login_error(sshd.bare_host().login(wrong)).await;
     assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("passphrase"), "{error}");
-    let few = Sshd::start(&program, "MaxAuthTries 1");
-    let error = refused(few.bare_host().login(KeyFile::new(&stranger))).await;
+
+    let one_try_only = Sshd::start(&program, "MaxAuthTries 1");
+    let error = login_error(one_try_only.bare_host().login(KeyFile::new(&stranger))).await;
     let text = error.to_string();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
     assert!(text.contains("stranger") && text.contains("MaxAuthTries"), "{text}");
     assert!(text.contains("'Too many authentication failures'"), "{text}");
-    let error = refused(sshd.bare_host().login(KeyFile::new(sshd.path("absent")))).await;
+
+    // A missing file, and a file that is no key.
+    let error = login_error(sshd.bare_host().login(KeyFile::new(sshd.path("absent")))).await;
     assert!(error.kind() == PortErrorKind::NotFound && error.to_string().contains("absent"), "{error}");
-    let error = refused(sshd.bare_host().login(KeyFile::new(sshd.path("sshd_config")))).await;
+    let error = login_error(sshd.bare_host().login(KeyFile::new(sshd.path("sshd_config")))).await;
     assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("sshd_config"), "{error}");
+
     // A key that cannot be used does not keep the next from being tried.
-    reach(sshd.bare_host().login(KeyFile::new(&locked)).login(KeyFile::new(sshd.path("id")))).await.unwrap();
+    log_in(sshd.bare_host().login(KeyFile::new(&locked)).login(KeyFile::new(sshd.path("id")))).await.unwrap();
 }
 
 #[tokio::test]
@@ -114,7 +133,7 @@ async fn password_login_fails_if_the_server_disables_it() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let error =
-        refused(sshd.bare_host().login(kwdb_scale_ssh::Login::Password(Secret::new("hunter2")))).await;
+        login_error(sshd.bare_host().login(kwdb_scale_ssh::Login::Password(Secret::new("hunter2")))).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{error}");
 }
 
@@ -132,25 +151,30 @@ async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
     let sshd = Sshd::start(&program, "");
     let authority = key(sshd.dir.path(), "authority", "ed25519", "");
     std::fs::write(sshd.path("authorized_keys"), format!("cert-authority {}", public(&authority))).unwrap();
+
     for kind in ["ed25519", "ecdsa", "rsa"] {
         let id = key(sshd.dir.path(), &format!("user-{kind}"), kind, "");
         certify(&authority, &id);
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
-        reach(sshd.bare_host().login(KeyFile::new(&id).certificate(&certificate))).await.unwrap();
+
+        log_in(sshd.bare_host().login(KeyFile::new(&id).certificate(&certificate))).await.unwrap();
         assert_eq!(
-            refused(sshd.bare_host().login(KeyFile::new(&id))).await.kind(),
+            login_error(sshd.bare_host().login(KeyFile::new(&id))).await.kind(),
             PortErrorKind::Authentication
         );
         let other = KeyFile::new(sshd.path("id")).certificate(&certificate);
-        assert!(refused(sshd.bare_host().login(other)).await.to_string().contains("belongs to another key"));
+        assert!(
+            login_error(sshd.bare_host().login(other)).await.to_string().contains("belongs to another key")
+        );
     }
+
     // If the certificate is rejected or unusable, the key is tried without it.
     let id = sshd.path("user-rsa");
     authorize(&sshd, &[&id]);
     std::fs::write(sshd.path("unreadable"), "x").unwrap();
     for certificate in ["user-rsa-cert.pub", "user-ecdsa-cert.pub", "unreadable", "absent"] {
         let file = KeyFile::new(&id).certificate(sshd.path(certificate));
-        reach(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{certificate}: {}", e.chain()));
+        log_in(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{certificate}: {}", e.chain()));
     }
 }
 
@@ -160,11 +184,15 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let agent = SshAgent::start(sshd.dir.path());
-    let error = refused(sshd.bare_host().login(Agent::at(&agent.socket))).await;
+
+    // The agent is still empty.
+    let error = login_error(sshd.bare_host().login(Agent::at(&agent.socket))).await;
     assert!(
         error.kind() == PortErrorKind::Authentication && error.to_string().contains("no matching key"),
         "{error}"
     );
+
+    // Each type of key works, whether it is selected or not.
     let keys: Vec<PathBuf> =
         ["ed25519", "ecdsa", "rsa"].iter().map(|kind| key(sshd.dir.path(), kind, kind, "")).collect();
     for key in &keys {
@@ -172,19 +200,22 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     }
     for key in &keys {
         authorize(&sshd, &[key]);
-        reach(sshd.bare_host().login(Agent::at(&agent.socket))).await.unwrap();
+        log_in(sshd.bare_host().login(Agent::at(&agent.socket))).await.unwrap();
         let only = Agent::at(&agent.socket).only(key.with_extension("pub"));
-        reach(sshd.bare_host().login(only)).await.unwrap();
+        log_in(sshd.bare_host().login(only)).await.unwrap();
     }
+
+    // The selected key is not authorized, or there is no agent.
     let other = Agent::at(&agent.socket).only(keys[0].with_extension("pub"));
-    assert_eq!(refused(sshd.bare_host().login(other)).await.kind(), PortErrorKind::Authentication);
-    let error = refused(sshd.bare_host().login(Agent::at(sshd.path("absent")))).await;
+    assert_eq!(login_error(sshd.bare_host().login(other)).await.kind(), PortErrorKind::Authentication);
+    let error = login_error(sshd.bare_host().login(Agent::at(sshd.path("absent")))).await;
     assert!(error.to_string().contains("absent"), "{error}");
+
     // A private key file also selects its key in the agent.
     authorize(&sshd, &[&keys[1]]);
-    reach(sshd.bare_host().login(Agent::at(&agent.socket).only(&keys[1]))).await.unwrap();
+    log_in(sshd.bare_host().login(Agent::at(&agent.socket).only(&keys[1]))).await.unwrap();
     let error =
-        refused(sshd.bare_host().login(Agent::at(&agent.socket).only(sshd.path("sshd_config")))).await;
+        login_error(sshd.bare_host().login(Agent::at(&agent.socket).only(sshd.path("sshd_config")))).await;
     assert!(error.to_string().contains("not an OpenSSH public key"), "{error}");
 
     // The agent holds a certificate, here for an RSA key.
@@ -194,7 +225,7 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     certify(&authority, &id);
     agent.add(&id);
     let only = Agent::at(&agent.socket).only(id.with_extension("pub"));
-    reach(sshd.bare_host().login(only)).await.unwrap();
+    log_in(sshd.bare_host().login(only)).await.unwrap();
 }
 
 /// The agent holds only the key. The server allows three attempts, so the certificate must be offered only
@@ -211,30 +242,29 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
     for name in ["a", "b", "c"] {
         agent.add(&key(sshd.dir.path(), name, "ed25519", ""));
     }
+
     for kind in ["ed25519", "ecdsa", "rsa"] {
         let id = key(sshd.dir.path(), &format!("user-{kind}"), kind, "");
         agent.add(&id);
         certify(&authority, &id);
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
         let login = Agent::at(&agent.socket).certificate("/nonexistent").certificate(&certificate);
-        reach(sshd.bare_host().login(login.clone()))
+        log_in(sshd.bare_host().login(login.clone()))
             .await
             .unwrap_or_else(|e| panic!("{kind}: {}", e.chain()));
-        reach(sshd.bare_host().login(login.clone().only(&id))).await.unwrap();
-        let text = refused(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
+        log_in(sshd.bare_host().login(login.clone().only(&id))).await.unwrap();
+        let text = login_error(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
         assert!(!text.contains("certificate"), "{text}");
 
         // A certificate from a CA that the server does not trust.
         certify(&sshd.path("id"), &id);
         let file = KeyFile::new(&id).certificate(&certificate);
-        let text = refused(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
-        assert_eq!(
-            (text.matches("with its certificate").count(), text.matches("the agent's").count()),
-            (1, 2),
-            "{text}"
-        );
+        let text = login_error(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
+        assert_eq!(text.matches("with its certificate").count(), 1, "{text}");
+        assert_eq!(text.matches("the agent's").count(), 2, "{text}");
+
         authorize(&sshd, &[&id]);
-        reach(sshd.bare_host().login(login)).await.unwrap();
+        log_in(sshd.bare_host().login(login)).await.unwrap();
     }
 }
 
@@ -252,7 +282,7 @@ async fn host_keys_are_verified_under_each_policy() {
 
     // The key is recorded on the first connection and verified on the second.
     for _ in 0..2 {
-        reach(accept(&sshd, &file)).await.unwrap();
+        log_in(host_accepting_new_keys(&sshd, &file)).await.unwrap();
     }
     let recorded = std::fs::read_to_string(&file).unwrap();
     assert_eq!(recorded.lines().count(), 1, "{recorded}");
@@ -262,7 +292,7 @@ async fn host_keys_are_verified_under_each_policy() {
     // A different key for that name is rejected, and the error gives the file and line.
     let other = key(sshd.dir.path(), "other", "ed25519", "");
     std::fs::write(&file, format!("# once\n[127.0.0.1]:{} {}", sshd.port, public(&other))).unwrap();
-    let error = refused(accept(&sshd, &file)).await;
+    let error = login_error(host_accepting_new_keys(&sshd, &file)).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     assert!(error.to_string().contains(&format!("{}:2", file.display())), "{error}");
 
@@ -270,10 +300,10 @@ async fn host_keys_are_verified_under_each_policy() {
     let policy = HostKeyPolicy::Strict { files: vec![file.clone()] };
     let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
     std::fs::write(&file, format!("[127.0.0.1]:{} {}", sshd.port, public(&rsa))).unwrap();
-    reach(host.clone()).await.unwrap();
+    log_in(host.clone()).await.unwrap();
     std::fs::write(&file, format!("alias {}", public(&rsa))).unwrap();
-    assert!(refused(host.clone()).await.to_string().contains(file.to_str().unwrap()));
-    reach(host.known_as("Alias")).await.unwrap();
+    assert!(login_error(host.clone()).await.to_string().contains(file.to_str().unwrap()));
+    log_in(host.known_as("Alias")).await.unwrap();
 
     // Pinned fingerprints.
     let output = Command::new("ssh-keygen").arg("-lf").arg(sshd.path("host")).output().unwrap();
@@ -283,8 +313,8 @@ async fn host_keys_are_verified_under_each_policy() {
         let policy = HostKeyPolicy::Pinned { fingerprints: vec![fingerprint] };
         SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id))
     };
-    reach(pinned(fingerprint.clone())).await.unwrap();
-    let error = refused(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
+    log_in(pinned(fingerprint.clone())).await.unwrap();
+    let error = login_error(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
     assert!(error.to_string().contains(&fingerprint), "{error}");
     assert_eq!(sshd.logins(), 5, "nobody logs in to a host that is not known: {}", sshd.log());
 }
@@ -295,7 +325,7 @@ async fn a_server_with_only_nist_curves_is_reached() {
     let Some(program) = installed() else { return };
     for curve in ["nistp256", "nistp384", "nistp521"] {
         let sshd = Sshd::start(&program, &format!("KexAlgorithms ecdh-sha2-{curve}"));
-        reach(sshd.host()).await.unwrap();
+        log_in(sshd.host()).await.unwrap();
     }
 }
 
@@ -312,11 +342,19 @@ async fn a_server_with_only_outdated_algorithms_is_unsupported() {
         "Ciphers aes256-cbc",
         "Ciphers aes256-ctr\nMACs hmac-sha1",
     ];
+
     for sshd in others.map(|outdated| Sshd::start(&program, outdated)).iter().chain([&rsa]) {
-        let error = refused(sshd.host()).await;
+        let error = login_error(sshd.host()).await;
         assert_eq!(error.kind(), PortErrorKind::Unsupported, "{}", error.chain());
         assert!(error.to_string().contains("update its SSH server"), "{error}");
     }
+}
+
+/// Signs `host_key` for the comma-separated `principals`.
+fn certify_host(authority: &Path, host_key: &Path, identity: &str, principals: &str) {
+    let authority = authority.to_str().unwrap();
+    let public_key = host_key.with_extension("pub");
+    keygen(&["-s", authority, "-I", identity, "-h", "-n", principals, public_key.to_str().unwrap()]);
 }
 
 #[tokio::test]
@@ -325,42 +363,36 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     let authority = key(dir.path(), "authority", "ed25519", "");
-    for (name, principal, works) in
+
+    for (name, principal, names_the_host) in
         [("right", "node1,127.0.0.1", true), ("wrong", "node2", false), ("pattern", "127.0.0.*", false)]
     {
         let dir = tempfile::tempdir().unwrap();
         let host_key = key(dir.path(), "host", "ed25519", "");
         let id = key(dir.path(), "id", "ed25519", "");
         std::fs::write(dir.path().join("authorized_keys"), public(&id)).unwrap();
-        let host_public = host_key.with_extension("pub");
-        keygen(&[
-            "-s",
-            authority.to_str().unwrap(),
-            "-I",
-            name,
-            "-h",
-            "-n",
-            principal,
-            host_public.to_str().unwrap(),
-        ]);
+        certify_host(&authority, &host_key, name, principal);
         let certificate = dir.path().join("host-cert.pub");
         let sshd = Sshd::start_in(dir, &program, &format!("HostCertificate {}", certificate.display()));
+
         let file = sshd.path("authorities");
         std::fs::write(&file, format!("@cert-authority [127.0.0.*]:* {}", public(&authority))).unwrap();
         let policy = HostKeyPolicy::Strict { files: vec![file.clone()] };
         let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
-        if !works {
-            let error = refused(host).await;
+
+        if !names_the_host {
+            let error = login_error(host).await;
             assert!(error.to_string().contains(principal), "{error}");
             continue;
         }
-        reach(host.clone()).await.unwrap();
+        log_in(host.clone()).await.unwrap();
+
         // Revoking the certificate rejects both it and its bare key.
         let certificate = std::fs::read_to_string(sshd.path("host-cert.pub")).unwrap();
         for known in [format!("@cert-authority * {}", public(&authority)), format!("* {}", public(&host_key))]
         {
             std::fs::write(&file, format!("{known}@revoked [127.0.0.1]:* {certificate}")).unwrap();
-            let error = refused(host.clone()).await;
+            let error = login_error(host.clone()).await;
             assert!(error.to_string().contains("authorities:2 revokes"), "{error}");
         }
     }
@@ -372,7 +404,7 @@ async fn a_closed_port_is_reported_as_unreachable() {
     let free = free.port().unwrap();
     let policy = HostKeyPolicy::Strict { files: vec!["/nonexistent".into()] };
     let host = SshHost::new("127.0.0.1", "u", policy).port(free).login(KeyFile::new("/nonexistent"));
-    let error = refused(host).await;
+    let error = login_error(host).await;
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
     assert!(error.to_string().contains(&format!("127.0.0.1:{free}")), "{error}");
 }
@@ -388,17 +420,20 @@ async fn preferred_keys_are_offered_first_and_no_key_twice() {
         ["a", "b", "c"].iter().map(|name| key(sshd.dir.path(), name, "ed25519", "")).collect();
     let id = sshd.path("id");
     agent.add(&strangers[0]);
+
     // The server rejects this key from the agent, so it must not be offered again from its file.
     let host = sshd.bare_host().login(Agent::at(&agent.socket));
-    reach(host.login(KeyFile::new(&strangers[0])).login(KeyFile::new(&id))).await.unwrap();
+    log_in(host.login(KeyFile::new(&strangers[0])).login(KeyFile::new(&id))).await.unwrap();
+
+    // The right key is the agent's fourth, so it works only if it is preferred.
     for key in strangers.iter().skip(1).chain([&id]) {
         agent.add(key);
     }
-    let error = refused(sshd.bare_host().login(Agent::at(&agent.socket))).await;
+    let error = login_error(sshd.bare_host().login(Agent::at(&agent.socket))).await;
     assert!(error.to_string().contains("too many attempts"), "{error}");
     for first in [id.clone(), id.with_extension("pub")] {
         let agent = Agent::at(&agent.socket).first("/nonexistent").first(first);
-        reach(sshd.bare_host().login(agent)).await.unwrap();
+        log_in(sshd.bare_host().login(agent)).await.unwrap();
     }
 }
 
@@ -410,34 +445,39 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     let sshd = Sshd::start(&program, "");
     let pipe = sshd.path("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+
     let policy = HostKeyPolicy::Strict { files: vec![pipe.clone()] };
     let unknown = SshHost::new("127.0.0.1", user(), policy).port(sshd.port);
     let hosts = [
         sshd.bare_host().login(KeyFile::new(&pipe)),
         unknown.login(KeyFile::new(sshd.path("id"))),
         sshd.host().revoked_keys(&pipe),
-        accept(&sshd, &pipe),
+        host_accepting_new_keys(&sshd, &pipe),
     ];
+
     // If only the certificate is a pipe, the key is used without it.
     let key = sshd.bare_host().login(KeyFile::new(sshd.path("id")).certificate(&pipe));
-    let (done, is_done) = std::sync::mpsc::channel();
+
+    // Log in on another thread, so that a blocked read fails the test and does not hang it.
+    let (sender, errors) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for host in hosts {
-            let _ = done.send(Some(runtime.block_on(refused(host))));
+            let _ = sender.send(Some(runtime.block_on(login_error(host))));
         }
-        runtime.block_on(reach(key)).unwrap();
+        runtime.block_on(log_in(key)).unwrap();
         // Dropping the runtime waits for its blocking threads.
         drop(runtime);
-        let _ = done.send(None);
+        let _ = sender.send(None);
     });
+
     for _ in 0..4 {
-        let error = is_done.recv_timeout(sshd::PATIENCE).unwrap().unwrap();
+        let error = errors.recv_timeout(sshd::PATIENCE).unwrap().unwrap();
         let said = error.chain();
         assert_eq!(error.kind(), PortErrorKind::Config, "{said}");
         assert!(said.contains("is a pipe") && said.contains("name a regular file"), "{said}");
     }
-    assert!(is_done.recv_timeout(sshd::PATIENCE).unwrap().is_none());
+    assert!(errors.recv_timeout(sshd::PATIENCE).unwrap().is_none());
 }
 
 /// Starts an agent that forwards the first `questions` requests to the agent at `real`, and then stops
@@ -474,19 +514,22 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     let sshd = Sshd::start(&program, "");
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
+
     for (questions, share) in [(0, "within 2s"), (1, "within 3s")] {
         let socket = sshd.path(&format!("stalling{questions}"));
         stalling_agent(&socket, agent.socket.clone(), questions);
         let host = sshd.bare_host().connect_timeout(Duration::from_secs(6)).login(Agent::at(&socket));
-        let error = refused(host.clone()).await;
+
+        let error = login_error(host.clone()).await;
         let text = error.to_string();
         assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
         assert!(text.contains(socket.to_str().unwrap()) && text.contains(share), "{text}");
+
         // If all other methods fail too, the error still names the agent.
         let stranger = key(sshd.dir.path(), &format!("stranger{questions}"), "ed25519", "");
-        let text = refused(host.clone().login(KeyFile::new(&stranger))).await.chain();
+        let text = login_error(host.clone().login(KeyFile::new(&stranger))).await.chain();
         assert!(text.contains(socket.to_str().unwrap()) && text.contains("stranger"), "{text}");
-        reach(host.login(KeyFile::new(sshd.path("id")))).await.unwrap();
+        log_in(host.login(KeyFile::new(sshd.path("id")))).await.unwrap();
     }
 }
 
@@ -496,16 +539,17 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
 async fn a_server_can_require_two_logins_in_sequence() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");
-    let error = refused(sshd.host()).await;
+    let error = login_error(sshd.host()).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let id = format!("it accepted the key '{}', and requires a further login", sshd.path("id").display());
     let text = error.to_string();
     assert!(text.contains(&id) && text.contains("it offers password; "), "{text}");
+
     let wrong = kwdb_scale_ssh::Login::Password(Secret::new("hunter2"));
     for host in
         [sshd.host().login(wrong.clone()), sshd.bare_host().login(wrong).login(KeyFile::new(sshd.path("id")))]
     {
-        let text = refused(host).await.to_string();
+        let text = login_error(host).await.to_string();
         assert!(text.contains(&id) && text.contains("did not accept the password"), "{text}");
     }
 
@@ -516,10 +560,11 @@ async fn a_server_can_require_two_logins_in_sequence() {
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
     agent.add(&other);
-    reach(sshd.bare_host().login(Agent::at(&agent.socket))).await.unwrap();
-    let text = refused(sshd.host()).await.to_string();
+
+    log_in(sshd.bare_host().login(Agent::at(&agent.socket))).await.unwrap();
+    let text = login_error(sshd.host()).await.to_string();
     assert!(text.contains("it accepted the key") && text.contains("it offers publickey; "), "{text}");
-    reach(sshd.host().login(KeyFile::new(&other))).await.unwrap();
+    log_in(sshd.host().login(KeyFile::new(&other))).await.unwrap();
 }
 
 #[tokio::test]

@@ -2,21 +2,23 @@
 
 use crate::sshd;
 
-use kwdb_scale_core::ports::{Command, HostTransport as _, PortErrorKind};
+use kwdb_scale_core::ports::{Command, HostTransport as _, PortError, PortErrorKind};
 use kwdb_scale_ssh::{SshConfig, SshFault};
 use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, sh, transport, user};
 
-#[tokio::test]
-#[ignore = "needs sshd"]
-async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
-    let Some(program) = installed() else { return };
-    let bastion = Sshd::start(&program, "");
-    let node = Sshd::start(&program, "");
+/// Resolves `name`, and runs `true` on that host.
+async fn log_in(config: &SshConfig, name: &str) -> Result<(), PortError> {
+    let ssh = transport(config.host(name).await.unwrap());
+    ssh.run(&n1(), &Command::new(["true"])).await?;
+    Ok(())
+}
+
+/// Writes an ssh_config that leads to `node` in several ways. The key of `bastion` is recorded in `new`.
+fn config_with_bastion(node: &Sshd, bastion: &Sshd, new: &std::path::Path) -> SshConfig {
     let file = node.path("config");
     let user = user();
     let id = |sshd: &Sshd| sshd.path("id").display().to_string();
     let known = |sshd: &Sshd| sshd.known_hosts().display().to_string();
-    let new = node.path("new");
     let text = format!(
         "Host node direct
   Port {}
@@ -46,29 +48,40 @@ Host *
   GlobalKnownHostsFile none
 ",
         node.port,
-        id(&node),
-        known(&node),
+        id(node),
+        known(node),
         bastion.port,
-        id(&bastion),
+        id(bastion),
         new.display(),
         node.port,
-        id(&node),
-        known(&node),
+        id(node),
+        known(node),
         node.path("revoked").display(),
     );
     std::fs::write(&file, text).unwrap();
-    let (_, key) = std::fs::read_to_string(node.known_hosts())
-        .unwrap()
-        .split_once(' ')
-        .map(|(name, key)| (name.to_owned(), key.to_owned()))
-        .unwrap();
-    std::fs::write(node.path("revoked"), key).unwrap();
-    let config = SshConfig::in_file(&file);
+
+    let known_hosts = std::fs::read_to_string(node.known_hosts()).unwrap();
+    let (_, host_key) = known_hosts.split_once(' ').unwrap();
+    std::fs::write(node.path("revoked"), host_key).unwrap();
+
+    SshConfig::in_file(&file)
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
+    let Some(program) = installed() else { return };
+    let bastion = Sshd::start(&program, "");
+    let node = Sshd::start(&program, "");
+    let new_known_hosts = node.path("new");
+    let config = config_with_bastion(&node, &bastion, &new_known_hosts);
+
     sh(&transport(config.host("direct").await.unwrap()), "true").await;
     assert_eq!((bastion.logins(), node.logins()), (0, 1));
+
     sh(&transport(config.host("node").await.unwrap()), "true").await;
     assert_eq!((bastion.logins(), node.logins()), (1, 2), "through the jump host");
-    let recorded = std::fs::read_to_string(&new).unwrap();
+    let recorded = std::fs::read_to_string(&new_known_hosts).unwrap();
     assert_eq!(recorded.lines().count(), 1, "recorded");
     assert!(recorded.starts_with("|1|"), "as the ssh_config wants it: {recorded}");
 
@@ -83,31 +96,38 @@ Host *
         assert_eq!(error.kind(), kind, "{name}: {}", error.chain());
         assert_eq!(SshFault::of(&error), None, "of this host alone: {}", error.chain());
     }
-    let revoked = transport(config.host("revoked").await.unwrap());
-    let error = revoked.run(&n1(), &Command::new(["true"])).await.unwrap_err();
+
+    let error = log_in(&config, "revoked").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(error.to_string().contains("revoked:1 revokes"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn a_timeout_an_invalid_ssh_config_and_a_missing_ssh_are_reported() {
+    let Some(program) = installed() else { return };
+    let node = Sshd::start(&program, "");
+    let file = node.path("config");
+    let config = SshConfig::in_file(&file);
 
     // A listener that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let text = format!(
         "Host *\n  HostName 127.0.0.1\n  Port {}\n  ConnectTimeout 1\n  IdentityFile {}\n  IdentityAgent none\n",
         silent.local_addr().unwrap().port(),
-        id(&node)
+        node.path("id").display()
     );
     std::fs::write(&file, text).unwrap();
-    let error =
-        transport(config.host("x").await.unwrap()).run(&n1(), &Command::new(["true"])).await.unwrap_err();
-    assert!(
-        error.kind() == PortErrorKind::Unreachable && error.to_string().ends_with("within 1s"),
-        "{error}"
-    );
+    let error = log_in(&config, "x").await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
+    assert!(error.to_string().ends_with("within 1s"), "{error}");
 
     std::fs::write(&file, "NoSuchKeyword x\n").unwrap();
     let error = config.host("x").await.unwrap_err();
     assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("line 1"), "{error}");
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
     assert_eq!(error.chain(), error.to_string(), "the reason is told once");
+
     let error = SshConfig::in_file(&file).program("/nonexistent/ssh").host("x").await.unwrap_err();
     assert!(
         error.kind() == PortErrorKind::NotFound && error.to_string().contains("install OpenSSH"),
@@ -129,10 +149,12 @@ async fn identity_file_selects_the_matching_key_in_the_agent() {
         agent.add(&key(sshd.dir.path(), name, "ed25519", ""));
     }
     agent.add(&id);
+
     // Encrypt the key and move its .pub file away. Only the agent can now sign, and only the key file
     // identifies the key.
     keygen(&["-p", "-P", "", "-N", "hunter2", "-f", id.to_str().unwrap()]);
     std::fs::rename(id.with_extension("pub"), sshd.path("token.pub")).unwrap();
+
     let text = format!(
         "Host *only
   IdentitiesOnly yes
@@ -165,13 +187,13 @@ Host *
     let file = sshd.path("config");
     std::fs::write(&file, text).unwrap();
     let config = SshConfig::in_file(&file);
+
     for name in ["locked", "locked-only", "token", "token-only", "stem", "stem-only"] {
-        let host = transport(config.host(name).await.unwrap());
-        let output = host.run(&n1(), &Command::new(["true"])).await;
-        assert!(output.is_ok(), "{name}: {}", output.unwrap_err().chain());
+        log_in(&config, name).await.unwrap_or_else(|error| panic!("{name}: {}", error.chain()));
     }
-    let bare = transport(config.host("bare").await.unwrap());
-    let error = bare.run(&n1(), &Command::new(["true"])).await.unwrap_err();
+
+    // Without the agent, a public key cannot log in.
+    let error = log_in(&config, "bare").await.unwrap_err();
     assert!(error.to_string().contains("token.pub") && error.to_string().contains("public key"), "{error}");
 }
 
@@ -184,6 +206,8 @@ async fn certificates_from_ssh_config_apply_to_keys_in_the_agent() {
     let authority = key(dir.path(), "authority", "ed25519", "");
     let trusted = format!("TrustedUserCAKeys {}", authority.with_extension("pub").display());
     let sshd = Sshd::start(&program, &trusted);
+
+    // Only the agent has the private key. Its certificate is beside the public key, and in `elsewhere`.
     let agent = SshAgent::start(sshd.dir.path());
     let id = key(sshd.dir.path(), "user", "ed25519", "");
     agent.add(&id);
@@ -191,6 +215,7 @@ async fn certificates_from_ssh_config_apply_to_keys_in_the_agent() {
     let public = id.with_extension("pub").display().to_string();
     keygen(&["-s", authority.to_str().unwrap(), "-I", "me", "-n", &user(), &public]);
     std::fs::copy(sshd.path("user-cert.pub"), sshd.path("elsewhere")).unwrap();
+
     let text = format!(
         "Host *only
   IdentitiesOnly yes
@@ -220,13 +245,16 @@ Host *
     let file = sshd.path("config");
     std::fs::write(&file, text).unwrap();
     let config = SshConfig::in_file(&file);
+
     for name in ["beside", "beside-only", "named", "named-only"] {
-        let host = transport(config.host(name).await.unwrap());
-        let output = host.run(&n1(), &Command::new(["true"])).await;
-        assert!(output.is_ok(), "{name}: {}", output.unwrap_err().chain());
+        log_in(&config, name).await.unwrap_or_else(|error| panic!("{name}: {}", error.chain()));
     }
-    let bare = transport(config.host("bare").await.unwrap());
-    assert!(bare.run(&n1(), &Command::new(["true"])).await.is_err());
+    assert!(log_in(&config, "bare").await.is_err(), "this host has no certificate");
+}
+
+fn output_of(program: &str, args: &[&str]) -> String {
+    let output = std::process::Command::new(program).args(args).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
 /// Paths with tokens and spaces must resolve to the same files as in `ssh`.
@@ -235,20 +263,25 @@ Host *
 async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
-    let output = |program: &str, args: &[&str]| {
-        let output = std::process::Command::new(program).args(args).output().unwrap();
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
-    };
-    let node = output("uname", &["-n"]);
+
+    // Give the files the names to which the tokens below expand.
+    let node = output_of("uname", &["-n"]);
     let short = node.split('.').next().unwrap();
-    let name =
-        format!("%-{}-Node-{}-{}-alias-{}-{node}-{short}", user(), sshd.port, output("id", &["-u"]), user());
+    let name = format!(
+        "%-{}-Node-{}-{}-alias-{}-{node}-{short}",
+        user(),
+        sshd.port,
+        output_of("id", &["-u"]),
+        user()
+    );
+
     let dir = sshd.path("a dir");
     std::fs::create_dir(&dir).unwrap();
     std::fs::copy(sshd.path("id"), dir.join(&name)).unwrap();
     let known = std::fs::read_to_string(sshd.known_hosts()).unwrap();
     let (_, host_key) = known.split_once(' ').unwrap();
     std::fs::write(dir.join("known Node%"), format!("alias {host_key}")).unwrap();
+
     let text = format!(
         "Host *
   HostName 127.0.0.1
@@ -267,6 +300,7 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     );
     let file = sshd.path("config");
     std::fs::write(&file, &text).unwrap();
+
     // First confirm that ssh itself can log in with this configuration.
     let by_ssh = [
         "-F",
