@@ -59,7 +59,7 @@ impl<'a> Scene<'a> {
 
     /// Configures the CA key to be on the machine that runs `kwscale`.
     fn by_operator(&self) {
-        self.issuing();
+        self.configure_issuing();
         let file = self.lab.inside("issuing.toml");
         let text = fs::read_to_string(&file).unwrap();
         let here = text.replace("ca_host = \"n1\"\n", "");
@@ -67,7 +67,7 @@ impl<'a> Scene<'a> {
         fs::write(&file, here).unwrap();
     }
 
-    fn issuing(&self) -> String {
+    fn configure_issuing(&self) -> String {
         self.file(&self.lab.inside("certs/ca.key"), "")
     }
 
@@ -86,8 +86,9 @@ impl<'a> Scene<'a> {
     }
 
     /// Applies a plan, and kills `kwscale` while it issues certificates.
-    fn killed(&self, plan: &str) {
-        let (slow, seen) = (self.lab.path("be-slow"), self.lab.path("be-slow.seen"));
+    fn kill_while_issuing(&self, plan: &str) {
+        let slow = self.lab.path("be-slow");
+        let seen = self.lab.path("be-slow.seen");
         fs::write(&slow, "").unwrap();
         let file = self.lab.inside("issuing.toml").display().to_string();
         let args = ["--cluster", &file, "apply", plan, "--yes"];
@@ -103,7 +104,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Asserts that no temporary files remain, locally or beside `dir`, and that `dir` has no CA key.
-    fn nothing_left(&self, dir: &Path) {
+    fn assert_nothing_left(&self, dir: &Path) {
         let names = |dir: &Path| -> Vec<String> {
             let entries = fs::read_dir(dir).into_iter().flatten();
             entries.map(|e| e.unwrap().file_name().into_string().unwrap()).collect()
@@ -116,8 +117,8 @@ impl<'a> Scene<'a> {
         assert!(!dir.join("ca.key").exists(), "the CA's key was left on the new host");
     }
 
-    fn installed(&self, dir: &Path) {
-        self.nothing_left(dir);
+    fn assert_installed(&self, dir: &Path) {
+        self.assert_nothing_left(dir);
         for name in FILES {
             let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode() & 0o777;
             assert_eq!(mode, if name.ends_with(".key") { 0o600 } else { 0o644 }, "{name}");
@@ -132,25 +133,47 @@ impl<'a> Scene<'a> {
 pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: &Case) {
     let scene = Scene::new(case);
     let n4 = scene.add();
+    let other_ca = scene.lab.path("other");
 
+    unusable_authorities_are_refused(&scene, &other_ca);
+    assert!(!n4.exists());
+
+    issue_moves_foreign_files_aside(&scene, &n4, &other_ca);
+    archive_copies_the_ca_key(&scene);
+    killed_issue_is_undone_or_resumed(&scene);
+    another_plan_after_a_kill(&scene);
+
+    // A certificate directory that two hosts share is refused.
+    let shared = scene.lab.lab("add", &[]).stdout.trim().to_owned();
+    scene.configure_issuing();
+    scene
+        .kwscale(&["plan", "--certificates", "issue", "scale-out", &shared])
+        .exit(2)
+        .says(&["share a certificate directory", "certs_dir"]);
+}
+
+/// Leaves a second CA in the directory `other_ca`.
+fn unusable_authorities_are_refused(scene: &Scene<'_>, other_ca: &str) {
     // The plan is refused if no CA is configured, if it is the wrong CA, or if its key is missing.
     scene
         .lab
         .kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"])
         .exit(3)
         .says(&["certificates-authority", "cure"]);
-    let other = scene.lab.path("other");
-    let (dir, key) = (format!("--certs-dir={other}"), format!("--ca-key={other}/ca.key"));
-    case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir, &key]).exit(0);
-    scene.file(&Path::new(&other).join("ca.key"), "");
+
+    let dir = format!("--certs-dir={other_ca}");
+    let key = format!("--ca-key={other_ca}/ca.key");
+    scene.case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir, &key]).exit(0);
+    scene.file(&Path::new(other_ca).join("ca.key"), "");
     scene
         .kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"])
         .exit(3)
         .says(&["not the one that the cluster trusts", "cure"]);
     scene.file(&scene.lab.inside("certs/no.key"), "");
     scene.kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"]).exit(3).says(&["cannot be read"]);
+
     // It is also refused if the key does not match the CA certificate, or if the issuing program is missing.
-    fs::copy(format!("{other}/ca.key"), scene.lab.inside("certs/other.key")).unwrap();
+    fs::copy(format!("{other_ca}/ca.key"), scene.lab.inside("certs/other.key")).unwrap();
     scene.file(&scene.lab.inside("certs/other.key"), "");
     // Comparing the key with the certificate needs openssl on the host.
     if std::process::Command::new("openssl").arg("version").output().is_ok() {
@@ -160,7 +183,8 @@ pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: 
             .says(&["certificates-authority", "its key does not match its certificate"]);
     }
     fs::remove_file(scene.lab.inside("certs/other.key")).unwrap();
-    let file = scene.issuing();
+
+    let file = scene.configure_issuing();
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("slow-kwbase", "no-kwbase")).unwrap();
     scene.kwscale(&["check", "--certificates", "issue", "scale-out", "n4"]).exit(3).says(&[
@@ -169,22 +193,25 @@ pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: 
         "[certificates]",
     ]);
     scene.kwscale(&["check", "--certificates", "archive", "scale-out", "n4"]).exit(0);
-    assert!(!n4.exists());
+}
 
+fn issue_moves_foreign_files_aside(scene: &Scene<'_>, n4: &Path, other_ca: &str) {
     // `issue` creates the certificates on the host with the CA key. Another CA's files on the new host are
     // moved aside.
-    scene.issuing();
-    fs::create_dir(&n4).unwrap();
-    fs::set_permissions(&n4, fs::Permissions::from_mode(0o700)).unwrap();
-    fs::copy(format!("{other}/ca.crt"), n4.join("ca.crt")).unwrap();
-    fs::copy(format!("{other}/ca.key"), n4.join("ca.key")).unwrap();
+    scene.configure_issuing();
+    fs::create_dir(n4).unwrap();
+    fs::set_permissions(n4, fs::Permissions::from_mode(0o700)).unwrap();
+    fs::copy(format!("{other_ca}/ca.crt"), n4.join("ca.crt")).unwrap();
+    fs::copy(format!("{other_ca}/ca.key"), n4.join("ca.key")).unwrap();
     fs::write(n4.join("notes.txt"), "not a certificate").unwrap();
+
     let plan = scene.plan(&["--certificates", "issue", "scale-out", "n4", "--no-await-balance"]);
     scene.kwscale(&["show", &plan]).exit(0).says(&["issue certificates for host n4"]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["old ones are kept in", ".old-"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4]);
-    scene.installed(&n4);
+    scene.assert_installed(n4);
     assert!(n4.join("notes.txt").exists());
+
     let old: Vec<PathBuf> = fs::read_dir(scene.lab.inside(""))
         .unwrap()
         .map(|e| e.unwrap().path())
@@ -192,43 +219,38 @@ pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: 
         .collect();
     assert_eq!(old.len(), 1, "{old:?}");
     assert_eq!(fs::metadata(&old[0]).unwrap().permissions().mode() & 0o777, 0o700);
-    assert_eq!(fs::read(old[0].join("ca.key")).unwrap(), fs::read(format!("{other}/ca.key")).unwrap());
+    assert_eq!(fs::read(old[0].join("ca.key")).unwrap(), fs::read(format!("{other_ca}/ca.key")).unwrap());
+}
 
+fn archive_copies_the_ca_key(scene: &Scene<'_>) {
     // `archive` is the method of KWDB's scaling page: it copies the CA key to the new host.
     let n5 = scene.add();
-    scene.issuing();
+    scene.configure_issuing();
     let text = scene.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"]).exit(0);
     text.says(&["certificates-key-travels", "copied from host n1"]);
     let plan = scene.plan(&["--certificates", "archive", "scale-out", "n5", "--no-await-balance"]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
-    scene.installed(&n5);
+    scene.assert_installed(&n5);
+}
 
+fn killed_issue_is_undone_or_resumed(scene: &Scene<'_>) {
     // Kill `kwscale` while it issues certificates. Undo the first attempt, and resume the second.
     let n6 = scene.add();
-    scene.issuing();
+    scene.configure_issuing();
     let plan = scene.plan(&["--certificates", "issue", "scale-out", "n6", "--no-await-balance"]);
-    scene.killed(&plan);
+    scene.kill_while_issuing(&plan);
     scene.kwscale(&["resume", "--undo", "--yes"]).exit(0);
     std::thread::sleep(Duration::from_secs(4));
-    scene.nothing_left(&n6);
+    scene.assert_nothing_left(&n6);
     assert!(!n6.join("node.crt").exists());
+
     scene.by_operator();
     let plan = scene.plan(&["--certificates", "issue", "scale-out", "n6", "--no-await-balance"]);
-    scene.killed(&plan);
+    scene.kill_while_issuing(&plan);
     scene.kwscale(&["resume", "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6]);
-    scene.installed(&n6);
-
-    another_plan_after_a_kill(&scene);
-
-    // A certificate directory that two hosts share is refused.
-    let shared = scene.lab.lab("add", &[]).stdout.trim().to_owned();
-    scene.issuing();
-    scene
-        .kwscale(&["plan", "--certificates", "issue", "scale-out", &shared])
-        .exit(2)
-        .says(&["share a certificate directory", "certs_dir"]);
+    scene.assert_installed(&n6);
 }
 
 /// If a killed operation is not resumed, its leftover files are reported, and the next operation removes
@@ -236,22 +258,24 @@ pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: 
 fn another_plan_after_a_kill(scene: &Scene<'_>) {
     let n7 = scene.add();
     // With `archive`, the new host issues its own certificates, so its kwbase must be the slow one.
-    let file = scene.issuing();
+    let file = scene.configure_issuing();
     let text = fs::read_to_string(&file).unwrap();
     let (others, own) = text.split_once("name = \"n7\"").unwrap();
     let slow = own.replacen(&scene.lab.kwbase().display().to_string(), &scene.lab.path("slow-kwbase"), 1);
     assert_ne!(own, slow);
     fs::write(&file, format!("{others}name = \"n7\"{slow}")).unwrap();
     let plan = scene.plan(&["--certificates", "archive", "scale-out", "n7", "--no-await-balance"]);
-    scene.killed(&plan);
-    scene.issuing();
+    scene.kill_while_issuing(&plan);
+
+    scene.configure_issuing();
     let killed = scene.lab.journal_files().pop().unwrap().display().to_string();
     // The command that was left running on the host finishes and cleans up by itself.
     let text = fs::read_to_string(&killed).unwrap();
     let tag = text.split("\"tag\":\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
     let new = PathBuf::from(format!("{}.new-{tag}", n7.display()));
     scene.case.until("it has tidied up", 60, || !new.exists());
-    scene.nothing_left(&n7);
+    scene.assert_nothing_left(&n7);
+
     // Create the leftovers of a host that crashed while issuing.
     fs::create_dir(&new).unwrap();
     fs::set_permissions(&new, fs::Permissions::from_mode(0o700)).unwrap();
@@ -263,7 +287,9 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
         fs::write(new.join(name), text).unwrap();
         fs::set_permissions(new.join(name), fs::Permissions::from_mode(mode)).unwrap();
     }
-    let (dir, key) = (new.display().to_string(), new.join("ca.key").display().to_string());
+
+    let dir = new.display().to_string();
+    let key = new.join("ca.key").display().to_string();
     scene.kwscale(&["hosts"]).exit(0).says(&[
         &format!("{dir} (mode 700, owner "),
         &format!("{dir}/client.root.key (mode 600, owner "),
@@ -287,7 +313,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
         &dir,
     ]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
-    scene.installed(&n7);
+    scene.assert_installed(&n7);
 
     // The killed operation is still listed and can be resumed. It cannot be undone, because that would revert
     // the newer one.
@@ -300,14 +326,29 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     ]);
     let out = scene.kwscale(&["resume", "--undo", "--yes", "--journal", &killed]).exit(3);
     out.says(&["is not undone", "host n7"]);
-    scene.installed(&n7);
+    scene.assert_installed(&n7);
+
     scene.kwscale(&["resume", "--yes", "--journal", &killed]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
-    scene.installed(&n7);
+    scene.assert_installed(&n7);
+
     let out = scene.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("an older one"), "{}", out.stderr);
     let out = scene.kwscale(&["resume", "--yes", "--journal", &killed]).exit(3);
     out.says(&["has ended"]);
+}
+
+/// Returns the process ids of the lab's three nodes.
+fn node_pids(lab: &TestLab<'_>) -> Vec<i32> {
+    let hosts = lab.kwscale(&["hosts", "n1", "--format", "json"]).exit(0).json();
+    let processes =
+        hosts["hosts"]["n1"]["known"]["machine"]["processes"]["known"].as_array().unwrap().clone();
+
+    let own = lab.inside("nodes").display().to_string();
+    let own = processes.iter().filter(|p| p["stores"][0].as_str().is_some_and(|s| s.starts_with(&own)));
+    let pids: Vec<i32> = own.map(|p| i32::try_from(p["pid"].as_i64().unwrap()).unwrap()).collect();
+    assert_eq!(pids.len(), 3, "{processes:#?}");
+    pids
 }
 
 /// After reloading their certificates, the members trust both the old and the new CA, and a scale-out works.
@@ -315,26 +356,22 @@ pub(crate) fn scale_out_works_after_the_ca_is_rotated(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
     lab.lab("add", &[]);
     let certs = lab.inside("certs");
-    let (dir, key) =
-        (format!("--certs-dir={}", certs.display()), format!("--ca-key={}", certs.join("new.key").display()));
-    let cert = |command: &[&str]| {
+    let dir = format!("--certs-dir={}", certs.display());
+    let key = format!("--ca-key={}", certs.join("new.key").display());
+    let kwbase_cert = |command: &[&str]| {
         let flags = ["cert", command[0], &dir, &key, "--overwrite"];
         case.run(&lab.kwbase(), &[&flags, &command[1..]].concat()).exit(0);
     };
-    cert(&["create-ca"]);
-    let hosts = lab.kwscale(&["hosts", "n1", "--format", "json"]).exit(0).json();
-    let processes =
-        hosts["hosts"]["n1"]["known"]["machine"]["processes"]["known"].as_array().unwrap().clone();
-    let own = lab.inside("nodes").display().to_string();
-    let own = processes.iter().filter(|p| p["stores"][0].as_str().is_some_and(|s| s.starts_with(&own)));
-    let pids: Vec<i32> = own.map(|p| i32::try_from(p["pid"].as_i64().unwrap()).unwrap()).collect();
-    assert_eq!(pids.len(), 3, "{processes:#?}");
-    for pid in pids {
+
+    // Rotate the CA. SIGHUP makes the nodes read it.
+    kwbase_cert(&["create-ca"]);
+    for pid in node_pids(&lab) {
         rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
     }
-    cert(&["create-node", "localhost", "127.0.0.1"]);
-    cert(&["create-client", "root"]);
+    kwbase_cert(&["create-node", "localhost", "127.0.0.1"]);
+    kwbase_cert(&["create-client", "root"]);
     case.until("the members take the new certificates", 20, || lab.try_status().is_some());
+
     let checked = lab.kwscale(&["check", "scale-out", "n4", "--wait-healthy", "90s"]).exit(0);
     assert!(!checked.stdout.contains("damaged"), "ca.key is the key of the old authority");
     lab.change(&["scale-out", "n4"]);

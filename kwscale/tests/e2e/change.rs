@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::Case;
+use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 40;
 
@@ -13,19 +13,7 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     let host = lab.lab("add", &[]).stdout;
     assert_eq!(host.trim(), "n5");
 
-    // Scale out. The plan file can be shown as text and as JSON.
-    let plan = lab.plan(&["scale-out", "n5"]);
-    lab.kwscale(&["show", &plan]).exit(0).says(&["scale-out", "n5", "verify"]);
-    let shown = lab.kwscale(&["show", &plan, "--format", "json"]).exit(0);
-    assert_eq!(shown.stdout, fs::read_to_string(&plan).unwrap(), "the canonical form is what was written");
-    let applied = lab.kwscale(&["apply", &plan, "--yes", "--format", "json"]).exit(0).json();
-    assert_eq!(applied["kind"], "done");
-    assert_eq!(applied["joined"]["n5"], 5);
-    let status = lab.status();
-    assert_eq!(status.members(), [1, 2, 3, 4, 5]);
-    assert!(status.good() && status.node(5).unwrap()["host"] == "n5");
-    // The plan no longer matches the cluster, so applying it again is refused.
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
+    scale_out_to_n5(&lab);
 
     // Scale in.
     lab.change(&["scale-in", "5"]);
@@ -35,45 +23,9 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
 
     // Adding the host again is refused, because it still has the removed node's store.
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "store", "cure"]);
-    // Only the removed node may be wiped. One member may be stopped, but not two.
-    lab.kwscale(&["safe-to-wipe", "4"]).exit(3).says(&["safe-to-wipe node 4: no", "a live member", "cure"]);
-    lab.kwscale(&["safe-to-wipe", "n5"]).exit(0).says(&[
-        "safe-to-wipe node 5: yes",
-        "its liveness has expired",
-        "no range has a replica on a store of node 5",
-        "node 5 is not running on host n5",
-    ]);
-    lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
-    let no = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
-    assert_eq!((&no["yes"], &no["question"]), (&false.into(), &"ok_to_stop".into()));
-    // `--wipe-old-data` moves the old data aside. The plan lists it, and `apply` needs that plan's consent
-    // token.
-    let store = lab.inside("nodes/n5/store");
-    std::fs::write(store.join("precious.doc"), "mine").unwrap();
-    let foreign = "files that are not KWDB's, which would be deleted: precious.doc";
-    lab.kwscale(&["plan", "scale-out", "n5", "--wipe-old-data=delete"]).exit(3).says(&[foreign]);
-    let plan = lab.plan(&["scale-out", "n5", "--no-await-balance", "--wipe-old-data"]);
-    let aside = store.with_file_name("store.node-5");
-    let shown = lab.kwscale(&["show", &plan]).exit(0);
-    let shown = shown.says(&["move", &store.display().to_string(), &aside.display().to_string(), "clear-"]);
-    let shown = shown.says(&["kwbase.start_mode", "and files that are not KWDB's: precious.doc"]);
-    let token = shown.stdout.split_whitespace().find(|w| w.starts_with("clear-")).unwrap().to_owned();
-    let refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
-    refused.says(&["--consent", &token]);
-    lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-0123456789abcdef"])
-        .exit(3)
-        .says(&["clear-0123456789abcdef is not this plan's", &token]);
-    assert!(!aside.exists());
-    // The consent does not cover a file that was created after the plan.
-    std::fs::write(store.join("late.doc"), "mine").unwrap();
-    lab.kwscale(&["apply", &plan, "--yes", "--consent", &token])
-        .exit(3)
-        .says(&["late.doc", "nothing was done"]);
-    assert!(!aside.exists() && store.join("late.doc").is_file());
-    std::fs::remove_file(store.join("late.doc")).unwrap();
-    lab.kwscale(&["apply", &plan, "--yes", "--consent", &token]).exit(0).says(&["store.node-5"]);
-    assert!(aside.join("precious.doc").is_file());
-    assert!(aside.join("kwbase.start_mode").is_file() && store.join("kwbase.start_mode").is_file());
+    only_the_removed_node_may_be_wiped(&lab);
+    rejoin_n5_with_consent(&lab);
+
     // The host joined as a new node, at the old address.
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 6], "removed"));
@@ -82,11 +34,77 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     // Scale in by host name, which now resolves to node 6.
     lab.change(&["scale-in", "n5"]);
     let status = lab.status();
-    assert_eq!(
-        (status.members(), status.class(5), status.class(6)),
-        (vec![1, 2, 3, 4], "removed", "removed")
-    );
+    assert_eq!(status.members(), [1, 2, 3, 4]);
+    assert_eq!((status.class(5), status.class(6)), ("removed", "removed"));
     assert!(status.good());
+}
+
+fn scale_out_to_n5(lab: &TestLab<'_>) {
+    // The plan file can be shown as text and as JSON.
+    let plan = lab.plan(&["scale-out", "n5"]);
+    lab.kwscale(&["show", &plan]).exit(0).says(&["scale-out", "n5", "verify"]);
+    let shown = lab.kwscale(&["show", &plan, "--format", "json"]).exit(0);
+    assert_eq!(shown.stdout, fs::read_to_string(&plan).unwrap(), "the canonical form is what was written");
+
+    let applied = lab.kwscale(&["apply", &plan, "--yes", "--format", "json"]).exit(0).json();
+    assert_eq!(applied["kind"], "done");
+    assert_eq!(applied["joined"]["n5"], 5);
+    let status = lab.status();
+    assert_eq!(status.members(), [1, 2, 3, 4, 5]);
+    assert!(status.good() && status.node(5).unwrap()["host"] == "n5");
+
+    // The plan no longer matches the cluster, so applying it again is refused.
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
+}
+
+fn only_the_removed_node_may_be_wiped(lab: &TestLab<'_>) {
+    lab.kwscale(&["safe-to-wipe", "4"]).exit(3).says(&["safe-to-wipe node 4: no", "a live member", "cure"]);
+    lab.kwscale(&["safe-to-wipe", "n5"]).exit(0).says(&[
+        "safe-to-wipe node 5: yes",
+        "its liveness has expired",
+        "no range has a replica on a store of node 5",
+        "node 5 is not running on host n5",
+    ]);
+
+    // One member may be stopped, but not two.
+    lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
+    let no = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
+    assert_eq!((&no["yes"], &no["question"]), (&false.into(), &"ok_to_stop".into()));
+}
+
+fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
+    // `--wipe-old-data` moves the old data aside. The plan lists it, and `apply` needs that plan's consent
+    // token.
+    let store = lab.inside("nodes/n5/store");
+    std::fs::write(store.join("precious.doc"), "mine").unwrap();
+    let foreign = "files that are not KWDB's, which would be deleted: precious.doc";
+    lab.kwscale(&["plan", "scale-out", "n5", "--wipe-old-data=delete"]).exit(3).says(&[foreign]);
+
+    let plan = lab.plan(&["scale-out", "n5", "--no-await-balance", "--wipe-old-data"]);
+    let aside = store.with_file_name("store.node-5");
+    let shown = lab.kwscale(&["show", &plan]).exit(0);
+    let shown = shown.says(&["move", &store.display().to_string(), &aside.display().to_string(), "clear-"]);
+    let shown = shown.says(&["kwbase.start_mode", "and files that are not KWDB's: precious.doc"]);
+    let token = shown.stdout.split_whitespace().find(|w| w.starts_with("clear-")).unwrap().to_owned();
+
+    let refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
+    refused.says(&["--consent", &token]);
+    lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-0123456789abcdef"])
+        .exit(3)
+        .says(&["clear-0123456789abcdef is not this plan's", &token]);
+    assert!(!aside.exists());
+
+    // The consent does not cover a file that was created after the plan.
+    std::fs::write(store.join("late.doc"), "mine").unwrap();
+    lab.kwscale(&["apply", &plan, "--yes", "--consent", &token])
+        .exit(3)
+        .says(&["late.doc", "nothing was done"]);
+    assert!(!aside.exists() && store.join("late.doc").is_file());
+
+    std::fs::remove_file(store.join("late.doc")).unwrap();
+    lab.kwscale(&["apply", &plan, "--yes", "--consent", &token]).exit(0).says(&["store.node-5"]);
+    assert!(aside.join("precious.doc").is_file());
+    assert!(aside.join("kwbase.start_mode").is_file() && store.join("kwbase.start_mode").is_file());
 }
 
 pub(crate) fn scales_a_secure_cluster_out_and_in(case: &Case) {
@@ -120,13 +138,17 @@ pub(crate) fn batch_of_one_removes_two_nodes_in_turn(case: &Case) {
     let plan = lab.plan(&["--batch", "1", "scale-in", "4", "5"]);
     let shown = lab.kwscale(&["show", &plan]).exit(0);
     shown.says(&["replicas will move", "1 of 2 nodes leaving at a time"]);
-    let json = lab.kwscale(&["apply", &plan, "--yes", "--format", "json"]).exit(0);
-    let said = |what: &str| json.stderr.lines().position(|line| line.trim() == what).expect(what);
-    let order = ["mark node 4", "stop node 4", "mark node 5", "stop node 5"].map(said);
-    assert!(order.is_sorted(), "{order:?}\n{}", json.stderr);
-    let outcome = json.json();
+
+    let applied = lab.kwscale(&["apply", &plan, "--yes", "--format", "json"]).exit(0);
+    let line_number_of =
+        |what: &str| applied.stderr.lines().position(|line| line.trim() == what).expect(what);
+    let order = ["mark node 4", "stop node 4", "mark node 5", "stop node 5"].map(line_number_of);
+    assert!(order.is_sorted(), "{order:?}\n{}", applied.stderr);
+
+    let outcome = applied.json();
     assert_eq!(outcome["stopped"], serde_json::json!([4, 5]));
     assert!(outcome["means"].as_str().unwrap().starts_with("the "), "{outcome}");
+
     let status = lab.status();
     assert_eq!((status.members(), status.class(4), status.class(5)), (vec![1, 2, 3], "removed", "removed"));
     assert!(status.good());
@@ -140,9 +162,11 @@ pub(crate) fn scale_in_from_five_nodes_reports_fewer_system_replicas(case: &Case
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4, 5]);
     assert!(status.good());
+
     // System ranges shrink from five replicas to three. The plan reports that, and is not refused.
     let plan = lab.plan(&["scale-in", "5"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["5 → 3 replicas", "tolerates 2 → 1"]);
+
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
@@ -185,6 +209,7 @@ pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     let before = lab.status().0["settings"][SETTING].clone();
     assert_eq!(before, "true");
+
     let out = lab.change(&["scale-in", "4", "--finish", "leave-drained", "--redistribution", "off-during"]);
     out.says(&["restore"]);
     let status = lab.status();
@@ -192,10 +217,12 @@ pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     assert_eq!(status.node(4).unwrap()["replicas"], 0);
     assert_eq!(status.node(4).unwrap()["live"], true);
     assert_eq!(status.0["settings"][SETTING], "true");
+
     // Recommissioning makes the empty node a member again.
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["recommissioned: 4"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["not marked"]);
+
     // A node that was left running and empty can be stopped by a later scale-in.
     if case.real.is_none() {
         lab.lab("add", &[]);
@@ -205,6 +232,7 @@ pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
         lab.change(&["scale-in", "5"]);
         assert_eq!((lab.status().members(), lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
     }
+
     // `--redistribution off` stays in effect after the operation.
     lab.change(&["scale-in", "4", "--redistribution", "off", "--drain"]).says(&["drain node 4"]);
     let status = lab.status();

@@ -50,7 +50,9 @@ fn configured(case: &Case) -> TestLab<'_> {
 /// Asserts that `init` detects the same settings that the lab's own `cluster.toml` has.
 fn init(lab: &TestLab<'_>) {
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
-    let (own, file, certs) = (read(&lab.cluster_file()), lab.path("found.toml"), lab.inside("certs"));
+    let own = read(&lab.cluster_file());
+    let file = lab.path("found.toml");
+    let certs = lab.inside("certs");
     let seed = own["host"][0]["sql_addr"].as_str().unwrap();
     lab.with(&file, &["init", "--seed", seed, "--certs", certs.to_str().unwrap(), "--user", "ops"]).exit(0);
     let found = read(&file);
@@ -70,6 +72,8 @@ fn add(lab: &TestLab<'_>) -> String {
 pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     let lab = configured(case);
     init(&lab);
+
+    // Add and remove a host with each way to control and to stop a node.
     for (control, owner) in
         [("rpc", "quit"), ("rpc", "pid"), ("command-line", "quit"), ("command-line", "pid")]
     {
@@ -77,13 +81,17 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
         lab.control(control);
         let name = format!("name = \"{host}\"\n");
         lab.rewrite(|text| text.replace(&name, &format!("{name}owner = \"{owner}\"\n")));
+
         lab.change(&["scale-out", &host, "--no-await-balance"]);
         lab.change(&["scale-in", &host]);
         let status = lab.status();
         assert!(status.members() == [1, 2, 3] && status.good(), "{control}, {owner}");
     }
+
     lab.control("auto");
     lab.change(&["replace", "n3", "--with", &add(&lab), "--no-await-balance"]);
+
+    // Remove a dead node, after adding one so that three remain.
     lab.change(&["scale-out", &add(&lab), "--no-await-balance"]);
     lab.await_store_gossip(20);
     lab.lab("kill", &["n2"]);

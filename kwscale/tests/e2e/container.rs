@@ -77,7 +77,8 @@ impl Engine {
         let mut engine = Self::new(dir, &real);
         // Use a private TMPDIR, because other cases check this machine's directories for new files.
         fs::create_dir(engine.dir.join("unpacked")).unwrap();
-        let (dir, real) = (engine.dir.display(), real.display());
+        let dir = engine.dir.display();
+        let real = real.display();
         let text = format!(
             "#!/bin/sh\nTMPDIR={dir}/unpacked\nexport TMPDIR\nexec unshare -m sh -c '\numount -R /sys/fs/cgroup 2>/dev/null\n\
              mount -t cgroup2 none /sys/fs/cgroup || exit 125\nexec \"$@\"' sh {real} --storage-driver vfs \
@@ -268,7 +269,8 @@ fn create(lab: &TestLab<'_>, engine: &Engine, extra_flags: &[&str]) {
     let text = fs::read_to_string(lab.cluster_file()).unwrap();
     let parsed: toml::Value = toml::from_str(&text).unwrap();
     let hosts = parsed["host"].as_array().unwrap();
-    let of = |host: usize, key: &str| hosts[host][key].as_str().unwrap().to_owned();
+    let host_setting = |host: usize, key: &str| hosts[host][key].as_str().unwrap().to_owned();
+
     let lab_dir = lab.inside("").display().to_string();
     let lab_dir = lab_dir.trim_end_matches('/');
     fs::create_dir_all(lab.inside("nodes/n5/volume")).unwrap();
@@ -283,12 +285,13 @@ fn create(lab: &TestLab<'_>, engine: &Engine, extra_flags: &[&str]) {
     ];
     let mut more = vec!["--name", NAME, "--restart", "always"];
     more.extend(volumes.iter().map(String::as_str));
-    let (store, join) =
-        (format!("--store={STORE}"), format!("--join={},{}", of(0, "listen_addr"), of(1, "listen_addr")));
+
+    let store = format!("--store={STORE}");
+    let join = format!("--join={},{}", host_setting(0, "listen_addr"), host_setting(1, "listen_addr"));
     let flags = [
-        format!("--listen-addr={}", of(4, "listen_addr")),
-        format!("--http-addr={}", of(4, "http_addr")),
-        format!("--brpc-addr={}", of(4, "brpc_addr")),
+        format!("--listen-addr={}", host_setting(4, "listen_addr")),
+        format!("--http-addr={}", host_setting(4, "http_addr")),
+        format!("--brpc-addr={}", host_setting(4, "brpc_addr")),
     ];
     let mut command = vec![PROGRAM, "start", "--insecure", &store, &join];
     command.extend(flags.iter().map(String::as_str));
@@ -305,31 +308,38 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     let Some(mut engine) = possible(name, || make(PathBuf::from(lab.path("engine")))) else { return };
     lab.lab("add", &[]);
     let path = engine.program.display().to_string();
-    let file = |file: &str, prefix: &str| described(&lab, file, &path, NAME, prefix);
-    let entering = file("entering.toml", &engine.exec());
-    let beside = file("beside.toml", &engine.beside());
+    let cluster_file_with =
+        |cluster_file_with: &str, prefix: &str| described(&lab, cluster_file_with, &path, NAME, prefix);
+    let entering = cluster_file_with("entering.toml", &engine.exec());
+    let beside = cluster_file_with("beside.toml", &engine.beside());
     let plan = lab.path("plan.json");
     let plan_args = |change: [&'static str; 2]| {
         ["plan", "-o", plan.as_str(), "--wait-healthy", "90s"].into_iter().chain(change).collect::<Vec<_>>()
     };
 
     // A missing container or engine is refused when planning.
-    let refused = ["plan", "scale-out", "n5"];
-    lab.with(&beside, &refused).exit(3).says(&["host n5 has no container kwdb5", "create"]);
+    let plan_scale_out = ["plan", "scale-out", "n5"];
+    lab.with(&beside, &plan_scale_out).exit(3).says(&["host n5 has no container kwdb5", "create"]);
     let nothing = described(&lab, "nothing.toml", "/nonexistent/podman", NAME, &engine.beside());
-    lab.with(&nothing, &refused).exit(3).says(&[
+    lab.with(&nothing, &plan_scale_out).exit(3).says(&[
         "there is no program /nonexistent/podman",
         "host n5",
         "check the owner",
     ]);
+
     for offset in ["--max-offset=250ms", "--max-offset=1000ms"] {
         create(&lab, &engine, &[offset]);
-        lab.with(&beside, &refused).exit(3).says(&[&format!("host n5 would start with {offset}")]);
+        lab.with(&beside, &plan_scale_out).exit(3).says(&[&format!("host n5 would start with {offset}")]);
         engine.call(&["rm", NAME]).unwrap();
     }
+
     // `exec` cannot enter a stopped container, so that prefix is refused. The `--volumes-from` prefix works.
     create(&lab, &engine, &[]);
-    lab.with(&entering, &refused).exit(3).says(&["host n5", "needs no running container", "--volumes-from"]);
+    lab.with(&entering, &plan_scale_out).exit(3).says(&[
+        "host n5",
+        "needs no running container",
+        "--volumes-from",
+    ]);
     lab.with(&entering, &["hosts", "n5"]).exit(0).says(&["created, ", IMAGE]);
 
     lab.with(&beside, &plan_args(["scale-out", "n5"])).exit(0);
@@ -349,12 +359,12 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
 
     // The scale-in is refused if the configured container does not exist.
     let other = described(&lab, "other.toml", &path, "kwdb6", &engine.exec());
-    let leaves = ["plan", "scale-in", "n5"];
-    lab.with(&other, &leaves).exit(3).says(&["host n5 has no container kwdb6"]);
+    let plan_scale_in = ["plan", "scale-in", "n5"];
+    lab.with(&other, &plan_scale_in).exit(3).says(&["host n5 has no container kwdb6"]);
 
     // Old podman cannot remove a restart policy, so podman-restart.service would restart the node. Debian's
     // package enables that service. A fake systemctl lets the test choose its state.
-    let old = !engine.call(&["update", "--help"]).unwrap().contains("--restart");
+    let is_old_podman = !engine.call(&["update", "--help"]).unwrap().contains("--restart");
     let systemctl = tempfile::tempdir().unwrap();
     let path = format!("{}:{}", systemctl.path().display(), std::env::var("PATH").unwrap());
     let with_service = |word: &str, args: &[&str]| {
@@ -363,34 +373,38 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
         let args = [&["--cluster", &entering], args].concat();
         case.start(&args, &[("PATH", &path)]).end(case)
     };
-    if old {
-        let out = with_service("enabled", &leaves).exit(3);
+
+    if is_old_podman {
+        let out = with_service("enabled", &plan_scale_in).exit(3);
         out.says(&["again after its stop", "restart policy is always", "podman-restart.service", "5.1"]);
     }
     with_service("disabled", &plan_args(["scale-in", "n5"])).exit(0);
     assert_eq!((engine.state(NAME), engine.pid(NAME)), ("running".to_owned(), pid));
-    let ran = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
+    let command_line = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
     with_service("disabled", &["apply", &plan, "--yes"]).exit(0).says(&["(node 5) is removed"]);
+
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert_eq!(engine.state(NAME), "exited");
     // Compare command lines, because the pid may have been reused.
     let now = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    assert_ne!(now, ran, "process {pid} is still there");
+    assert_ne!(now, command_line, "process {pid} is still there");
     let policy = engine.field(NAME, "{{.HostConfig.RestartPolicy.Name}}");
-    assert_eq!(policy, if old { "always" } else { "no" });
+    assert_eq!(policy, if is_old_podman { "always" } else { "no" });
+
     // Start a container with the installer's name. It shows that a reboot restarts containers, but not the
     // removed node's. `hosts` finds it with any engine on the PATH.
     engine
         .make("run", &["-d", "--name", "kaiwudb-container", "--restart", "always"], &["sleep", "600"])
         .unwrap();
-    if !old {
+    if !is_old_podman {
         engine.reboot();
         case.until("a container with a restart policy starts again", 20, || {
             engine.state("kaiwudb-container") == "running"
         });
         assert_eq!(engine.state(NAME), "exited");
     }
+
     let search = format!("{}:{}", engine.dir.join("bin").display(), std::env::var("PATH").unwrap());
     // `kwscale` queries podman only if the user or root has a podman storage directory.
     let home = engine.dir.join("home");
@@ -399,11 +413,11 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     let vars = [("PATH", search.as_str()), ("HOME", home.to_str().unwrap())];
     case.start(&args, &vars).end(case).exit(0).says(&["running, ", IMAGE]);
 
-    if old {
+    if is_old_podman {
         return;
     }
     // The same container can run a new node once the old data is moved aside.
-    lab.with(&beside, &refused).exit(3).says(&["n5 holds a node's files"]);
+    lab.with(&beside, &plan_scale_out).exit(3).says(&["n5 holds a node's files"]);
     let again = ["plan", "-o", &plan, "--wait-healthy", "90s", "scale-out", "n5", "--wipe-old-data"];
     lab.with(&beside, &again).exit(0);
     let made: Value = serde_json::from_slice(&fs::read(&plan).unwrap()).unwrap();

@@ -68,6 +68,7 @@ fn bench(nodes: usize, single_replica: bool, secure: bool, kwbase: Option<&PathB
     };
     let mut lab = Lab::up(options).unwrap().scoped();
     let fresh = lab.add().unwrap();
+
     let info = lab.info();
     let mut hosts: Vec<KwbaseHost> = info.hosts.iter().map(|host| described(info, host)).collect();
     // A host on which a node cannot start, because it has the first node's port.
@@ -77,6 +78,7 @@ fn bench(nodes: usize, single_replica: bool, secure: bool, kwbase: Option<&PathB
     broken.pid_file = None;
     broken.stores = vec![StoreSpec::new(tmp.path().join("broken").to_str().unwrap())];
     hosts.push(broken);
+
     let transport = LocalTransport::new(hosts.iter().map(|h| h.name.clone()));
     Bench {
         kwbase: Kwbase::new(Arc::new(transport), hosts).unwrap(),
@@ -205,20 +207,28 @@ async fn over_rpc(bench: Bench) -> Duration {
 /// Checks which client certificates the RPC accepts, and the errors for the others. Changes nothing in the
 /// cluster.
 async fn certificates(bench: &Bench, ours: &Path) {
-    let (via, deadline) = (bench.via(), Duration::from_secs(10));
+    let via = bench.via();
+    let deadline = Duration::from_secs(10);
     let theirs = tempfile::tempdir().unwrap();
     certs::create(theirs.path(), &["127.0.0.1"], &["root"]).unwrap();
     certs::create_client(ours, "alice").unwrap();
-    let (cert, key) = ("client.root.crt", "client.root.key");
-    let mixed = |ca: &Path, own: &Path| {
+
+    let cert = "client.root.crt";
+    let key = "client.root.key";
+    let with_ca_and_client = |ca: &Path, own: &Path| {
         Some(Secure::ca_file(ca.join("ca.crt")).client_cert_files(own.join(cert), own.join(key)))
     };
+
     for (secure, expected, words) in [
         (Some(Secure::certs_dir(ours, "node")), None, ""),
         (Some(Secure::certs_dir(ours, "root").server_name("localhost")), None, ""),
         (Some(Secure::certs_dir(ours, "alice")), Some(PortErrorKind::Denied), "user [alice] is not allowed"),
-        (mixed(ours, theirs.path()), Some(PortErrorKind::Authentication), "refused the client certificate"),
-        (mixed(theirs.path(), ours), Some(PortErrorKind::Tls), "not signed by the given CA"),
+        (
+            with_ca_and_client(ours, theirs.path()),
+            Some(PortErrorKind::Authentication),
+            "refused the client certificate",
+        ),
+        (with_ca_and_client(theirs.path(), ours), Some(PortErrorKind::Tls), "not signed by the given CA"),
         (
             Some(Secure::certs_dir(ours, "root").server_name("kw9.example")),
             Some(PortErrorKind::Tls),
@@ -241,11 +251,13 @@ async fn certificates(bench: &Bench, ours: &Path) {
 /// Checks readiness and `enqueue_range`: every node replies, and only the leaseholder processes the range.
 /// Returns the median duration of a status poll.
 async fn ranges(bench: &Bench, rpc: &AdminRpc) -> Duration {
-    let (via, deadline) = (bench.via(), Duration::from_secs(30));
+    let via = bench.via();
+    let deadline = Duration::from_secs(30);
     let ready = rpc.ready(&via.address, deadline).await.unwrap();
     assert_eq!(ready, Readiness::Ready);
     let nobody = rpc.ready(&bench.nobody, deadline).await.unwrap();
     assert!(matches!(nobody, Readiness::Unreachable(_)), "{nobody:?}");
+
     let everywhere = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), RangeId(20)) };
     // Repeat, because a lease that moves during the request may be seen by neither node.
     let mut ran = false;
@@ -261,6 +273,7 @@ async fn ranges(bench: &Bench, rpc: &AdminRpc) -> Duration {
         }
     }
     assert!(ran, "nobody has the lease");
+
     let stale = EnqueueRange::replicate(NodeId(2), RangeId(9_999));
     let said = rpc.enqueue_range(&via, &stale, deadline).await.unwrap();
     assert_eq!(said[0].error.as_ref().unwrap().text, "n2 has no replica for r9999");
@@ -268,6 +281,7 @@ async fn ranges(bench: &Bench, rpc: &AdminRpc) -> Duration {
     let error = rpc.enqueue_range(&via, &nobody, deadline).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::UnknownNode, "{}", error.chain());
 
+    // Measure the median time of a status call.
     let mut polls = Vec::new();
     for _ in 0..101 {
         let begun = Instant::now();

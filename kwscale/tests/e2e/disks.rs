@@ -8,18 +8,19 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
         return;
     }
     let lab = up(case, &[]);
+
     // KWDB's own capacity figures omit a disk that is mounted or linked below the store.
-    let full = |at: &str| {
+    let mount_full_disk = |at: &str| {
         format!("mkdir -p {at}; mount -t tmpfs -o size=1000k none {at}; head -c 940k /dev/zero >{at}/rows")
     };
     let default = "/var/lib/kaiwudb/tsdb";
-    on(&lab, "n1", &["sh", "-ec", &full(default)]);
+    on(&lab, "n1", &["sh", "-ec", &mount_full_disk(default)]);
     on(
         &lab,
         "n2",
-        &["sh", "-ec", &format!("{}; rm -rf {default}; ln -s /tmp/ts {default}", full("/tmp/ts"))],
+        &["sh", "-ec", &format!("{}; rm -rf {default}; ln -s /tmp/ts {default}", mount_full_disk("/tmp/ts"))],
     );
-    on(&lab, "n3", &["sh", "-ec", &full("/tmp/ts")]);
+    on(&lab, "n3", &["sh", "-ec", &mount_full_disk("/tmp/ts")]);
     lab.rewrite(|text| text.replace("name = \"n3\"\n", "name = \"n3\"\nts_store = [\"/tmp/ts\"]\n"));
 
     let refused = lab.kwscale(&["check", "scale-in", "n4"]).exit(3);
@@ -33,6 +34,8 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
             "{disk}"
         );
     }
+
+    // With space on the disks, the scale-in can be planned.
     for (host, directory) in [("n1", default), ("n2", default), ("n3", "/tmp/ts")] {
         on(&lab, host, &["rm", &format!("{directory}/rows")]);
     }
@@ -56,12 +59,17 @@ pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case:
     let line = format!("ts_store = [\"{series}\"]\n");
     lab.rewrite(|text| text.replace("name = \"n4\"\n", &format!("name = \"n4\"\n{line}")));
     lab.change(&["scale-out", "n4", "--no-await-balance"]);
+
     let check = ["check", "scale-in", "n3", "--wait-healthy", "90s"];
     assert!(!lab.kwscale(&check).exit(0).stdout.contains("--ts-store"));
+
+    // The configuration lacks n4's time-series store, or names another.
     for wrong in ["", &line.replace("/ts\"", "/elsewhere\"")] {
         let file = lab.edited("wrong.toml", |text| text.replace(&line, wrong));
         lab.with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
     }
+
+    // It names another store for n1, and a time-series store that n2 does not have.
     let store = lab.inside("nodes/n1/store").display().to_string();
     let file = lab.edited("wrong.toml", |text| {
         text.replace(&store, "/data/kwdb")

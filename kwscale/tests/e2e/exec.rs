@@ -47,7 +47,9 @@ impl<'a> Fleet<'a> {
     }
 
     fn args(&self, hosts: &str, known: &str, more: &[&str]) -> Vec<String> {
-        let (hosts, key, port) = (self.file("hosts", hosts), self.path("id"), self.server.port.to_string());
+        let hosts = self.file("hosts", hosts);
+        let key = self.path("id");
+        let port = self.server.port.to_string();
         let mut args: Vec<String> = vec!["exec".into()];
         let pairs =
             [("--hosts-file", hosts), ("--port", port), ("--key", key), ("--known-hosts", known.to_owned())];
@@ -87,6 +89,7 @@ pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], "MaxSessions 1");
     let hosts = "# both\n127.0.0.1 # the first\n127.0.0.2\n";
     let script = fleet.file("script", "a='from a script'\necho \"out $a\"\necho err >&2\n");
+
     let out = fleet.exec(hosts, &["--script", &script, "--rounds", "3"]).exit(0);
     for host in ["127.0.0.1", "127.0.0.2"] {
         assert_eq!(out.stdout.matches(&format!("{host}: out from a script\n")).count(), 3);
@@ -124,6 +127,7 @@ pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     fleet.exec(hosts, &["--put", &local, "--to", &there]).exit(0);
     assert_eq!(fs::read(&there).unwrap(), content);
     assert_eq!(fs::metadata(&there).unwrap().permissions().mode() & 0o777, 0o640);
+
     fleet.exec(hosts, &["--put", &local, "--to", &fleet.path("no/dir")]).exit(1).says(&["no/dir", "cure"]);
     let pipe = fleet.path("pipe");
     case.run(Path::new("mkfifo"), &[&pipe]).exit(0);
@@ -146,38 +150,57 @@ pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     let fleet = Fleet::start(case, &program, &[], "");
     let good = format!("127.0.0.1:{}", fleet.server.port);
     // One address refuses connections. The other accepts them but never replies.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent_listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (_taken, free) = refusing_address().unwrap();
-    let silent = silent.local_addr().map(|address| (silent, address.to_string())).unwrap();
+    let silent = silent_listener.local_addr().unwrap().to_string();
     let script = fleet.file("script", "echo here\n");
 
     let begun = Instant::now();
-    let hosts = format!("{free}\n{}\n{good}\n", silent.1);
+    let hosts = format!("{free}\n{silent}\n{good}\n");
     let out = fleet.exec(&hosts, &["--script", &script, "--deadline", "2s", "--rounds", "2"]).exit(3);
     assert!(begun.elapsed() < SOON);
     assert_eq!(out.stdout, format!("{good}: here\n{good}: here\n"));
-    for host in [free.to_string(), silent.1.clone()] {
+    for host in [free.to_string(), silent] {
         let told: Vec<&str> =
             out.stderr.lines().filter(|l| l.starts_with(&format!("kwscale: {host}: "))).collect();
         assert!(told.len() == 1 && told[0].contains("cure: "), "{told:?}");
     }
 
+    failed_commands_exit_with_1(&fleet);
+
+    // Exit code 3 for an unreachable host takes precedence over 1 for a failed command.
+    fleet.exec(&format!("{free}\n{good}\n"), &["--command", "false"]).exit(3);
+    let out = fleet.exec(&format!("{free}\n{good}\n"), &["--json", "--command", "false"]).exit(3);
+    let mut exits: Vec<i64> = lines(&out).iter().map(|l| l["exit"].as_i64().unwrap()).collect();
+    exits.sort_unstable();
+    assert_eq!(exits, [1, 3]);
+
+    unusable_keys_and_files_are_named(&fleet, &script);
+}
+
+fn failed_commands_exit_with_1(fleet: &Fleet<'_>) {
+    let good = format!("127.0.0.1:{}", fleet.server.port);
     // Commands that fail, are killed by a signal, do not exist, or time out.
-    let fails = |command: &[&str], words: &[&str]| {
+    let assert_fails = |command: &[&str], words: &[&str]| {
         let args: Vec<&str> = ["--deadline", "2s", "--command"].iter().chain(command).copied().collect();
         let begun = Instant::now();
         let out = fleet.exec(&good, &args).exit(1).says(words);
         assert!(begun.elapsed() < SOON && out.stderr.contains("cure: "), "{}", out.stderr);
     };
-    fails(&["sh", "-c", "echo why >&2; exit 7"], &["why", "exit code 7", "read what it printed above"]);
+
+    assert_fails(
+        &["sh", "-c", "echo why >&2; exit 7"],
+        &["why", "exit code 7", "read what it printed above"],
+    );
     // If the command printed nothing, the error does not advise reading its output.
     for command in [&["false"][..], &["sh", "-c", "kill -9 $$"]] {
         let args: Vec<&str> = ["--command"].iter().chain(command).copied().collect();
         let out = fleet.exec(&good, &args).exit(1);
         assert!(out.stderr.contains(&good) && !out.stderr.contains("cure"), "{}", out.stderr);
     }
-    fails(&["no-such-program"], &["no-such-program"]);
-    fails(&["sleep", "300"], &["2s", "terminated"]);
+    assert_fails(&["no-such-program"], &["no-such-program"]);
+    assert_fails(&["sleep", "300"], &["2s", "terminated"]);
+
     // Output over the limit is a failure. Output that a background process keeps open is not.
     for (end, words) in [("", good.as_str()), ("; exit 7", "exit code 7")] {
         let flood = format!("yes {} | head -c 5000000{end}", "y".repeat(200));
@@ -190,13 +213,10 @@ pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     let left = ["--json", "--command", "sh", "-c", "echo ready; sleep 5 &"];
     let line = lines(&fleet.exec(&good, &left).exit(0)).remove(0);
     assert_eq!((&line["stdout"], &line["truncated"]), (&"ready\n".into(), &true.into()));
-    // Exit code 3 for an unreachable host takes precedence over 1 for a failed command.
-    fleet.exec(&format!("{free}\n{good}\n"), &["--command", "false"]).exit(3);
-    let out = fleet.exec(&format!("{free}\n{good}\n"), &["--json", "--command", "false"]).exit(3);
-    let mut exits: Vec<i64> = lines(&out).iter().map(|l| l["exit"].as_i64().unwrap()).collect();
-    exits.sort_unstable();
-    assert_eq!(exits, [1, 3]);
+}
 
+fn unusable_keys_and_files_are_named(fleet: &Fleet<'_>, script: &str) {
+    let good = format!("127.0.0.1:{}", fleet.server.port);
     // A rejected login, and unusable keys.
     sshd::key(fleet.server.dir.path(), "stranger", "ed25519", "");
     let mut args = fleet.args(&good, &fleet.path("known"), &["--command", "true"]);
@@ -205,14 +225,17 @@ pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
         args[key] = key_file;
         fleet.case.kwscale(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
+
     with_key(fleet.path("stranger")).exit(3).says(&["rejected the login", "stranger", "give a user"]);
     sshd::key(fleet.server.dir.path(), "locked", "ed25519", "secret");
     with_key(fleet.path("locked")).exit(2).says(&["encrypted", "KWSCALE_KEY_PASSPHRASE"]);
+
     // The error depends on the file's content, not on words such as "passphrase" in its name.
     for name in ["no-key", "passphrase"] {
         let out = with_key(fleet.file(name, "words\n")).exit(2).says(&[name, "name a private key"]);
         assert!(!out.stderr.contains("cure: ") && !out.stderr.contains("known_hosts"), "{}", out.stderr);
     }
+
     with_key(fleet.path("none")).exit(2).says(&["key file", "none", "name a file"]);
     fleet.exec_known(&good, &fleet.path("none"), &["--command", "true"]).exit(2).says(&[
         "known_hosts",
@@ -222,10 +245,12 @@ pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     fleet.exec(&good, &["--script", &fleet.path("none")]).exit(2).says(&["script", "none", "name a file"]);
     let none = fleet.path("none");
     fleet.exec(&good, &["--put", &none, "--to", "/x"]).exit(2).says(&["the file", "none", "name a file"]);
-    case.kwscale(&["exec", "--hosts-file", &none, "--script", &script])
+    fleet
+        .case
+        .kwscale(&["exec", "--hosts-file", &none, "--script", script])
         .exit(2)
         .says(&["none", "name a file"]);
-    fleet.exec("# nobody\n", &["--script", &script]).exit(2).says(&["names no host"]);
+    fleet.exec("# nobody\n", &["--script", script]).exit(2).says(&["names no host"]);
 }
 
 pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
@@ -252,6 +277,7 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
         let out = fleet.exec(&hosts, &["--script", &script]).exit(2).says(&["line 2", "cannot be used"]);
         assert!(!out.stderr.contains('\u{7}'));
     }
+
     let hosts = fleet.file("hosts", b"127.0.0.1\n\xff\n");
     case.kwscale(&["exec", "--hosts-file", &hosts, "--script", &script]).exit(2).says(&["UTF-8"]);
     assert_eq!(fleet.server.logins(), 0);
@@ -268,6 +294,7 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     assert!(out.stderr.contains(&format!("{known}:2")) && out.stdout.is_empty(), "{}", out.stderr);
     // The error includes its own remedy, and no generic one is added.
     assert!(out.stderr.contains("correct that line") && !out.stderr.contains("cure: "), "{}", out.stderr);
+
     let known = fleet.file("known-none", "");
     fleet
         .exec_known("127.0.0.1\n", &known, &["--script", &script])
@@ -294,14 +321,17 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     let out = fleet.exec("127.0.0.1\n", &args).exit(0);
     let expected: String = hostile.iter().map(|arg| format!("{arg}\0")).collect();
     assert_eq!(lines(&out)[0]["stdout"], expected);
+
     let quoted = fleet.file("quoted", format!("printf '%s\\n' '$({touch})' '`{touch}`'; exit 0\n{touch}\n"));
     let out = fleet.exec("127.0.0.1\n", &["--script", &quoted]).exit(0);
     assert_eq!(out.stdout.lines().count(), 2);
+
     fleet.exec("127.0.0.1\n", &["--command", "--help"]).exit(2).says(&["does not begin with a program"]);
     for path in ["-rf", "", "a/", "a\nb/", "srv/f"] {
         fleet.exec("127.0.0.1\n", &["--put", &script, &format!("--to={path}")]).exit(2).says(&["--to"]);
     }
     assert!(!fleet.canary().exists(), "something was executed");
+
     // Control: the script does create the canary when it is really run.
     fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
     assert!(fleet.canary().exists());
@@ -332,9 +362,11 @@ pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
     let text = format!("echo $$ >>'{pids}'; exec sleep 300");
     let args = ["--deadline", "300s", "--command", "sh", "-c", &text];
     let started = || fs::read_to_string(&pids).unwrap_or_default();
+
     for (signal, commands) in [(Signal::INT, 2), (Signal::TERM, 4)] {
         let running = fleet.start_exec("127.0.0.1\n127.0.0.2\n", &args);
         case.until("both run", 60, || started().lines().count() == commands);
+
         fleet.file("slow", "");
         running.signal(signal);
         let out = running.end(case).exit(1).says(&["interrupted"]);
@@ -343,6 +375,18 @@ pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
             assert!(!Path::new("/proc").join(pid).exists(), "process {pid} outlived kwscale");
         }
     }
+}
+
+fn host_table(name: &str, port: u16) -> String {
+    format!("[[host]]\nname = \"{name}\"\nlisten_addr = \"127.0.0.1:{port}\"\n")
+}
+
+/// Returns each host's exit code from the output of `exec --json`.
+fn exit_codes(out: &Out) -> std::collections::BTreeMap<String, i64> {
+    lines(out)
+        .iter()
+        .map(|line| (line["host"].as_str().unwrap().to_owned(), line["exit"].as_i64().unwrap()))
+        .collect()
 }
 
 pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
@@ -357,25 +401,27 @@ pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
         fleet.path("known"),
     );
     fleet.file("ssh_config", config);
-    let host =
-        |name: &str, port: u16| format!("[[host]]\nname = \"{name}\"\nlisten_addr = \"127.0.0.1:{port}\"\n");
+
+    // The host `near` is local, and `far` is reached over SSH.
     let text = format!(
         "[ssh]\nconfig = \"ssh_config\"\n[cluster]\nsecure = false\n{}{}transport = \"ssh\"\n",
-        host("near", 1),
-        host("far", 2)
+        host_table("near", 1),
+        host_table("far", 2)
     );
     let cluster = fleet.file("cluster.toml", text);
     let script = fleet.file("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
+
     let out = case.kwscale(&["--cluster", &cluster, "exec", "--script", &script]).exit(0);
     assert!(out.stdout.contains("far: over ssh\n") && out.stdout.contains("near: \n"), "{}", out.stdout);
+
     // A host with an unusable ssh_config entry fails without affecting the others.
     let text = fs::read_to_string(fleet.path("ssh_config")).unwrap();
-    let more = "Host proxied\n  ProxyCommand nc %h %p\nHost keyless\n  IdentityFile /nonexistent/key\nHost wrong\n  \
+    let unusable_entries = "Host proxied\n  ProxyCommand nc %h %p\nHost keyless\n  IdentityFile /nonexistent/key\nHost wrong\n  \
                 ProxyJump wrong\nHost proxied keyless wrong\n  HostName 127.0.0.1\n  IdentityAgent none\n";
-    fleet.file("ssh_config", format!("{text}{more}"));
+    fleet.file("ssh_config", format!("{text}{unusable_entries}"));
     let mut text = fs::read_to_string(&cluster).unwrap();
     for (name, port) in [("proxied", 3), ("keyless", 4), ("wrong", 5)] {
-        text.push_str(&format!("{}transport = \"ssh\"\n", host(name, port)));
+        text.push_str(&format!("{}transport = \"ssh\"\n", host_table(name, port)));
     }
     fleet.file("cluster.toml", text);
     let exec = |more: &[&str]| {
@@ -383,6 +429,7 @@ pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
         args.extend(more);
         case.kwscale(&args)
     };
+
     let out = exec(&[]).exit(3).says(&["failed on 3 of 5 hosts", "no further rounds on 3 of 5 hosts"]);
     let ran = ["far: over ssh\n", "near: \n"].map(|line| out.stdout.matches(line).count());
     assert_eq!((ran, out.stdout.lines().count()), ([2, 2], 4), "{}", out.stdout);
@@ -391,20 +438,19 @@ pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
         let told: Vec<&str> = told.collect();
         assert!(told.len() == 1 && told[0].contains(why) && !told[0].contains("SSH server"), "{told:?}");
     }
-    let exits = |out: &Out| {
-        let of = |line: Value| (line["host"].as_str().unwrap().to_owned(), line["exit"].as_i64().unwrap());
-        lines(out).into_iter().map(of).collect::<std::collections::BTreeMap<_, _>>()
-    };
+
     let expected = [("far", 0), ("keyless", 2), ("near", 0), ("proxied", 3), ("wrong", 2)];
     assert_eq!(
-        exits(&exec(&["--json"]).exit(3)),
+        exit_codes(&exec(&["--json"]).exit(3)),
         expected.map(|(name, exit)| (name.to_owned(), exit)).into()
     );
+
     // The same holds for `kwscale hosts`.
     let out = case.kwscale(&["--cluster", &cluster, "hosts"]).exit(3).says(&["ProxyJump", "IdentityFile"]);
     assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
+
     // An error that affects all hosts is reported once, and nothing runs.
-    fleet.file("ssh_config", format!("Host other\n  NoSuchKeyword x\n{more}"));
+    fleet.file("ssh_config", format!("Host other\n  NoSuchKeyword x\n{unusable_entries}"));
     let out = exec(&[]).exit(2).says(&["ssh_config: line 2", "configuration option"]);
     assert!(out.stdout.is_empty() && !out.stderr.contains("hosts"), "{} {}", out.stdout, out.stderr);
     case.kwscale(&["--cluster", &fleet.path("none.toml"), "exec", "--script", &script])

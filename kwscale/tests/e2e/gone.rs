@@ -18,7 +18,7 @@ fn lab<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
 
 /// Kills a node, and waits until the cluster considers it dead.
 #[track_caller]
-fn dies(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
+fn kill_and_await_death(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
     lab.lab("kill", &[host]);
     // If the dead node held leases, a real cluster cannot be read until they expire.
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(node) == "dead"));
@@ -29,15 +29,19 @@ fn dies(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
 pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     let lab = lab(case, &["--ranges", "12"]);
     lab.lab("add", &[]);
-    dies(case, &lab, "n4", 4);
+    kill_and_await_death(case, &lab, "n4", 4);
+
     // Without `--gone` the plan is refused, and the refusal suggests commands with it.
     let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(3);
     refused.says(&["kwscale plan replace n4 --with n5 --gone", "kwscale plan scale-in n4 --gone"]);
     printed_commands_work(case, &lab, &["scale-in", "n4"], 2);
+
+    // `--gone` is refused for a running node, and together with `--drain`.
     lab.kwscale(&["plan", "scale-in", "n3", "n4", "--gone"])
         .exit(3)
         .says(&["node 3", "is still running, although its machine is stated to be gone"]);
     lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"]).exit(2).says(&["--drain has no effect"]);
+
     let plan = lab.plan(&["replace", "n4", "--with", "n5", "--gone", "--no-await-balance"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["is dead, then mark it", "replaced every replica of n4"]);
     let done = lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
@@ -45,6 +49,7 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3, 5], "removed"));
     assert!(status.good());
+
     // If the removed node is started again, `status` reports it as empty but running.
     lab.lab("restart", &["n4"]);
     case.until("it runs again", 60, || lab.status().class(4) == "leaving");
@@ -53,7 +58,7 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     case.until("it is gone", 60, || lab.status().class(4) == "removed");
 
     lab.control("command-line");
-    dies(case, &lab, "n5", 5);
+    kill_and_await_death(case, &lab, "n5", 5);
     // A journal that cannot be read does not hold a repair back.
     lab.damage_newest_journal();
     lab.change(&["scale-in", "n5", "--gone"]).says(&["damaged", "this repair continues"]);
@@ -77,9 +82,11 @@ fn printed_commands_work(case: &Case, lab: &TestLab<'_>, change: &[&str], count:
 
 pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
     let lab = lab(case, &["--secure", "--ranges", "40"]);
-    dies(case, &lab, "n4", 4);
+    kill_and_await_death(case, &lab, "n4", 4);
+
     // There is no spare host, so no replacement is suggested.
     printed_commands_work(case, &lab, &["scale-in", "n4"], 1);
+
     let plan = lab.plan(&["scale-in", "4", "--gone"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("it is marked", 60, || {
@@ -88,6 +95,7 @@ pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
     });
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
+
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["never start node 4 again"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3], "removed"));

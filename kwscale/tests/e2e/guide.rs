@@ -25,25 +25,32 @@ pub(crate) fn commands_work_with_deploy_sh(case: &Case) {
     follow(case, "\n## 8. ", "\u{0}", "/tmp/deploy-lab", 15);
 }
 
+/// Returns the shell commands of the guide between the texts `from` and `to`.
+fn commands_between(from: &str, to: &str) -> Vec<&'static str> {
+    let text = &GUIDE[GUIDE.find(from).expect("the section is there")..];
+    let text = &text[..text.find(to).unwrap_or(text.len())];
+    text.split("```sh\n")
+        .skip(1)
+        .flat_map(|block| block.split("```").next().unwrap_or_default().lines())
+        .collect()
+}
+
 fn follow(case: &Case, from: &str, to: &str, written: &str, least: usize) {
     if !netns::possible("the guide") {
         return;
     }
-    let text = &GUIDE[GUIDE.find(from).expect("the section is there")..];
-    let text = &text[..text.find(to).unwrap_or(text.len())];
-    let commands: Vec<&str> = text
-        .split("```sh\n")
-        .skip(1)
-        .flat_map(|block| block.split("```").next().unwrap_or_default().lines())
-        .collect();
+
+    let commands = commands_between(from, to);
     assert!(commands.len() >= least, "the guide has its commands: {commands:?}");
 
     let place = case.place();
-    let (home, lab) = (place.path(""), place.inside("").display().to_string());
+    let home = place.path("");
+    let lab = place.inside("").display().to_string();
     let lab = lab.trim_end_matches('/');
     let path = format!("{}:/usr/sbin", search_path());
     let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
     let mut token = None;
+
     for command in commands {
         let (line, exit) = command.split_once(EXIT).unwrap_or((command, "0"));
         let mut line = line.trim_end().replace(written, lab);
@@ -57,6 +64,7 @@ fn follow(case: &Case, from: &str, to: &str, written: &str, least: usize) {
         if line.starts_with("kwscale apply ") && !line.contains("--yes") {
             line += " --yes";
         }
+
         // Do not use the guide's fixed timeout, because progress depends on the machine. Kill at step 2
         // instead.
         let killed = line.strip_prefix(KILLED).map(|rest| format!("exec {rest}"));
@@ -73,11 +81,15 @@ fn follow(case: &Case, from: &str, to: &str, written: &str, least: usize) {
             assert_eq!(running.end(case).code, None, "`{command}` was killed in the middle");
             continue;
         }
+
         let out = running.end(case);
         assert_eq!(out.code, exit.parse().ok(), "how `{command}` ended");
+
+        // Keep the latest consent token for the commands that follow.
         let said = format!("{}\n{}", out.stdout, out.stderr);
         let said = said.split_once("--consent ");
         token = said.and_then(|(_, rest)| rest.split_whitespace().next()).map(str::to_owned).or(token);
     }
+
     assert!(!place.inside("").exists(), "the guide ends its lab");
 }

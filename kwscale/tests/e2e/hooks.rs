@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Case, KWSCALE, run};
+use crate::support::{Case, KWSCALE, TestLab, run};
 
 const PAGE: &str = include_str!("../../../docs/haproxy.md");
 
@@ -31,8 +31,9 @@ fn script(path: &Path, text: &str) {
 
 pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     let lab = case.lab(4, 40, &["--secure"]);
-    let plain = lab.edited("plain.toml", |text| text + "\n");
-    let (log, mode) = (lab.inside("hooks.log"), lab.inside("mode"));
+    let without_hooks = lab.edited("plain.toml", |text| text + "\n");
+    let log = lab.inside("hooks.log");
+    let mode = lab.inside("mode");
     script(
         &lab.inside("hook"),
         r#"#!/bin/sh
@@ -42,23 +43,17 @@ grep -q fail mode && echo 'no route to the balancer' >&2 && exit 7
 while grep -q block mode; do sleep 0.1; done
 "#,
     );
+    malformed_hooks_are_reported(&lab);
+
+    // A plan with hooks cannot be applied without them.
     let hook = r#"["./hook", "$(hunter2); *"]"#;
-    lab.with(&lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n"), &["status"])
-        .exit(2)
-        .says(&["line", "names no program"]);
-    let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
-    lab.with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
-        .exit(0)
-        .says(&["hook-programs"]);
-    lab.with(&lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n"), &["status"])
-        .exit(2)
-        .says(&["list of quoted words"]);
     lab.rewrite(|text| format!("{text}\n[hooks]\nleaving = {hook}\nremoved = {hook}\ndeadline = \"3s\"\n"));
     let plan = lab.plan(&["scale-in", "n4"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
     assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
-    lab.with(&plain, &["apply", &plan, "--yes"]).exit(3).says(&["hooks"]);
+    lab.with(&without_hooks, &["apply", &plan, "--yes"]).exit(3).says(&["hooks"]);
 
+    // The hook fails. Its arguments are in neither the plan nor the journal.
     fs::write(&mode, "fail").unwrap();
     let out = lab
         .kwscale(&["apply", &plan, "--yes", "--format", "json"])
@@ -67,7 +62,9 @@ while grep -q block mode; do sleep 0.1; done
     for file in [&plan, out.json()["journal"].as_str().unwrap()] {
         assert!(!fs::read_to_string(file).unwrap().contains("hunter2"));
     }
-    lab.with(&plain, &["resume", "--yes"]).exit(4).says(&["no longer configured"]);
+    lab.with(&without_hooks, &["resume", "--yes"]).exit(4).says(&["no longer configured"]);
+
+    // The hook blocks until its deadline, and then until `kwscale` is killed.
     fs::write(&mode, "block").unwrap();
     lab.kwscale(&["resume", "--yes"]).exit(4).says(&["deadline of 3s"]);
     let running = lab.start(&["resume", "--yes"]);
@@ -75,6 +72,8 @@ while grep -q block mode; do sleep 0.1; done
     running.signal(Signal::KILL);
     running.end(case);
     assert_eq!(lab.status().node(4).unwrap()["live"], true);
+
+    // The hook succeeds. It inherits the environment, except for the password.
     fs::write(&mode, "").unwrap();
     let with_password = lab.edited("password.toml", |text| {
         text.replace("[sql]\n", "[sql]\nclient_certificate = true\npassword_env = \"DB_PASSWORD\"\n")
@@ -83,8 +82,24 @@ while grep -q block mode; do sleep 0.1; done
     let resume = [KWSCALE, "--cluster", &with_password, "resume", "--yes"];
     case.run(Path::new("env"), &[&variables[..], &resume].concat()).exit(0);
     assert_eq!(fs::read_to_string(lab.inside("environment")).unwrap(), "C.UTF-8 1 unset\n");
+
     let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
     assert_eq!(fs::read_to_string(log).unwrap(), line("leaving").repeat(4) + &line("removed"));
+}
+
+fn malformed_hooks_are_reported(lab: &TestLab<'_>) {
+    lab.with(&lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n"), &["status"])
+        .exit(2)
+        .says(&["line", "names no program"]);
+
+    let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
+    lab.with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
+        .exit(0)
+        .says(&["hook-programs"]);
+
+    lab.with(&lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n"), &["status"])
+        .exit(2)
+        .says(&["list of quoted words"]);
 }
 
 async fn query(port: u16) -> Result<(), tokio_postgres::Error> {
@@ -106,25 +121,29 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     ) {
         return;
     }
+
     let lab = case.lab(3, 10, &[]);
     lab.lab("add", &[]);
     let port = lab.unused_port();
-    let (socket, hook, config) = (lab.path("admin.sock"), lab.path("kwdb-haproxy"), lab.path("haproxy.cfg"));
-    let here = |first| {
+
+    // Configure HAProxy and the hooks as the manual does, with the lab's paths and addresses.
+    let socket = lab.path("admin.sock");
+    let hook = lab.path("kwdb-haproxy");
+    let config = lab.path("haproxy.cfg");
+    let example_from_manual = |first| {
         block(PAGE, first).replace("/run/haproxy.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
     };
-    let server = |text: String, n| {
-        let (sql, http) = (lab.listen_addr(&format!("n{n}")), lab.host_key(&format!("n{n}"), "http_addr"));
+    let with_address_of_node = |text: String, n| {
+        let sql = lab.listen_addr(&format!("n{n}"));
+        let http = lab.host_key(&format!("n{n}"), "http_addr");
         let http_port = http.rsplit(':').next().unwrap();
         text.replace(&format!("10.0.0.{n}:26257 check port 8080"), &format!("{sql} check port {http_port}"))
     };
-    fs::write(
-        &config,
-        (1..=4).fold(here("global"), server).replace("bind :26257", &format!("bind 127.0.0.1:{port}")),
-    )
-    .unwrap();
-    script(Path::new(&hook), &here("#!/bin/sh"));
-    lab.rewrite(|text| text + &here("[hooks]"));
+    let text = (1..=4).fold(example_from_manual("global"), with_address_of_node);
+    fs::write(&config, text.replace("bind :26257", &format!("bind 127.0.0.1:{port}"))).unwrap();
+    script(Path::new(&hook), &example_from_manual("#!/bin/sh"));
+    lab.rewrite(|text| text + &example_from_manual("[hooks]"));
+
     let mut haproxy =
         case.start_command(Command::new("haproxy").args(["-db", "-f", &config]), "haproxy".to_owned());
     case.until("HAProxy listens", 10, || {
@@ -132,9 +151,11 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
         Path::new(&socket).exists()
     });
 
+    // Send statements through HAProxy for as long as the replace runs.
     let plan = lab.plan(&["replace", "n3", "--with", "n4"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
-    let (mut statements, mut errors) = (0, Vec::new());
+    let mut statements = 0;
+    let mut errors = Vec::new();
     while running.runs() {
         run(async {
             match tokio::time::timeout(Duration::from_secs(60), query(port)).await {
@@ -147,16 +168,21 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     running.end(case).exit(0);
     case.note(&format!("{statements} statements"));
     assert_eq!(errors, [""; 0]);
+
     let stats = case
         .run(Path::new("sh"), &["-c", &format!("echo 'show stat' | socat - UNIX-CONNECT:{socket}")])
         .stdout;
-    // The eighth column is the number of sessions, and the eighteenth is the state.
-    let of = |host| {
-        let row = Vec::from_iter(
-            stats.lines().find(|line| line.starts_with(&format!("kwdb,{host},"))).unwrap().split(','),
-        );
-        (row[7] != "0", row[17])
-    };
-    assert_eq!((of("n3"), of("n4")), ((true, "MAINT"), (true, "UP")));
+    assert_server_was_used(&stats, "n3", "MAINT");
+    assert_server_was_used(&stats, "n4", "UP");
     assert!(stats.contains("L7OK"), "{stats}");
+}
+
+/// Asserts that HAProxy's statistics show sessions for `host`, and that it is now in `state`.
+fn assert_server_was_used(stats: &str, host: &str, state: &str) {
+    let line = stats.lines().find(|line| line.starts_with(&format!("kwdb,{host},"))).unwrap();
+    let columns: Vec<&str> = line.split(',').collect();
+
+    // The eighth column is the number of sessions, and the eighteenth is the state.
+    assert_ne!(columns[7], "0", "{line}");
+    assert_eq!(columns[17], state, "{line}");
 }

@@ -18,16 +18,20 @@ fn address(lab: &TestLab<'_>, index: usize) -> String {
 /// The file that `init` writes works without editing.
 pub(crate) fn writes_a_working_configuration(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
-    let (file, seed) = (lab.path("found.toml"), address(&lab, 1));
+    let file = lab.path("found.toml");
+    let seed = address(&lab, 1);
+
     lab.with(&file, &["init", "--seed", &seed]).exit(0).says(&[
         "n1, n2, n3, n4",
         "next: kwscale status",
         "found.toml",
     ]);
     lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
+
     // The generated file has the same host settings as the lab's own.
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
-    let (own, found) = (read(&lab.cluster_file()), read(&file));
+    let own = read(&lab.cluster_file());
+    let found = read(&file);
     let mut keys = vec!["name", "listen_addr", "http_addr", "stores", "pid_file"];
     if Capabilities::of(Some(case.release())).brpc_addr {
         keys.push("brpc_addr");
@@ -42,9 +46,12 @@ pub(crate) fn writes_a_working_configuration(case: &Case) {
         assert_eq!(own["host"][0][key], found["defaults"][key], "{key}");
     }
 
+    // An existing file is never overwritten.
     let before = fs::read_to_string(&file).unwrap();
     lab.with(&file, &["init", "--seed", &seed]).exit(2).says(&["already exists", "--cluster"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), before);
+
+    // No file is written without a seed that answers.
     let other = lab.path("other.toml");
     lab.with(&other, &["init"]).exit(2).says(&["--seed", "kwscale init --seed"]);
     lab.with(&other, &["init", "--seed", "127.0.0.1"]).exit(2).says(&["such as 10.0.0.1:26257"]);
@@ -54,7 +61,8 @@ pub(crate) fn writes_a_working_configuration(case: &Case) {
 
 pub(crate) fn needs_certs_for_a_secure_cluster(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
-    let (file, seed) = (lab.path("found.toml"), address(&lab, 0));
+    let file = lab.path("found.toml");
+    let seed = address(&lab, 0);
     let certs = lab.inside("certs").display().to_string();
     lab.with(&file, &["init", "--seed", &seed]).exit(3).says(&["secure mode", "add --certs DIR"]);
     lab.with(&file, &["init", "--seed", &seed, "--certs", &certs]).exit(0);

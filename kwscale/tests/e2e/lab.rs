@@ -209,6 +209,8 @@ pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
     assert_eq!(bench.status(&[]).len(), 3);
     let certs = bench.lab.info().certs_dir.clone().unwrap();
     let host = format!("--host={}", bench.host(0).address);
+
+    // A client without TLS.
     let insecure = bench.raw(&["node", "status", "--insecure", &host]);
     assert_eq!(
         insecure.err,
@@ -217,12 +219,14 @@ pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
     let insecure = bench.raw(&["quit", "--insecure", &host]);
     assert!(insecure.err.starts_with("ERROR: server closed the connection.\n"), "{}", insecure.err);
 
+    // A client with another CA's certificates.
     let other = bench.tmp.path().join("other");
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let certs_flag = format!("--certs-dir={}", other.display());
     let wrong = bench.raw(&["node", "decommission", "3", "--wait=none", &certs_flag, &host]);
     assert_eq!(wrong.code, Some(1));
     assert!(wrong.err.starts_with("ERROR: SSL authentication error while connecting."), "{}", wrong.err);
+
     // A node with another CA's certificates starts, but never joins.
     let host4 = bench.lab.add().unwrap();
     let args: Vec<String> = bench
@@ -234,10 +238,13 @@ pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
     let mut command = Command::new(&bench.lab.info().kwbase);
     command.args(args).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
     assert!(command.status().unwrap().success());
-    let said = || std::fs::read_to_string(&host4.output_file).unwrap();
-    case.until("the node says that it waits", 15, || said().contains("INFO: initial startup completed."));
+    let node_output = || std::fs::read_to_string(&host4.output_file).unwrap();
+    case.until("the node says that it waits", 15, || {
+        node_output().contains("INFO: initial startup completed.")
+    });
     thread::sleep(Duration::from_millis(500));
     assert_eq!(bench.status(&[]).len(), 3);
+
     // A client that trusts the right CA but presents another CA's certificate is refused too.
     let mixed = bench.tmp.path().join("mixed");
     std::fs::create_dir(&mixed).unwrap();
@@ -280,23 +287,26 @@ pub(crate) fn single_replica_cluster_refuses_decommission(_: &Case) {
 
 pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     let mut bench = bench(|options| options.nodes = 3);
-    let (host, alone) = (bench.lab.add().unwrap(), bench.lab.add().unwrap());
+    let host = bench.lab.add().unwrap();
+    let alone = bench.lab.add().unwrap();
     let args = bench.start_args(&host);
-    let with = |change: &dyn Fn(&str) -> Option<String>| {
+    let start_with_edited_args = |change: &dyn Fn(&str) -> Option<String>| {
         let args: Vec<String> = args.iter().filter_map(|a| change(a)).collect();
         bench.raw(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    let no_brpc = with(&|a| (!a.starts_with("--brpc-addr")).then(|| a.to_owned()));
+
+    let no_brpc = start_with_edited_args(&|a| (!a.starts_with("--brpc-addr")).then(|| a.to_owned()));
     assert_eq!(no_brpc.code, Some(1));
     assert!(no_brpc.err.contains("\nERROR: failed to start server: --brpc-addr's port not specified\n"));
     assert!(no_brpc.err.ends_with("Failed running \"start\"\n"));
 
-    let unknown = with(&|a| Some(a.replace("--http-addr", "--htp-addr")));
+    let unknown = start_with_edited_args(&|a| Some(a.replace("--http-addr", "--htp-addr")));
     assert_eq!(unknown.code, Some(1));
     assert!(unknown.err.contains("ERROR: unknown flag: --htp-addr\n"), "{}", unknown.err);
 
-    let no_certs =
-        with(&|a| Some(if a == "--insecure" { "--certs-dir=/nonexistent".to_owned() } else { a.to_owned() }));
+    let no_certs = start_with_edited_args(&|a| {
+        Some(if a == "--insecure" { "--certs-dir=/nonexistent".to_owned() } else { a.to_owned() })
+    });
     assert_eq!(no_certs.code, Some(1));
     assert!(
         no_certs
@@ -308,7 +318,7 @@ pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     assert!(no_certs.err.contains("\nfailed to start server: problem with CA certificate: not found\n"));
 
     let taken = bench.host(0).address.to_string();
-    let in_use = with(&|a| {
+    let in_use = start_with_edited_args(&|a| {
         Some(if a.starts_with("--listen-addr") { format!("--listen-addr={taken}") } else { a.to_owned() })
     });
     assert_eq!(in_use.code, Some(1));
@@ -318,7 +328,7 @@ pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     assert!(in_use.err.contains(&expected), "{}", in_use.err);
 
     // An address that this machine does not have. The message is that of a real V3.2.1.
-    let foreign = with(&|a| {
+    let foreign = start_with_edited_args(&|a| {
         let is_listen = a.starts_with("--listen-addr");
         Some(if is_listen { "--listen-addr=203.0.113.77:26257".to_owned() } else { a.to_owned() })
     });
@@ -326,18 +336,30 @@ pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     assert!(foreign.err.contains(expected), "{}", foreign.err);
 
     // Host names are resolved, as in a real kwbase.
-    let named = |name: &str| {
+    let error_listening_at = |name: &str| {
         let listen = format!("--listen-addr={name}:{}", taken.rsplit_once(':').unwrap().1);
-        with(&|a| Some(if a.starts_with("--listen-addr") { listen.clone() } else { a.to_owned() })).err
+        start_with_edited_args(&|a| {
+            Some(if a.starts_with("--listen-addr") { listen.clone() } else { a.to_owned() })
+        })
+        .err
     };
     let expected =
         "ERROR: failed to start server: invalid --listen-addr: lookup nosuch.invalid: no such host\n";
-    assert!(named("nosuch.invalid").contains(expected), "{}", named("nosuch.invalid"));
-    assert!(named("LOCALHOST").contains("bind: address already in use"), "{}", named("LOCALHOST"));
+    assert!(
+        error_listening_at("nosuch.invalid").contains(expected),
+        "{}",
+        error_listening_at("nosuch.invalid")
+    );
+    assert!(
+        error_listening_at("LOCALHOST").contains("bind: address already in use"),
+        "{}",
+        error_listening_at("LOCALHOST")
+    );
 
     let store = bench.host(0).stores[0].display().to_string();
-    let locked =
-        with(&|a| Some(if a.starts_with("--store") { format!("--store={store}") } else { a.to_owned() }));
+    let locked = start_with_edited_args(&|a| {
+        Some(if a.starts_with("--store") { format!("--store={store}") } else { a.to_owned() })
+    });
     assert!(locked.err.contains("Resource temporarily unavailable"), "{}", locked.err);
 
     // A node whose `--join` address has no node keeps waiting, and is not ready.
@@ -358,7 +380,9 @@ pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     assert!(quit.err.contains("node cannot be drained before it has been initialized"), "{}", quit.err);
 
     // A wrong start mode is detected only while joining, after the ports are bound.
-    let other = with(&|a| (a != "--background").then(|| a.replace("start", "start-single-replica")));
+    let other = start_with_edited_args(&|a| {
+        (a != "--background").then(|| a.replace("start", "start-single-replica"))
+    });
     assert_eq!(other.code, Some(1));
     let expected =
         "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n";
@@ -372,11 +396,15 @@ pub(crate) fn down_works_without_a_quorum(case: &Case) {
     let options = || LabOptions { speed: SPEED, nodes: 3, ..LabOptions::new(&dir) };
     let lab = Lab::up(options()).unwrap();
     assert!(matches!(Lab::up(options()), Err(LabError::NotEmpty(_))));
+
+    // Two of the three nodes die.
+
     lab.kill("n1").unwrap();
     lab.kill("n2").unwrap();
     let host = format!("--host={}", lab.info().hosts[2].address);
     assert!(lab.kwbase(&["node", "status", &host], Duration::from_secs(20)).is_err());
     let pid = std::fs::read_to_string(&lab.info().hosts[2].pid_file).unwrap();
+
     // Open the lab by its directory alone, as a separate `kwscale` process does.
     Lab::open(&dir).unwrap().down().unwrap();
     case.until("the last node ended", 15, || !is_running(pid.trim()));
@@ -402,7 +430,8 @@ pub(crate) fn processes_exit_when_the_directory_is_deleted(case: &Case) {
 /// The lab must still start nodes after its executable is replaced, as cargo and package managers do.
 pub(crate) fn starts_nodes_after_its_executable_is_replaced(case: &Case) {
     let place = tempfile::tempdir().unwrap();
-    let (own, executable) = (std::env::current_exe().unwrap(), place.path().join("twin"));
+    let own = std::env::current_exe().unwrap();
+    let executable = place.path().join("twin");
     if std::fs::hard_link(&own, &executable).is_err() {
         std::fs::copy(&own, &executable).unwrap();
     }
@@ -422,6 +451,7 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
         options.ranges = 20;
     });
     assert_eq!(bench.lab.info().speed, if case.real.is_some() { 1.0 } else { SPEED });
+
     let rows = bench.status(&["--ranges", "--decommission"]);
     assert_eq!(column(&rows, 0), ["1", "2", "3", "4"]);
     for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
@@ -429,11 +459,14 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
     }
     let ranges: usize = column(&rows, 12).iter().map(|n| n.parse::<usize>().unwrap()).sum();
     assert!(ranges >= 3 * 20, "{rows:?}");
+
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
     case.until("n5 joined", 15, || bench.status(&[]).len() == 5);
+
     bench.lab.kill("n5").unwrap();
     case.until("n5 is not live", 15, || column(&bench.status(&[]), 9)[4] == "false");
+
     bench.lab.restart("n5").unwrap();
     case.until("n5 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 5]);
 }
@@ -446,6 +479,7 @@ pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
         options.secure = true;
         options.stores_per_node = 2;
     });
+
     assert_eq!(bench.status(&[]).len(), 3);
     // The simulated `kwbase sql` does not support this query.
     if case.real.is_some() {
@@ -455,6 +489,7 @@ pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
             bench.lab.kwbase(&["sql", "--format=csv", &host, "-e", stores], Duration::from_secs(20)).unwrap();
         assert_eq!(text.lines().count(), 1 + 6, "{text}");
     }
+
     // Lose the quorum, so that no node can drain. Dropping the lab must still stop it.
     bench.lab.kill("n1").unwrap();
     bench.lab.kill("n2").unwrap();

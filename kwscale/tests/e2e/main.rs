@@ -617,7 +617,9 @@ fn main() -> ExitCode {
                 eprintln!("left out {}: {why}", entry.name);
                 continue;
             }
-            let (real, control, show) = (real.clone(), control.clone(), arguments.show_output);
+            let real = real.clone();
+            let control = control.clone();
+            let show = arguments.show_output;
             let trial = Trial::test(entry.name, move || {
                 (entry.run)(&Case::new(entry.name, real, control, show));
                 Ok(())

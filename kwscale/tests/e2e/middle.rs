@@ -11,7 +11,7 @@ const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 
 /// Starts the scale-in of node 5, and returns while the node is decommissioning and still holds replicas.
-fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
+fn start_emptying_n5(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("replicas move", 60, || {
@@ -24,7 +24,7 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     running
 }
 
-fn scaled_in(lab: &TestLab<'_>) {
+fn assert_scaled_in(lab: &TestLab<'_>) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
@@ -32,7 +32,8 @@ fn scaled_in(lab: &TestLab<'_>) {
 
 pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    let running = begin(case, &lab);
+    let running = start_emptying_n5(case, &lab);
+
     running.signal(Signal::INT);
     let out = running.end(case).exit(4).says(&["kwscale resume", "kwscale recommission", "marked"]);
     assert!(out.stdout.contains(&lab.cluster_file()), "the commands can be copied as they are");
@@ -40,20 +41,23 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     lab.kwscale(&["status"])
         .exit(0)
         .says(&["on request; nothing was undone", "continue with kwscale resume"]);
+
     // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
     let other = lab.kwscale(&["plan", "scale-in", "4"]);
     let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
     assert!(is_empty || other.code == Some(3) && other.stdout.contains("[none-leaving]"), "{}", other.stdout);
+
     lab.kwscale(&["resume"]).exit(2).says(&["--yes"]);
     lab.kwscale(&["resume", "--yes"]).exit(0);
-    scaled_in(&lab);
+    assert_scaled_in(&lab);
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
 }
 
 pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
+
     // Someone else recommissions the node while the operation runs.
-    let running = begin(case, &lab);
+    let running = start_emptying_n5(case, &lab);
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let host = format!("--host={address}");
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host]).exit(0);
@@ -62,60 +66,71 @@ pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
 
     // The operator stops the operation, then recommissions the node.
-    let running = begin(case, &lab);
+    let running = start_emptying_n5(case, &lab);
     // While the operation runs, `recommission` and another `apply` are refused.
     lab.kwscale(&["recommission", "5"]).exit(3).says(&["another operation"]);
     let out = lab.kwscale(&["apply", &lab.path("plan.json"), "--yes"]).exit(3).says(&["another operation"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
+
     running.signal(Signal::TERM);
     running.end(case).exit(4).says(&["kwscale recommission"]);
     lab.kwscale(&["recommission", "5"]).exit(0);
     let status = lab.status();
     assert!(!status.marked(5) && status.class(5) == "member");
+
     // The recommission also ended the stopped operation.
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     // Recommissioning a node that is not decommissioning succeeds and does nothing.
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["not marked"]);
+
     if case.real.is_none() {
-        // Someone else recommissions the node after a stop. `resume` must not decommission it again.
-        let running = begin(case, &lab);
-        running.signal(Signal::INT);
-        running.end(case).exit(4);
-        case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host]).exit(0);
-        let out = lab.kwscale(&["resume", "--yes"]).exit(5).says(&["recommissioned by someone else"]);
-        assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
-        assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
-        assert!(!lab.status().marked(5));
-        // A newer operation supersedes the stopped one. It needs a different plan, or the stopped one would
-        // count as finished.
-        lab.change(&["scale-in", "5", "--pace", "full"]);
-        let out = lab
-            .kwscale(&["resume", "--yes"])
-            .exit(2)
-            .says(&["no operation to resume", "an older one has not"]);
-        // Undoing the older operation ends it, but does not recommission the removed node.
-        let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
-        lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(0);
-        assert_eq!(lab.status().class(5), "removed");
-        // A removed node cannot be recommissioned.
-        lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
-        assert_eq!(lab.status().class(5), "removed");
+        resume_respects_a_foreign_recommission(case, &lab, &host);
     }
+}
+
+fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_flag: &str) {
+    // Someone else recommissions the node after a stop. `resume` must not decommission it again.
+    let running = start_emptying_n5(case, lab);
+    running.signal(Signal::INT);
+    running.end(case).exit(4);
+    case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", host_flag]).exit(0);
+    let out = lab.kwscale(&["resume", "--yes"]).exit(5).says(&["recommissioned by someone else"]);
+    assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
+    assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
+    assert!(!lab.status().marked(5));
+
+    // A newer operation supersedes the stopped one. It needs a different plan, or the stopped one would
+    // count as finished.
+    lab.change(&["scale-in", "5", "--pace", "full"]);
+    let out =
+        lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume", "an older one has not"]);
+
+    // Undoing the older operation ends it, but does not recommission the removed node.
+    let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
+    lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(0);
+    assert_eq!(lab.status().class(5), "removed");
+
+    // A removed node cannot be recommissioned.
+    lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
+    assert_eq!(lab.status().class(5), "removed");
 }
 
 pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    let running = begin(case, &lab);
+    let running = start_emptying_n5(case, &lab);
+
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
     lab.kwscale(&["resume", "--yes", "--format", "json"]).exit(0);
-    scaled_in(&lab);
+    assert_scaled_in(&lab);
+
     // An older, interrupted journal of the same plan counts as finished once that plan has succeeded.
     let dir = lab.inside("kwscale-journal");
     let whole = lab.journal_files().pop().unwrap();
     let name = whole.file_name().unwrap().to_str().unwrap().replacen("20", "19", 1);
     let text = fs::read_to_string(&whole).unwrap();
     fs::write(dir.join(&name), format!("{}\n", text.trim_end().rsplit_once('\n').unwrap().0)).unwrap();
+
     let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
     let older = dir.join(&name).display().to_string();
@@ -129,8 +144,12 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
     let lab = case.lab(4, SPEED, RANGES);
     // Use the command line: an RPC ends with its connection, but a command outlives its caller.
     lab.control("command-line");
-    let (program, at_once) = (lab.inside("bin/kwbase"), lab.inside("bin/kwbase-at-once"));
-    let (begun, over) = (lab.inside("mark.begun"), lab.inside("mark.over"));
+
+    // Wrap kwbase, so that a decommission creates `begun` and waits until that file is removed.
+    let program = lab.inside("bin/kwbase");
+    let at_once = lab.inside("bin/kwbase-at-once");
+    let begun = lab.inside("mark.begun");
+    let over = lab.inside("mark.over");
     fs::rename(&program, &at_once).unwrap();
     let slow = format!(
         "#!/bin/sh\n[ \"$2\" = decommission ] || exec '{kwbase}' \"$@\"\n: >'{begun}'\nwhile [ -e '{begun}' ]; do sleep 0.1; done\n'{kwbase}' \"$@\"\n: >'{over}'\n",
@@ -139,17 +158,20 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
         over = over.display()
     );
     kwdb_scale_sim::programs::write_program(&program, &slow, 0o755).unwrap();
+
     let plan = lab.plan(&["scale-in", "4"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the mark is begun", 60, || begun.exists());
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
     assert!(!lab.status().marked(4));
+
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
     case.until("the undo waits", 60, || {
         undo.assert_running();
         ["to end", "kwbase node decommission"].iter().all(|words| undo.stderr().contains(words))
     });
+
     fs::remove_file(&begun).unwrap();
     undo.end(case).exit(0);
     assert!(over.exists(), "undone before the mark was over");
@@ -159,11 +181,13 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
 
 pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    let mut running = begin(case, &lab);
+    let mut running = start_emptying_n5(case, &lab);
+
     lab.lab("kill", &["n2"]);
     // The operation waits, and does not stop the leaving node.
     running.is_held_up(case, 2);
     assert_ne!(lab.status().class(5), "removed");
+
     if case.real.is_some() {
         // On a real cluster, restart the member while the operation still waits. It then finishes.
         lab.lab("restart", &["n2"]);
@@ -175,14 +199,14 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
         case.until("node 2 is back", 60, || lab.status().class(2) == "member");
         lab.kwscale(&["resume", "--yes"]).exit(0);
     }
-    scaled_in(&lab);
+    assert_scaled_in(&lab);
 }
 
 pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    let running = begin(case, &lab);
+    let running = start_emptying_n5(case, &lab);
     lab.lab("kill", &["n5"]);
     // Its replicas are rebuilt from other nodes, so the scale-in still succeeds.
     running.end(case).exit(0).says(&["removed"]);
-    scaled_in(&lab);
+    assert_scaled_in(&lab);
 }

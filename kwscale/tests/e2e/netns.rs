@@ -132,7 +132,8 @@ fn id(lab: &TestLab<'_>) -> String {
 /// Runs `lab down`, and asserts that nothing of the lab is left.
 #[track_caller]
 pub(crate) fn down(lab: TestLab<'_>) {
-    let (id, dir) = (id(&lab), lab.inside(""));
+    let id = id(&lab);
+    let dir = lab.inside("");
     assert!(id.len() > 8 && !traces(&id, &dir).is_empty(), "the test looks where something is");
     lab.lab("down", &[]);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());
@@ -167,26 +168,8 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
         (&["scale-out", "n5"][..], &["start a node on n5", "ranges on the new nodes"][..]),
         (&["scale-in", "n5", "--drain"], &["mark node 5", "drain node 5", "stop node 5"]),
     ] {
-        let plan = lab.plan(change);
-        let mut next = vec!["apply", &plan, "--yes"];
-        let mut said = String::new();
-        for moment in moments {
-            // The previous kill came so late that it already hit this action.
-            if said.contains(moment) {
-                continue;
-            }
-            let mut running = lab.start(&next);
-            case.until(moment, 90, || {
-                running.assert_running();
-                running.stderr().contains(moment)
-            });
-            running.signal(Signal::KILL);
-            let killed = running.end(case);
-            assert_eq!(killed.code, None);
-            said = killed.stderr;
-            next = vec!["resume", "--yes"];
-        }
-        lab.kwscale(&next).exit(0);
+        apply_with_kills(case, &lab, change, moments);
+
         let status = lab.status();
         let expected = if change[0] == "scale-out" {
             (vec![1, 2, 3, 4, 5], "member")
@@ -215,6 +198,33 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
     down(lab);
 }
 
+/// Applies `change` to its end. Kills and resumes `kwscale` when it prints each of `moments`.
+fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[&str]) {
+    let plan = lab.plan(change);
+    let mut next = vec!["apply", &plan, "--yes"];
+    let mut said = String::new();
+
+    for moment in moments {
+        // The previous kill came so late that it already hit this action.
+        if said.contains(moment) {
+            continue;
+        }
+
+        let mut running = lab.start(&next);
+        case.until(moment, 90, || {
+            running.assert_running();
+            running.stderr().contains(moment)
+        });
+        running.signal(Signal::KILL);
+        let killed = running.end(case);
+        assert_eq!(killed.code, None);
+        said = killed.stderr;
+        next = vec!["resume", "--yes"];
+    }
+
+    lab.kwscale(&next).exit(0);
+}
+
 /// A disconnected leaving node looks removed to the other members, but only its host can prove that it has
 /// stopped. A refused connection is no proof, because another machine may have taken the address.
 fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
@@ -224,6 +234,8 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     case.until("node 4 is empty", 90, || running.stderr().contains("confirm that n4"));
     running.signal(Signal::KILL);
     running.end(case);
+
+    // Disconnect n4, and give its address to n3. Its port then looks closed, although the node runs.
     lab.lab("cut", &["n4"]);
     case.until("node 4 is removed to the others", 30, || lab.status().class(4) == "removed");
     let address: SocketAddr = lab.status().node(4).unwrap()["address"].as_str().unwrap().parse().unwrap();
@@ -235,11 +247,13 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
         let tried = TcpStream::connect_timeout(&address, Duration::from_secs(1));
         tried.is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
     });
+
     lab.kwscale(&["resume", "--yes"])
         .exit(4)
         .says(&["proof that the process of n4 (node 4) has ended", "host n4"]);
     let unknown = "cannot determine if node 4 is still running: host n4 does not report it";
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(3).says(&[unknown]);
+
     on(lab, "n3", &["ip", "addr", "del", &network, "dev", "eth0"]);
     lab.lab("heal", &["n4"]);
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 4) is removed"]);
@@ -292,8 +306,9 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     lab.rewrite(|text| {
         text.replace("name = \"n5\"\n", &format!("name = \"n5\"\nlocality = \"{locality}\"\n"))
     });
-    let told = || case.transcript().matches("cn4ry-5").count();
-    let by_us = told();
+
+    let times_password_shown = || case.transcript().matches("cn4ry-5").count();
+    let shown_by_the_test = times_password_shown();
     lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "a password is required"]);
     lab.rewrite(|text| text.replace("[ssh]\n", "[ssh]\nsudo_password_file = \"sudo\"\n"));
     fs::write(lab.inside("sudo"), "wrong\n").unwrap();
@@ -306,27 +321,20 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "refused", "cure"]);
     lab.lab("start-sshd", &["n5"]);
 
-    // A changed host key may mean another machine. The refusal names the line of the old key in known_hosts.
-    let known = lab.inside("known_hosts");
-    let key = || fs::read_to_string(lab.inside("hosts/n5/root/etc/ssh/ssh_host_ed25519_key.pub")).unwrap();
-    let word = |key: &str| key.split(' ').nth(1).unwrap().to_owned();
-    let old = word(&key());
-    lab.lab("rekey", &["n5"]);
-    let place = format!("{}:5 ", known.display());
-    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", &place]);
-    let text = fs::read_to_string(&known).unwrap();
-    fs::write(&known, text.replace(&old, &word(&key()))).unwrap();
+    changed_host_key_is_refused(&lab);
 
     lab.change(&["scale-out", "n5"]).says(&["joined as node 5"]);
     only_sshd_and(case, &lab, "n5", true);
     assert_eq!(lab.status().node(5).unwrap()["locality"], locality.as_str());
+
     // Stop the node with a signal this time.
     lab.rewrite(|text| text.replace("name = \"n5\"\n", "name = \"n5\"\nowner = \"pid\"\n"));
     lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     only_sshd_and(case, &lab, "n5", false);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert_eq!(told(), by_us, "the password is printed");
+
+    assert_eq!(times_password_shown(), shown_by_the_test, "the password is printed");
     assert!(!Path::new(CANARY).exists(), "something was run here");
     for number in 1..=5 {
         let seen = on(&lab, &format!("n{number}"), &["find", "/var/tmp", "-path", CANARY]);
@@ -340,9 +348,26 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
             path.display()
         );
     }
+
     // `lab down` removes the directory only if it has no foreign files.
     fs::remove_file(lab.inside("sudo")).unwrap();
     down(lab);
+}
+
+/// Gives n5 a new host key, and trusts it after the refusal.
+fn changed_host_key_is_refused(lab: &TestLab<'_>) {
+    // A changed host key may mean another machine. The refusal names the line of the old key in known_hosts.
+    let known = lab.inside("known_hosts");
+    let key = || fs::read_to_string(lab.inside("hosts/n5/root/etc/ssh/ssh_host_ed25519_key.pub")).unwrap();
+    let key_data = |key: &str| key.split(' ').nth(1).unwrap().to_owned();
+    let old = key_data(&key());
+
+    lab.lab("rekey", &["n5"]);
+    let place = format!("{}:5 ", known.display());
+    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", &place]);
+
+    let text = fs::read_to_string(&known).unwrap();
+    fs::write(&known, text.replace(&old, &key_data(&key()))).unwrap();
 }
 
 pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
@@ -358,6 +383,7 @@ pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
         let info: serde_json::Value = serde_json::from_str(&text).ok()?;
         info["net"]["id"].as_str().map(str::to_owned)
     };
+
     case.until("the second host is there", 60, || {
         running.assert_running();
         id().is_some_and(|id| Path::new("/run/netns").join(format!("{id}-n2")).exists())
@@ -366,6 +392,7 @@ pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
     let id = id().unwrap();
     running.end(case);
     assert!(!traces(&id, &dir).is_empty());
+
     case.kwscale(&["lab", "down", "--dir", &at]).exit(0);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());
     assert!(!dir.exists());

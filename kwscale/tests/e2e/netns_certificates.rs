@@ -37,7 +37,7 @@ impl<'a> Scene<'a> {
         fs::create_dir(&temp).unwrap();
         let mut scene = Self { case, lab, temp, before: Vec::new() };
         for number in 1..=4 {
-            scene.look(&format!("n{number}"));
+            scene.record_paths(&format!("n{number}"));
         }
         scene
     }
@@ -45,10 +45,10 @@ impl<'a> Scene<'a> {
     /// Adds a host that has KWDB installed but no certificates.
     fn add(&mut self, name: &str) {
         assert_eq!(self.lab.lab("add", &["--without-certs"]).stdout.trim(), name);
-        self.look(name);
+        self.record_paths(name);
     }
 
-    fn look(&mut self, host: &str) {
+    fn record_paths(&mut self, host: &str) {
         let now = self.all(host);
         self.before.push((host.to_owned(), now));
     }
@@ -62,8 +62,8 @@ impl<'a> Scene<'a> {
         all.filter(|path| !path.starts_with("/run/kwdb-lab/")).collect()
     }
 
-    /// Returns the paths that were added to a host since `look` recorded it.
-    fn came(&self, host: &str) -> Vec<String> {
+    /// Returns the paths that were added to a host since `record_paths` recorded it.
+    fn added_paths(&self, host: &str) -> Vec<String> {
         let (_, before) = self.before.iter().find(|(name, _)| name == host).unwrap();
         self.all(host).difference(before).cloned().collect()
     }
@@ -71,12 +71,12 @@ impl<'a> Scene<'a> {
     /// Asserts that the hosts have no new paths but `expected`, run only sshd and their nodes, and that only
     /// n1 has the CA key.
     #[track_caller]
-    fn is_left(&self, expected: &[(&str, &[String])], without_node: &[&str]) {
+    fn assert_leftovers(&self, expected: &[(&str, &[String])], without_node: &[&str]) {
         assert_eq!(fs::read_dir(&self.temp).unwrap().count(), 0, "in kwscale's temporary directory");
         for (host, _) in &self.before {
             only_sshd_and(self.case, &self.lab, host, !without_node.contains(&host.as_str()));
             let named = expected.iter().find(|(name, _)| name == host).map_or(&[][..], |(_, files)| files);
-            assert_eq!(self.came(host), named, "left on {host}");
+            assert_eq!(self.added_paths(host), named, "left on {host}");
             let wanted = ["-name", "ca.key*", "-o", "-name", "*kaiwudb_certs*"];
             let keys = on(&self.lab, host, &[&["find"], PLACES, &wanted].concat());
             let own = format!("{CERTS}/ca.key");
@@ -103,7 +103,7 @@ impl<'a> Scene<'a> {
 
     /// Runs `kwscale`, and kills it as soon as `holds` returns `true`.
     #[track_caller]
-    fn killed_when(&self, args: &[&str], moment: &str, mut holds: impl FnMut(&Running) -> bool) {
+    fn kill_when(&self, args: &[&str], moment: &str, mut holds: impl FnMut(&Running) -> bool) {
         let mut running = self.start(args);
         self.case.until(moment, 60, || {
             running.assert_running();
@@ -116,13 +116,13 @@ impl<'a> Scene<'a> {
     /// Runs `kwscale`, and kills it as soon as its journal contains `moment`. If a late previous kill already
     /// let that happen, kills it at the next record.
     #[track_caller]
-    fn killed(&self, args: &[&str], moment: &str) {
+    fn kill_at_record(&self, args: &[&str], moment: &str) {
         let known = self.journal();
         let began = match args[0] {
             "resume" => known.iter().rposition(|line| line.contains("\"admitted\"")).unwrap(),
             _ => known.len(),
         };
-        self.killed_when(args, moment, |_| {
+        self.kill_when(args, moment, |_| {
             let lines = self.journal();
             lines.len() > known.len() && lines[began..].iter().any(|line| line.contains(moment))
         });
@@ -134,7 +134,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Replaces a host's kwbase with the `SLOW` wrapper.
-    fn take_time(&self, host: &str) {
+    fn slow_down_kwbase(&self, host: &str) {
         let own = self.bin(host).join("kwbase");
         fs::rename(&own, self.bin(host).join("kwbase-itself")).unwrap();
         kwdb_scale_sim::programs::write_program(&own, SLOW, 0o755).unwrap();
@@ -154,7 +154,7 @@ impl<'a> Scene<'a> {
 
     /// Resumes the operation, and asserts that it ends.
     #[track_caller]
-    fn finished(&self, more: &[&str]) {
+    fn resume_to_the_end(&self, more: &[&str]) {
         let known = self.journal().len();
         self.kwscale(&[&["resume", "--yes"], more].concat()).exit(0);
         assert!(self.journal().iter().skip(known).any(|line| line.contains("\"ended\"")), "it did not end");
@@ -182,12 +182,30 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     // A host without certificates is refused with a remedy, and nothing is issued unasked.
     let cure = ["host-certificates", "n5", "cure", "--certificates issue"];
     scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&cure);
-    scene.is_left(&[], &["n5"]);
+    scene.assert_leftovers(&[], &["n5"]);
 
+    issue_certificates_for_n5(&scene);
+
+    scene.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
+    assert_eq!((scene.lab.status().members(), scene.lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
+    rejoin_n5_after_moving_its_data(&scene);
+
+    scene.add("n6");
+    archive_certificates_for_n6(&scene);
+
+    last_holder_of_the_ca_key_cannot_leave(case, &scene);
+    down(scene.lab);
+}
+
+/// Where `--wipe-old-data` moves the store of node 5.
+const MOVED_STORE: &str = "/var/lib/kaiwudb.node-5";
+
+fn issue_certificates_for_n5(scene: &Scene<'_>) {
     scene
         .change(&["scale-out", "n5", "--certificates", "issue", "--no-await-balance"])
         .says(&["host n5 has certificates", "joined as node 5"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
+
     let address = scene.lab.status().node(5).unwrap()["address"].as_str().unwrap().to_owned();
     let ip = address.split(':').next().unwrap();
     let flag = format!("--certs-dir={CERTS}");
@@ -196,12 +214,12 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     for word in [ip, "127.0.0.1", "localhost", "user: root"] {
         assert!(listed.contains(word), "'{word}' is not in:\n{listed}");
     }
+
     let stats =
         on(&scene.lab, "n5", &["sh", "-c", "stat -c '%a %U %n' /etc/kaiwudb/certs /etc/kaiwudb/certs/*"]);
     assert_eq!(stats.len(), 1 + MADE.len());
     for line in stats {
-        let open = line.ends_with(".crt");
-        let mode = if open {
+        let mode = if line.ends_with(".crt") {
             "644"
         } else if line.ends_with(".key") {
             "600"
@@ -210,14 +228,14 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
         };
         assert!(line.starts_with(&format!("{mode} root ")), "{line}");
     }
-    scene.is_left(&[("n5", &installed(&[START_LOG]))], &[]);
+    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], &[]);
+}
 
-    scene.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
-    assert_eq!((scene.lab.status().members(), scene.lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
-
+fn rejoin_n5_after_moving_its_data(scene: &Scene<'_>) {
     // The host cannot rejoin with its old data. Moving that needs `--wipe-old-data` and the plan's consent
     // token.
     scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["host-store-empty", "--wipe-old-data"]);
+
     // A store with a mount below it is never cleared. The refusal names the mount.
     let series = "/var/lib/kaiwudb/tsdb";
     let mount = format!("mkdir -p {series} && mount -t tmpfs none {series} && echo done");
@@ -229,11 +247,13 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     }
     scene.kwscale(&["hosts", "n5"]).exit(0).says(&["mounted there: /var/lib/kaiwudb/tsdb"]);
     assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &format!("umount {series} && echo done")]), ["done"]);
+
     let plan = scene.lab.plan(&["scale-out", "n5", "--wipe-old-data", "--no-await-balance"]);
     let shown =
         scene.kwscale(&["show", &plan]).exit(0).says(&["move /var/lib/kaiwudb to /var/lib/kaiwudb.node-5"]);
     let token = shown.stdout.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
     scene.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["nothing was done", token]);
+
     // A file that was added after the plan is detected before anything changes.
     on(&scene.lab, "n5", &["touch", "/var/lib/kaiwudb/precious"]);
     scene.kwscale(&["apply", &plan, "--yes", "--consent", token]).exit(3).says(&[
@@ -241,19 +261,20 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
         "host n5: /var/lib/kaiwudb has files that were not there when you consented: precious",
     ]);
     on(&scene.lab, "n5", &["rm", "/var/lib/kaiwudb/precious"]);
-    let old = ["/var/lib/kaiwudb.node-5".to_owned(), START_LOG.to_owned()];
-    assert!(!scene.came("n5").contains(&old[0]));
+    assert!(!scene.added_paths("n5").contains(&MOVED_STORE.to_owned()));
+
     // Kill `kwscale` while it moves the data. The resume needs no new consent.
-    scene.killed(&["apply", &plan, "--yes", "--consent", token], "{\"act\":{\"clear_data\"");
-    scene.finished(&[]);
+    scene.kill_at_record(&["apply", &plan, "--yes", "--consent", token], "{\"act\":{\"clear_data\"");
+    scene.resume_to_the_end(&[]);
     let status = scene.lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 6], "removed"));
-    let store = |dir: &str| on(&scene.lab, "n5", &["ls", dir]);
-    assert!(store(&old[0]).contains(&"CURRENT".to_owned()) && store("/var/lib/kaiwudb").len() > 3);
+    assert!(on(&scene.lab, "n5", &["ls", MOVED_STORE]).contains(&"CURRENT".to_owned()));
+    assert!(on(&scene.lab, "n5", &["ls", "/var/lib/kaiwudb"]).len() > 3);
+}
 
+fn archive_certificates_for_n6(scene: &Scene<'_>) {
     // `archive` is the method of KWDB's scaling page. The plan warns that the CA key is copied, and the copy
     // is removed.
-    scene.add("n6");
     let plan = scene.lab.plan(&["scale-out", "n6", "--certificates", "archive", "--no-await-balance"]);
     scene.kwscale(&["show", &plan]).exit(0).says(&[
         "warning",
@@ -262,13 +283,17 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     ]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["joined as node 7"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 6, 7]);
+
     let early = ["find", CERTS, "-not", "-newer", "/etc/ssh/sshd_config"];
     assert_eq!(on(&scene.lab, "n6", &early), Vec::<String>::new(), "older than the host itself");
     // The old store was moved aside on request, so its files are not leftovers.
-    let kept: Vec<String> = scene.came("n5").into_iter().filter(|path| path.starts_with(&old[0])).collect();
+    let kept: Vec<String> =
+        scene.added_paths("n5").into_iter().filter(|path| path.starts_with(MOVED_STORE)).collect();
     let kept: Vec<&str> = kept.iter().map(String::as_str).chain([START_LOG]).collect();
-    scene.is_left(&[("n5", &installed(&kept)), ("n6", &installed(&[START_LOG]))], &[]);
+    scene.assert_leftovers(&[("n5", &installed(&kept)), ("n6", &installed(&[START_LOG]))], &[]);
+}
 
+fn last_holder_of_the_ca_key_cannot_leave(case: &Case, scene: &Scene<'_>) {
     // The only host with the CA key cannot leave. It can once another host has a copy.
     scene.kwscale(&["plan", "scale-in", "n1"]).exit(3).says(&["ca-key-last", "n1", "ca.key", "cure"]);
     let key = |host: &str| scene.lab.inside(&format!("hosts/{host}/root{CERTS}/ca.key"));
@@ -279,13 +304,14 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     // A host that cannot be inspected may have the only key, unless the key's location is configured or a
     // remaining host has it.
     let text = fs::read_to_string(scene.lab.cluster_file()).unwrap();
-    let silent: String = text
+    let without_ca_settings: String = text
         .split_inclusive('\n')
         .filter(|line| !line.starts_with("ca_") && *line != "[certificates]\n")
         .collect();
     let file = scene.lab.inside("silent.toml").display().to_string();
-    fs::write(&file, &silent).unwrap();
-    let holder = fs::read(key("n1")).unwrap();
+    fs::write(&file, &without_ca_settings).unwrap();
+    let ca_key = fs::read(key("n1")).unwrap();
+
     scene.lab.lab("stop-sshd", &["n1"]);
     // Without SSH it is also unknown whether something would restart the node after its stop.
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&[
@@ -297,6 +323,7 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     let leave = ["plan", "scale-in", "n1", "--finish", "leave-drained"];
     let said = scene.lab.with(&file, &leave).exit(0);
     assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
+
     fs::remove_file(key("n2")).unwrap();
     let words = ["ca-key-last", "whether it has the only private key", "[certificates]"];
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
@@ -304,27 +331,30 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     // A key that is configured to be on the operator's machine is verified: it must exist and be the
     // cluster's.
     let safe = scene.lab.inside("safe");
-    let named = format!("{silent}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
+    let named = format!("{without_ca_settings}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
     fs::write(&file, named).unwrap();
     scene
         .lab
         .with(&file, &["plan", "scale-in", "n1"])
         .exit(3)
         .says(&["ca-key-last", "the file does not exist"]);
+
     fs::create_dir(&safe).unwrap();
-    let (dir, other) =
-        (format!("--certs-dir={}", safe.display()), format!("--ca-key={}/ca.key", safe.display()));
+    let dir = format!("--certs-dir={}", safe.display());
+    let other = format!("--ca-key={}/ca.key", safe.display());
     case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir, &other]).exit(0);
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&["ca-key-last", "trusts"]);
+
     fs::copy(scene.lab.inside(&format!("hosts/n2/root{CERTS}/ca.crt")), safe.join("ca.crt")).unwrap();
     let words = ["ca-key-last", "its key does not match its certificate"];
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
-    fs::write(safe.join("ca.key"), holder).unwrap();
+
+    fs::write(safe.join("ca.key"), ca_key).unwrap();
     let said = scene.lab.with(&file, &leave).exit(0);
     assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
+
     fs::remove_dir_all(&safe).unwrap();
     fs::remove_file(&file).unwrap();
-    down(scene.lab);
 }
 
 pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case) {
@@ -339,54 +369,60 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     let policy = "[policy]\nstart_deadline = \"5s\"\n";
     let text = text.replace("[policy]\n", policy).replace("stays_down = \"500ms\"", "stays_down = \"3s\"");
     fs::write(&file, text).unwrap();
-    scene.take_time("n1");
+
+    scene.slow_down_kwbase("n1");
     assert_eq!(scene.lab.lab("add", &["--without-certs"]).stdout.trim(), "n5");
-    scene.take_time("n5");
+    scene.slow_down_kwbase("n5");
     scene.before.clear();
-    (1..=5).for_each(|number| scene.look(&format!("n{number}")));
+    for number in 1..=5 {
+        scene.record_paths(&format!("n{number}"));
+    }
 
     let plan =
         |method: &str| scene.lab.plan(&["scale-out", "n5", "--certificates", method, "--no-await-balance"]);
     // Kills `kwscale` while host `at` issues certificates and has temporary files. Returns the CA keys found
     // on n5.
-    let killed_making = |args: &[&str], at: &str| {
-        let (told, seen) = (scene.bin(at).join("be-slow"), scene.bin(at).join("seen"));
-        fs::write(&told, "").unwrap();
-        scene.killed_when(args, "certificates are made", |_| seen.exists());
-        assert!(!scene.came(at).is_empty(), "the test looks where something is");
+    let kill_while_issuing = |args: &[&str], at: &str| {
+        let be_slow = scene.bin(at).join("be-slow");
+        let seen = scene.bin(at).join("seen");
+        fs::write(&be_slow, "").unwrap();
+        scene.kill_when(args, "certificates are made", |_| seen.exists());
+        assert!(!scene.added_paths(at).is_empty(), "the test looks where something is");
         let keys = on(&scene.lab, "n5", &["find", "/etc/kaiwudb", "-name", "ca.key"]);
-        fs::remove_file(&told).unwrap();
+        fs::remove_file(&be_slow).unwrap();
         fs::remove_file(&seen).unwrap();
         keys
     };
 
     // Undo after a kill before the first action, and after a kill while n1 or n5 issues certificates.
-    scene.killed(&["apply", &plan("issue"), "--yes"], "\"admitted\"");
-    scene.finished(&["--undo"]);
-    scene.is_left(&[], &["n5"]);
+    scene.kill_at_record(&["apply", &plan("issue"), "--yes"], "\"admitted\"");
+    scene.resume_to_the_end(&["--undo"]);
+    scene.assert_leftovers(&[], &["n5"]);
     for (method, at) in [("issue", "n1"), ("archive", "n5")] {
-        let key = killed_making(&["apply", &plan(method), "--yes"], at);
+        let key = kill_while_issuing(&["apply", &plan(method), "--yes"], at);
         assert_eq!(key.is_empty(), method == "issue", "{key:?}");
-        scene.finished(&["--undo"]);
-        scene.is_left(&[], &["n5"]);
+        scene.resume_to_the_end(&["--undo"]);
+        scene.assert_leftovers(&[], &["n5"]);
     }
 
     // Resume after a kill in each phase.
-    killed_making(&["apply", &plan("archive"), "--yes"], "n5");
-    scene.killed(&["resume", "--yes"], "{\"act\":{\"start\"");
-    scene.killed(&["resume", "--yes"], "{\"joined\"");
-    scene.finished(&[]);
+    kill_while_issuing(&["apply", &plan("archive"), "--yes"], "n5");
+    scene.kill_at_record(&["resume", "--yes"], "{\"act\":{\"start\"");
+    scene.kill_at_record(&["resume", "--yes"], "{\"joined\"");
+    scene.resume_to_the_end(&[]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
-    scene.is_left(&[("n5", &installed(&[START_LOG]))], &[]);
+    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], &[]);
 
     let plan = scene.lab.plan(&["scale-in", "n5"]);
-    scene.killed(&["apply", &plan, "--yes"], "{\"act\":{\"mark\"");
+    scene.kill_at_record(&["apply", &plan, "--yes"], "{\"act\":{\"mark\"");
+
     // Kill it while it waits for the replicas to move.
-    scene.killed(&["resume", "--yes"], "marked (confirmed by");
-    scene.killed(&["resume", "--yes"], "{\"act\":{\"stop\"");
+    scene.kill_at_record(&["resume", "--yes"], "marked (confirmed by");
+    scene.kill_at_record(&["resume", "--yes"], "{\"act\":{\"stop\"");
+
     // Kill it during the final verification, which is kept waiting by a disconnected member.
     let mut cut = false;
-    scene.killed_when(&["resume", "--yes"], "verify waits", |running| {
+    scene.kill_when(&["resume", "--yes"], "verify waits", |running| {
         let said = running.stderr();
         if !cut && said.contains("to see that n5 (node 5) is gone") {
             scene.lab.lab("cut", &["n4"]);
@@ -396,11 +432,12 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
             .is_some_and(|(_, after)| after.contains("waiting: "))
     });
     assert!(cut);
+
     scene.lab.lab("heal", &["n4"]);
-    scene.finished(&[]);
+    scene.resume_to_the_end(&[]);
     let status = scene.lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
-    scene.is_left(&[("n5", &installed(&[START_LOG]))], &["n5"]);
+    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], &["n5"]);
     down(scene.lab);
 }

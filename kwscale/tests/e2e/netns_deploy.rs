@@ -43,7 +43,7 @@ fn all_files(lab: &TestLab<'_>) -> Vec<BTreeSet<String>> {
 
 /// Asserts that node 5 is removed, that its unit is stopped and disabled, and that no host has leftovers.
 #[track_caller]
-fn gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
+fn assert_n5_is_gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
@@ -59,7 +59,7 @@ fn gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
 }
 
 /// Runs `kwscale`, and kills it as soon as a command line on n5 contains `when`.
-fn killed(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
+fn kill_during(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
     let mut running = lab.start(args);
     case.until(when, 90, || {
         running.assert_running();
@@ -77,6 +77,7 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
     lab.lab("add", &[]);
     real_script(&lab);
     let before = all_files(&lab);
+
     // KWDB is installed on n5, but not started.
     let installed = |path: &str| fs::read_to_string(lab.inside(&format!("hosts/n5/root{path}"))).unwrap();
     let unit = || installed("/etc/systemd/system/kaiwudb.service");
@@ -86,10 +87,11 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
     on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);
 
     let plan = lab.plan(&["scale-out", "n5"]);
-    killed(case, &lab, &["apply", &plan, "--yes"], "deploy.sh join");
+    kill_during(case, &lab, &["apply", &plan, "--yes"], "deploy.sh join");
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     let status = lab.status();
     assert_eq!((status.members(), status.good()), (vec![1, 2, 3, 4, 5], true));
+
     // `deploy.sh` started the node: it runs in the unit, as the unit's user, with one member in `--join`.
     only_sshd_and(case, &lab, "n5", true);
     assert_eq!(unit().matches("--join").count(), 1, "{}", unit());
@@ -118,7 +120,7 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
 
     // Undo while `deploy.sh decommission` may still be running. The undo waits for it, and leaves no files.
     let plan = lab.plan(&["scale-in", "n5"]);
-    killed(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
+    kill_during(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
     let status = lab.status();
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
@@ -127,7 +129,8 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
     assert_eq!(outputs, [""; 0]);
 
     let plan = lab.plan(&["scale-in", "n5"]);
-    killed(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
+    kill_during(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
+
     // Kill `kwscale` just after the unit has stopped. The resume must still disable the unit.
     let mut running = lab.start(&["resume", "--yes"]);
     case.until("the unit is stopped", 90, || {
@@ -137,13 +140,14 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
     });
     running.signal(Signal::KILL);
     running.end(case);
+
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 5) is removed"]);
-    gone(case, &lab, &before);
+    assert_n5_is_gone(case, &lab, &before);
     down(lab);
 }
 
 /// Returns the files on a host that contain the CA key, or whose names suggest that they may.
-fn keys(lab: &TestLab<'_>, host: &str) -> Vec<String> {
+fn files_with_ca_key(lab: &TestLab<'_>, host: &str) -> Vec<String> {
     let key = fs::read_to_string(lab.inside("hosts/n1/root/etc/kaiwudb/certs/ca.key")).unwrap();
     let line = key.lines().nth(1).unwrap();
     let named = ["-name", "ca.key", "-o", "-name", "*.tar.gz", "-o", "-name", "*kwdb-scale*"];
@@ -163,9 +167,9 @@ fn keys(lab: &TestLab<'_>, host: &str) -> Vec<String> {
 #[track_caller]
 fn only_its_holder_has_the_key(lab: &TestLab<'_>) {
     const KEY: &str = "/etc/kaiwudb/certs/ca.key";
-    assert_eq!(keys(lab, "n1"), [KEY]);
+    assert_eq!(files_with_ca_key(lab, "n1"), [KEY]);
     for host in ["n2", "n3", "n4", "n5"] {
-        assert_eq!(keys(lab, host), Vec::<String>::new(), "on {host}");
+        assert_eq!(files_with_ca_key(lab, host), Vec::<String>::new(), "on {host}");
     }
     let line = format!("sed -n 2p '{}'", lab.inside(&format!("hosts/n1/root{KEY}")).display());
     let command = format!("grep -rlF --exclude-dir=hosts -e \"$({line})\" '{}'", lab.path(""));
@@ -194,7 +198,7 @@ fn signal(lab: &TestLab<'_>, signal: &str, words: &[&str]) {
 
 /// Simulates a crash of n5 during a join: applies a plan, then kills `kwscale` and the join while the CA key
 /// is on n5.
-fn cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
+fn crash_host_during_join(case: &Case, lab: &TestLab<'_>, plan: &str) {
     on(lab, "n5", &["sh", "-c", HOLD_A_JOIN]);
     let mut running = lab.start(&["apply", plan, "--yes"]);
     // Wait for the pause. Until then the join starts new processes, which the kill would miss.
@@ -232,7 +236,7 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
         "deploy.sh join makes them itself",
         "--certificates archive",
     ]);
-    let planned = |name: &str| {
+    let plan_with_archive = |name: &str| {
         let file = lab.path(name);
         let args =
             ["plan", "-o", &file, "--wait-healthy", "90s", "--certificates", "archive", "scale-out", "n5"];
@@ -251,10 +255,11 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
     let environment = lab.inside("hosts/n5/root/etc/kaiwudb/script/kaiwudb_env");
     let good = fs::read_to_string(&environment).unwrap();
     fs::write(&environment, good.replace("--cache", "--no-such-flag=1 --cache")).unwrap();
-    let plan = planned("fails.json");
+    let plan = plan_with_archive("fails.json");
     lab.kwscale(&["apply", &plan, "--yes"]).exit(5).says(&["may be on host n5", "--undo"]);
-    assert_eq!(keys(&lab, "n5"), [ARCHIVE]);
+    assert_eq!(files_with_ca_key(&lab, "n5"), [ARCHIVE]);
     assert_eq!(on(&lab, "n5", &["stat", "-c", "%a %U", ARCHIVE]), ["600 root"]);
+
     // A second operation treats the existing archive as foreign. Its undo keeps it, and prints the command
     // that removes it.
     let plan = lab.path("second.json");
@@ -271,7 +276,8 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
         "kaiwudb_certs.tar.gz on host n5 is left, with private keys",
         &format!("--undo --journal {older}"),
     ]);
-    assert_eq!(keys(&lab, "n5"), [ARCHIVE]);
+    assert_eq!(files_with_ca_key(&lab, "n5"), [ARCHIVE]);
+
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older])
         .exit(0)
         .says(&["no archive with the CA's private key"]);
@@ -281,9 +287,9 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
 
     // After a simulated crash of the host during the join, the undo cleans up.
     on(&lab, "n5", &["sh", "-c", "echo old >/etc/kaiwudb/certs/old.txt"]);
-    cut_off(case, &lab, &planned("cut.json"));
+    crash_host_during_join(case, &lab, &plan_with_archive("cut.json"));
     assert_eq!(
-        keys(&lab, "n5"),
+        files_with_ca_key(&lab, "n5"),
         ["/etc/kaiwudb/certs/ca.key", ARCHIVE, "/opt/kwdb_install/kwdb-scale.join.out"]
     );
     lab.kwscale(&["hosts", "n5"]).exit(0).says(&["/etc/kaiwudb/before-join"]);
@@ -304,10 +310,12 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
     });
     // Without sudo, the join writes to this directory as the login user.
     on(&lab, "n5", &["sh", "-c", "cd /opt/kwdb_install && chown kaiwudb: . log log/*"]);
-    cut_off(case, &lab, &planned("out.json"));
-    killed(case, &lab, &["resume", "--yes"], "deploy.sh join");
+
+    crash_host_during_join(case, &lab, &plan_with_archive("out.json"));
+    kill_during(case, &lab, &["resume", "--yes"], "deploy.sh join");
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     fs::write(lab.cluster_file(), by_sudo).unwrap();
+
     only_its_holder_has_the_key(&lab);
     only_sshd_and(case, &lab, "n5", true);
     let listed = on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]);
@@ -321,7 +329,7 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
     // The removed node's certificates stay on its host.
     let mut had = before;
     had[4].extend(listed.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}")));
-    gone(case, &lab, &had);
+    assert_n5_is_gone(case, &lab, &had);
     archives_are_known_before_old_data_goes(&lab);
     undo_waits_for_the_scripts_cleanup(case, &lab);
     down(lab);
@@ -333,22 +341,24 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
     const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
     const SUMS: &str = "find /opt/kwdb_install /etc/kaiwudb /etc/systemd /var/lib/kaiwudb -printf '%p %m %u %s\\n' \
                         -type f -exec sha256sum {} + | sort";
-    let made = |how: &str| {
+    let make_archive = |how: &str| {
         let script = format!("set -e; cd /run; {how}; chmod 600 {ARCHIVE}; rm -rf /run/made");
         on(lab, "n5", &["sh", "-c", &script]);
     };
-    let other = format!(
+    let of_another_ca = format!(
         "mkdir made; /usr/local/kaiwudb/bin/kwbase cert create-ca --certs-dir=made --ca-key=made/ca.key; \
          tar -czf {ARCHIVE} -C made ./ca.key ./ca.crt"
     );
+
     for (how, words) in [
         (format!("echo garbage >{ARCHIVE}"), "not an archive of only ca.crt and ca.key"),
         (format!("tar -czf {ARCHIVE} -C /etc/kaiwudb/certs ./ca.crt"), "it holds ca.crt"),
-        (other, "to another CA"),
+        (of_another_ca, "to another CA"),
     ] {
-        made(&how);
+        make_archive(&how);
         let before = on(lab, "n5", &["sh", "-c", SUMS]);
         assert!(before.iter().any(|line| line.contains("/var/lib/kaiwudb/")), "{before:?}");
+
         let wipe = ["scale-out", "n5", "--wipe-old-data"];
         // The archive is checked whether `kwscale` or the operator is to provide it.
         for asked in [&["--certificates", "archive"][..], &[]] {
@@ -357,8 +367,10 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
         }
         assert_eq!(on(lab, "n5", &["sh", "-c", SUMS]), before, "{words}");
     }
+
     on(lab, "n5", &["rm", ARCHIVE]);
-    let (plan, again) = (lab.path("again.json"), ["--wipe-old-data", "scale-out", "n5"]);
+    let plan = lab.path("again.json");
+    let again = ["--wipe-old-data", "scale-out", "n5"];
     let args = [&["plan", "-o", &plan, "--wait-healthy", "90s", "--certificates", "archive"], &again[..]];
     lab.kwscale(&args.concat()).exit(0).says(&["old data"]);
 }
@@ -370,16 +382,20 @@ fn undo_waits_for_the_scripts_cleanup(case: &Case, lab: &TestLab<'_>) {
     let made: serde_json::Value = serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
     let consent = format!("clear-{}", made["id"].as_str().unwrap());
     // Match the script's own process. The wrapper's command line also contains "deploy.sh join".
-    killed(case, lab, &["apply", &plan, "--yes", "--consent", &consent], "/deploy.sh join --addr");
+    kill_during(case, lab, &["apply", &plan, "--yes", "--consent", &consent], "/deploy.sh join --addr");
+
+    // Freeze the join's runner, so that the node joins but the cleanup does not run.
     let signal_the_runner = |name| signal(lab, name, &["kwdb-scale.join.out"]);
     signal_the_runner("STOP");
     case.until("the node has joined", 60, || lab.status().members().len() == 5);
+
     let kept = lab.inside("hosts/n5/root/etc/kaiwudb/before-join");
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
     case.until("it is waited for", 60, || {
         assert!(undo.runs() && kept.exists(), "it was not waited for:\n{}", undo.stderr());
         undo.stderr().contains("deploy.sh join on host n5")
     });
+
     // Send SIGCONT repeatedly: sudo stops itself when its command is stopped, and may do so late.
     case.until("the undo has ended", 60, || {
         signal_the_runner("CONT");

@@ -14,7 +14,7 @@ use crate::support::{Case, KWSCALE, Running, TestLab};
 const SPEED: u32 = 10;
 
 /// Waits until the running operation moves replicas.
-fn moving(case: &Case, lab: &TestLab<'_>) {
+fn await_moving_replicas(case: &Case, lab: &TestLab<'_>) {
     case.until("replicas move", 60, || lab.status().0["running"]["replicas"].is_array());
 }
 
@@ -31,7 +31,7 @@ fn on_terminal(case: &Case, lab: &TestLab<'_>, words: &str) -> Running {
 
 /// Asserts that the first paragraph of `status` contains all `words`.
 #[track_caller]
-fn begins(lab: &TestLab<'_>, words: &[&str]) {
+fn assert_status_begins(lab: &TestLab<'_>, words: &[&str]) {
     let out = lab.kwscale(&["status"]).exit(0);
     let first = out.stdout.split("\n\n").next().unwrap();
     for word in words {
@@ -45,7 +45,7 @@ fn last_line(text: &str) -> Value {
 
 pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "80"]);
-    begins(&lab, &["no operation is recorded"]);
+    assert_status_begins(&lab, &["no operation is recorded"]);
     lab.kwscale(&["watch"]).exit(2).says(&["no operation is running"]);
     lab.kwscale(&["history"]).exit(0).says(&["no operation is recorded"]);
     let plan = lab.plan(&["scale-in", "5"]);
@@ -53,24 +53,46 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
     // Without a terminal or `--yes`, the operation cannot be confirmed and does not start.
     lab.kwscale(&["apply", &plan, "--detach"]).exit(2).says(&["--yes"]);
 
-    // Closing the terminal stops the operation, as Ctrl-C does.
-    let terminal = on_terminal(case, &lab, &format!("apply '{plan}' --yes"));
-    moving(case, &lab);
-    begins(&lab, &["scale-in of ", "step 2 of 4", "replicas left", "@", " since "]);
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["another operation", "step 2 of 4", "@"]);
+    closing_the_terminal_stops_the_operation(case, &lab, &plan);
+    lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
+    assert_status_begins(&lab, &["undone "]);
+
+    let plan = lab.plan(&["scale-in", "5"]);
+    killed_operation_is_shown_as_cut_off(case, &lab, &plan);
+    detached_resume_finishes(case, &lab);
+
+    // A refusal is also reported with `--detach`.
+    let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(3);
+    assert_eq!(refused.json()["kind"], "refused");
+    assert_status_begins(&lab, &["refused ", "nothing was done", "was member"]);
+
+    history_lists_every_operation(&lab);
+    old_operations_show_their_date(&lab);
+}
+
+fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan: &str) {
+    let terminal = on_terminal(case, lab, &format!("apply '{plan}' --yes"));
+    await_moving_replicas(case, lab);
+    assert_status_begins(lab, &["scale-in of ", "step 2 of 4", "replicas left", "@", " since "]);
+    lab.kwscale(&["apply", plan, "--yes"]).exit(3).says(&["another operation", "step 2 of 4", "@"]);
+
     let events = lab.path("events");
     let line = format!("exec '{KWSCALE}' --cluster '{}' watch --events json >'{events}'", lab.cluster_file());
     let watch = case.start_command(Command::new("sh").args(["-c", &line]), line.clone());
-    let read = || fs::read_to_string(&events).unwrap_or_default();
-    case.until("watch tells what was before it", 20, || read().contains("step_started"));
+    let read_events = || fs::read_to_string(&events).unwrap_or_default();
+    case.until("watch tells what was before it", 20, || read_events().contains("step_started"));
+
     terminal.signal(Signal::KILL);
     watch.end(case).exit(4);
-    let told = last_line(&read());
-    assert_eq!((&told["event"], &told["exit"]), (&"exit".into(), &4.into()), "{told}");
-    assert!(told["seconds"].is_u64() && told["began"].is_string() && told["ended"].is_string(), "{told}");
-    read().lines().for_each(|line| drop(serde_json::from_str::<Value>(line).unwrap()));
-    begins(
-        &lab,
+    let last_event = last_line(&read_events());
+    assert_eq!((&last_event["event"], &last_event["exit"]), (&"exit".into(), &4.into()), "{last_event}");
+    assert!(
+        last_event["seconds"].is_u64() && last_event["began"].is_string() && last_event["ended"].is_string(),
+        "{last_event}"
+    );
+    read_events().lines().for_each(|line| drop(serde_json::from_str::<Value>(line).unwrap()));
+    assert_status_begins(
+        lab,
         &[
             "stopped ",
             "of 4 steps done",
@@ -79,68 +101,67 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
             "kwscale recommission",
         ],
     );
+}
 
-    lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
-    begins(&lab, &["undone "]);
-
+fn killed_operation_is_shown_as_cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
     // With SIGHUP ignored, as under nohup, the operation continues. After SIGKILL, no command reports it as
     // running.
-    let plan = lab.plan(&["scale-in", "5"]);
     let line =
         format!("trap '' HUP; exec '{KWSCALE}' --cluster '{}' apply '{plan}' --yes", lab.cluster_file());
     let mut ignoring = case.start_command(Command::new("sh").args(["-c", &line]), line.clone());
-    let stands = || lab.status().0["running"].clone();
-    case.until("it has begun", 60, || stands()["doing"].is_string());
+    let running_operation = || lab.status().0["running"].clone();
+    case.until("it has begun", 60, || running_operation()["doing"].is_string());
+
     ignoring.signal(Signal::HUP);
-    let before = stands();
-    case.until("it goes on", 60, || stands() != before);
+    let before = running_operation();
+    case.until("it goes on", 60, || running_operation() != before);
     ignoring.assert_running();
     assert!(!ignoring.stderr().contains("stopping: "), "{}", ignoring.stderr());
+
     let watch = lab.start(&["watch"]);
     case.until("watch tells what was before it", 20, || watch.stderr().contains("[1/4]"));
     ignoring.signal(Signal::KILL);
     watch.end(case).exit(4).says(&["cut off", "kwscale resume"]);
-    assert!(stands().is_null(), "nothing looks alive");
-    begins(&lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
+    assert!(running_operation().is_null(), "nothing looks alive");
+    assert_status_begins(lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
     lab.kwscale(&["watch"]).exit(4).says(&["no operation is running", "cut off"]);
-    // Applying the plan again is refused, and `status` still shows the interrupted operation first.
-    let again = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
-    again.says(&["has not ended, and comes first", "kwscale resume"]);
-    begins(&lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
 
+    // Applying the plan again is refused, and `status` still shows the interrupted operation first.
+    let again = lab.kwscale(&["apply", plan, "--yes"]).exit(3);
+    again.says(&["has not ended, and comes first", "kwscale resume"]);
+    assert_status_begins(lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
+}
+
+fn detached_resume_finishes(case: &Case, lab: &TestLab<'_>) {
     // With `--detach`, the operation outlives its terminal and finishes.
-    let begun = on_terminal(case, &lab, "resume --yes --detach --verbose").end(case).exit(0);
+    let begun = on_terminal(case, lab, "resume --yes --detach --verbose").end(case).exit(0);
     begun.says(&["has started", "kwscale watch", "operation.log"]);
     lab.kwscale(&["watch", "--format", "json"]).exit(0).says(&["\"result\": \"done\""]);
     let log = || fs::read_to_string(lab.inside("kwscale-journal/operation.log")).unwrap();
     case.until("the log has the details of --verbose", 20, || log().contains("proof:"));
+
     assert_eq!(lab.status().class(5), "removed");
-    begins(&lab, &["done ", " after "]);
+    assert_status_begins(lab, &["done ", " after "]);
     lab.kwscale(&["watch"]).exit(0).says(&["no operation is running", "done"]);
+}
 
-    // A refusal is also reported with `--detach`.
-    let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(3);
-    assert_eq!(refused.json()["kind"], "refused");
-    begins(&lab, &["refused ", "nothing was done", "was member"]);
-
-    // `history` lists all operations, and shows the steps of one.
+fn history_lists_every_operation(lab: &TestLab<'_>) {
     let history = lab.kwscale(&["history", "--format", "json"]).exit(0).json();
     let results: Vec<&str> =
         history["operations"].as_array().unwrap().iter().map(|o| o["result"].as_str().unwrap()).collect();
     assert_eq!(results, ["refused", "refused", "done", "undone"]);
     lab.kwscale(&["history"]).exit(0).says(&["began", "took", "scale-in of ", "undone", "@"]);
+
     let done = lab.kwscale(&["history", "2", "--format", "json"]).exit(0).json();
     let steps = done["begun"].as_array().unwrap();
     assert!(steps.len() == 4 && steps.iter().all(|step| step["ended"].is_string()), "{done}");
     lab.kwscale(&["history", "2"]).exit(0).says(&["ended", "ran", "journal: "]);
     lab.kwscale(&["history", done["id"].as_str().unwrap()]).exit(0);
     lab.kwscale(&["history", "nonsense"]).exit(2).says(&["no operation has the id nonsense"]);
-
-    the_next_day(&lab);
 }
 
 /// Moves all journal records two days back, and asserts that `status` then shows the date.
-fn the_next_day(lab: &TestLab<'_>) {
+fn old_operations_show_their_date(lab: &TestLab<'_>) {
     let earlier = SignedDuration::from_hours(-48);
     for file in lab.journal_files() {
         let mut records = decode(&fs::read_to_string(&file).unwrap()).unwrap();
@@ -150,5 +171,5 @@ fn the_next_day(lab: &TestLab<'_>) {
     }
     let last = lab.status().0["last"].clone();
     let date = &last["ended"].as_str().unwrap()[..7];
-    begins(lab, &["refused ", date]);
+    assert_status_begins(lab, &["refused ", date]);
 }

@@ -25,8 +25,8 @@ enum Item {
 pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
     let items = items();
     let count = |is: fn(&Item) -> bool| items.iter().filter(|item| is(item)).count();
-    let (commands, outputs) =
-        (count(|item| matches!(item, Item::Command(_))), count(|item| matches!(item, Item::Output(_))));
+    let commands = count(|item| matches!(item, Item::Command(_)));
+    let outputs = count(|item| matches!(item, Item::Output(_)));
     assert!(commands >= 25 && outputs >= 10, "{commands} commands and {outputs} outputs were found");
 
     let mut reader = Reader::new(case);

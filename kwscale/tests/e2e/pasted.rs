@@ -82,7 +82,8 @@ pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
 
     // Create the journal of an earlier attempt at the last plan, interrupted after its first record.
     let last = operator.lab.kwscale(&["history", "3", "--format", "json"]).exit(0).json();
-    let (journal, id) = (last["journal"].as_str().unwrap(), last["id"].as_str().unwrap());
+    let journal = last["journal"].as_str().unwrap();
+    let id = last["id"].as_str().unwrap();
     let begun = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
     let older = journal.replace(id, &format!("2020{}", &id[4..]));
     fs::write(&older, begun + "\n").unwrap();

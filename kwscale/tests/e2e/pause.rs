@@ -34,7 +34,9 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
             "CREATE TABLE sensors.t (ts TIMESTAMP NOT NULL, v INT) TAGS (id INT NOT NULL) PRIMARY TAGS (id)",
         ]);
     }
+
     lab.kwscale(&["pause"]).exit(2).says(&["no operation to pause"]);
+
     let before = observe(&lab)["settings"].clone();
     let plan = lab.plan(&["scale-in", "6", "--rate", "1GiB", "--pace", "server"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
@@ -42,11 +44,13 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
         running.assert_running();
         running.stderr().matches("replicas left").count() > usize::from(case.real.is_some())
     });
+
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
     running.end(case).exit(4).says(&["paused", "still repairs"]);
     assert!(!lab.status().marked(6));
     lab.kwscale(&["status"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
 
+    // No existing range gets a new replica while the pause lasts.
     sleep(Duration::from_secs(1));
     let paused = replicas(&lab);
     sleep(Duration::from_secs(if case.real.is_some() { 300 } else { 15 }));
@@ -57,6 +61,8 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
     assert_eq!(copied, []);
 
     lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(4).says(&["pauses at", "paused"]);
+
+    // An operation that was stopped can be paused too.
     let mut running = lab.start(&["resume", "--yes"]);
     case.until("replicas move", 60, || {
         running.assert_running();
@@ -67,6 +73,7 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
     assert!(lab.status().marked(6));
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since"]);
     assert!(!lab.status().marked(6));
+
     lab.kwscale(&["resume", "--yes"]).exit(0);
     assert_eq!((lab.status().members(), &observe(&lab)["settings"]), (vec![1, 2, 3, 4, 5], &before));
 }
@@ -111,14 +118,18 @@ pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
 
 pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
-    let (fail, block) = (lab.inside("fail"), lab.inside("block"));
+    let fail = lab.inside("fail");
+    let block = lab.inside("block");
     let hook = format!(
         "test ! -e {} || exit 1; while test -e {}; do sleep 0.1; done",
         fail.display(),
         block.display()
     );
-    (0..2).for_each(|_| drop(lab.lab("add", &[])));
+    lab.lab("add", &[]);
+    lab.lab("add", &[]);
     lab.rewrite(|text| format!("{text}\n[hooks]\njoined = [\"sh\", \"-c\", \"{hook}\"]\n"));
+
+    // The failing hook leaves two operations unfinished.
     std::fs::write(&fail, "").unwrap();
     for host in ["n4", "n5"] {
         lab.kwscale(&["apply", &lab.plan(&["scale-out", host]), "--yes"]).exit(4);
@@ -126,14 +137,17 @@ pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     let unfinished = lab.status().0["unfinished"].clone();
     let journal = |index: usize| unfinished[index]["journal"].as_str().unwrap();
 
+    // Resume the older one, and hold it in its hook.
     std::fs::rename(&fail, &block).unwrap();
     let mut older = lab.start(&["resume", "--yes", "--journal", journal(1)]);
     case.until("the older operation runs", 60, || {
         older.assert_running();
         lab.status().0["running"]["doing"].is_string()
     });
+
     let status = lab.kwscale(&["status"]).exit(0).says(&["scale-out by n4", journal(0)]);
     assert!(!status.stderr.contains(journal(1)), "{}", status.stderr);
+
     let mut pause = lab.start(&["pause"]);
     case.until("the pause is requested", 60, || {
         pause.stderr().contains("pausing the scale-out by n4") || !pause.runs()

@@ -66,6 +66,7 @@ pub(crate) fn work(case: &Case, out: &Out) {
     if out.line.split(' ').any(|word| ["--help", "completions"].contains(&word)) {
         return;
     }
+
     // Messages must suggest `kwscale` commands, never kwbase ones. The debug log and the output of hosts are
     // exempt.
     let is_of_a_host = out.line.split(' ').any(|word| ["run", "exec", "ssh"].contains(&word));
@@ -74,6 +75,7 @@ pub(crate) fn work(case: &Case, out: &Out) {
     {
         assert!(!advises_kwbase(line), "a message printed a command of kwbase, which no case pastes: {line}");
     }
+
     for command in commands(out) {
         let has_trailing_text = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
         assert!(!has_trailing_text, "a sentence goes on behind a command: {command}");
@@ -81,6 +83,7 @@ pub(crate) fn work(case: &Case, out: &Out) {
         let reads = READING.contains(&verb(command));
         let is_tried = reads || CARRIED_OUT.contains(&form.as_str()) || form == AFTER_A_LOSS;
         assert!(is_tried, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
+
         // Skip relative paths: they are valid only in the case's working directory.
         let file = command.split(' ').skip_while(|word| *word != "--cluster").nth(1);
         let Some(file) = file.filter(|file| reads && file.starts_with('/')) else { continue };

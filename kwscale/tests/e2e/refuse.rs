@@ -6,12 +6,13 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::support::Case;
+use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 40;
 
 pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
+
     let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(3).says(&["3", "cure"]);
     // Refusals come first, and the notes that always apply are only counted.
     assert!(refused.stdout.starts_with("refused: scale-in of n3 (node 3)\nrefused ["), "{}", refused.stdout);
@@ -21,15 +22,18 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
         refused.stdout
     );
     lab.kwscale(&["plan", "scale-in", "3", "--verbose"]).exit(3).says(&["info [note-off-peak]"]);
+
     let refused = lab.kwscale(&["check", "scale-in", "3", "--format", "json"]).exit(3).json();
     let findings = refused["findings"].as_array().unwrap();
     for finding in findings.iter().filter(|f| f["severity"] == "refuse") {
         assert!(finding["message"].is_string() && finding["cure"].is_string(), "{finding}");
     }
+
     lab.kwscale(&["plan", "scale-in", "99"]).exit(3).says(&["99", "cure"]);
     lab.kwscale(&["plan", "scale-in", "n9"]).exit(3).says(&["n9", "cure"]);
     lab.kwscale(&["plan", "scale-out", "n9"]).exit(3).says(&["n9", "cure"]);
     lab.kwscale(&["recommission", "99"]).exit(3).says(&["99"]);
+
     // Adding a host that is already a member is refused or does nothing. It never starts a second node.
     let out = lab.kwscale(&["plan", "scale-out", "n3"]);
     assert!(out.code == Some(3) || out.stdout.contains("nothing to do"), "{}", out.stdout);
@@ -40,14 +44,17 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     let plan = lab.plan(&["scale-in", "5"]);
     lab.lab("kill", &["n2"]);
     case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
+
     lab.kwscale(&["plan", "scale-in", "5"]).exit(3).says(&["node 2 at", "is down", "cure"]);
     lab.kwscale(&["plan", "scale-in", "2"]).exit(3).says(&["2", "cure"]);
     let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(3).json();
     assert_eq!(unknown["commands"], serde_json::json!([]), "to remove node 2 does not make node 9 known");
+
     // The plan was made before node 2 died. `apply` lists the difference and does nothing.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["node 2", "was member", "is dead"]);
     assert!(!lab.status().marked(5));
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+
     lab.lab("restart", &["n2"]);
     // `apply` also refuses once gossip has lost a node, which takes 4 s, before its liveness expires.
     // `middle.rs` covers a death that is noticed only after the decommission has begun.
@@ -56,6 +63,7 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     case.until("gossip has lost node 3", 60, || {
         lab.try_status().is_some_and(|status| status.node(3).unwrap()["live"] == false)
     });
+
     // If the dead node held leases, a real cluster cannot be read until they expire.
     let mut refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     case.until("the others answer", 60, || {
@@ -70,15 +78,18 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
 }
 
 pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
-    let (one, other) = (case.lab(4, SPEED, &[]), case.lab(4, SPEED, &[]));
+    let one = case.lab(4, SPEED, &[]);
+    let other = case.lab(4, SPEED, &[]);
     // Both clusters share a journal directory, as they do if their configuration files are in one directory.
     let shared = one.path("journals");
     let plan = one.plan(&["scale-in", "4"]);
+
     other
         .kwscale(&["apply", &plan, "--yes", "--journal", &shared])
         .exit(3)
         .says(&["is for cluster", "--cluster"]);
     assert!(!one.status().marked(4) && !other.status().marked(4));
+
     let mut running = one.start(&["apply", &plan, "--yes", "--journal", &shared]);
     case.until("node 4 is marked", 60, || {
         running.assert_running();
@@ -86,9 +97,11 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
     });
     running.signal(rustix::process::Signal::KILL);
     running.end(case);
+
     other.kwscale(&["resume", "--yes", "--journal", &shared]).exit(2).says(&["no operation to resume"]);
     other.kwscale(&["recommission", "4", "--journal", &shared]).exit(0).says(&["not marked"]);
     assert!(one.status().marked(4), "the other's operation is none of its business");
+
     one.kwscale(&["resume", "--yes", "--journal", &shared]).exit(0);
     assert_eq!((one.status().class(4), other.status().class(4)), ("removed", "member"));
 }
@@ -96,32 +109,36 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
 pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
     const SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
-    let off = |lab: &crate::support::TestLab<'_>| lab.status().0["settings"][SETTING] == "false";
-    let begin = |node: &str| {
+    let is_setting_off = |lab: &TestLab<'_>| lab.status().0["settings"][SETTING] == "false";
+    let kill_scale_in_of = |node: &str| {
         let plan = lab.plan(&["scale-in", node, "--redistribution", "off-during"]);
         let mut running = lab.start(&["apply", &plan, "--yes"]);
         case.until("the setting is off", 60, || {
             running.assert_running();
-            off(&lab)
+            is_setting_off(&lab)
         });
         running.signal(rustix::process::Signal::KILL);
         running.end(case);
     };
-    begin("5");
+
+    kill_scale_in_of("5");
     if lab.status().marked(5) {
         lab.kwscale(&["recommission", "5"]).exit(0);
-        assert!(!off(&lab), "the undo puts the setting back");
-        begin("5");
+        assert!(!is_setting_off(&lab), "the undo puts the setting back");
+        kill_scale_in_of("5");
     }
+
+    // Another operation must not start while the setting is still changed.
     let other = lab.path("other.json");
     if lab.kwscale(&["plan", "scale-in", "4", "-o", &other]).code == Some(0) {
         lab.kwscale(&["apply", &other, "--yes"]).exit(3).says(&[SETTING, "--undo"]);
     }
+
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
-    assert!(!off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
+    assert!(!is_setting_off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
 
     // A damaged journal does not prevent a recommission.
-    begin("5");
+    kill_scale_in_of("5");
     let newest = lab.damage_newest_journal();
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
@@ -144,61 +161,92 @@ pub(crate) fn refuses_to_remove_a_node_that_a_zone_constraint_requires(case: &Ca
     lab.kwscale(&["plan", "scale-in", "4", "--wait-healthy", "60s"]).exit(0);
 }
 
+/// Writes a copy of `cluster.toml` in which the last host runs `program`.
+fn with_program(lab: &TestLab<'_>, program: &str) -> String {
+    lab.edited("edited.toml", |text| {
+        let at = text.rfind("program = ").unwrap();
+        let end = at + text[at..].find('\n').unwrap();
+        format!("{}program = \"{program}\"{}", &text[..at], &text[end..])
+    })
+}
+
+/// Writes a copy of `cluster.toml` in which the last host has `key = "value"`.
+fn with_host_setting(lab: &TestLab<'_>, key: &str, value: &str) -> String {
+    lab.edited("edited.toml", |text| {
+        let at = text.rfind("[[host]]").unwrap();
+        let line = format!("{key} = \"{value}\"");
+        let mut table: Vec<&str> =
+            text[at..].lines().filter(|l| !l.starts_with(&format!("{key} ="))).collect();
+        table.insert(1, &line);
+        format!("{}{}\n", &text[..at], table.join("\n"))
+    })
+}
+
 pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.lab("add", &[]);
-    // A store that contains old data.
+
+    old_data_is_refused(&lab);
+    wrong_or_missing_kwbase_is_refused(&lab);
+    unusable_addresses_and_paths_are_refused(&lab);
+    store_in_use_is_refused(&lab);
+
+    lab.kwscale(&["plan", "scale-out", "n4"]).exit(0);
+    hosts_reports_the_facts(&lab);
+}
+
+fn old_data_is_refused(lab: &TestLab<'_>) {
     let store = lab.inside("nodes/n4/store");
     fs::create_dir_all(&store).unwrap();
     fs::write(store.join("kwbase.start_mode"), "start").unwrap();
+
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "kwbase.start_mode", "cure"]);
     fs::remove_dir_all(&store).unwrap();
+}
+
+fn wrong_or_missing_kwbase_is_refused(lab: &TestLab<'_>) {
     // A kwbase that reports another version.
-    let (kwbase, other) = (lab.kwbase(), lab.inside("other-kwbase"));
+    let kwbase = lab.kwbase();
+    let other = lab.inside("other-kwbase");
     let script = format!(
         "#!/bin/sh\nif [ \"$1\" = version ]; then '{}' \"$@\" | sed 's/V3.2.1/V3.1.0/'; else exec '{}' \"$@\"; fi\n",
         kwbase.display(),
         kwbase.display()
     );
     kwdb_scale_sim::programs::write_program(&other, &script, 0o755).unwrap();
-    let with_program = |program: String| {
-        lab.edited("edited.toml", |text| {
-            let at = text.rfind("program = ").unwrap();
-            let end = at + text[at..].find('\n').unwrap();
-            format!("{}program = \"{program}\"{}", &text[..at], &text[end..])
-        })
-    };
-    let file = with_program(other.display().to_string());
+    let file = with_program(lab, &other.display().to_string());
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "V3.1.0", "cure"]);
-    // A missing kwbase.
-    let file = with_program("/nonexistent/kwbase".to_owned());
+
+    let file = with_program(lab, "/nonexistent/kwbase");
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "/nonexistent/kwbase"]);
+}
+
+fn unusable_addresses_and_paths_are_refused(lab: &TestLab<'_>) {
     let address = lab.listen_addr("n4");
-    // Host settings that cannot work.
-    let with_line = |key: &str, value: &str| {
-        lab.edited("edited.toml", |text| {
-            let at = text.rfind("[[host]]").unwrap();
-            let line = format!("{key} = \"{value}\"");
-            let mut table: Vec<&str> =
-                text[at..].lines().filter(|l| !l.starts_with(&format!("{key} ="))).collect();
-            table.insert(1, &line);
-            format!("{}{}\n", &text[..at], table.join("\n"))
-        })
-    };
-    let file = with_line("brpc_addr", &address);
+
+    let file = with_host_setting(lab, "brpc_addr", &address);
     lab.with(&file, &["plan", "scale-out", "n4"])
         .exit(3)
         .says(&["host-ports-free", "--listen-addr and --brpc-addr"]);
-    let file = with_line("output_file", "/nonexistent/n4.log");
+
+    let file = with_host_setting(lab, "output_file", "/nonexistent/n4.log");
     lab.with(&file, &["check", "scale-out", "n4"])
         .exit(3)
         .says(&["host-writable", "/nonexistent is not there"]);
-    let file = with_line("listen_addr", &format!("0.0.0.0:{}", address.rsplit_once(':').unwrap().1));
+
+    let file =
+        with_host_setting(lab, "listen_addr", &format!("0.0.0.0:{}", address.rsplit_once(':').unwrap().1));
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["host-advertised", "advertise_addr ="]);
+
     // Another process listens at the address.
     let listener = TcpListener::bind(&address).unwrap();
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", &address]);
     drop(listener);
+}
+
+fn store_in_use_is_refused(lab: &TestLab<'_>) {
+    let store = lab.inside("nodes/n4/store");
+
     // A node that uses the store but does not listen yet. It is faked by a shell named kwbase that runs the
     // script `start`.
     fs::write(lab.inside("start"), "read -r line\n").unwrap();
@@ -210,14 +258,17 @@ pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
         .spawn()
         .unwrap();
     let process = node.id().to_string();
+
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "already running", &process, "cure"]);
     lab.kwscale(&["hosts", "n4"]).exit(0).says(&["n4", &process, "absent"]);
+
     drop(node.stdin.take());
     node.wait().unwrap();
-    lab.kwscale(&["plan", "scale-out", "n4"]).exit(0);
+}
 
-    // `hosts` reports the facts of each host.
+fn hosts_reports_the_facts(lab: &TestLab<'_>) {
     lab.kwscale(&["hosts"]).exit(0).says(&["n1", "n4", "V3.2.1", "GiB free"]);
+
     let hosts = lab.kwscale(&["hosts", "n1", "n4", "--format", "json"]).exit(0).json();
     let machine = |name: &str| hosts["hosts"][name]["known"]["machine"].clone();
     assert_eq!(hosts["schema"], "kwscale.hosts/v1");
@@ -225,41 +276,41 @@ pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
     let member = lab.inside("nodes/n1/store").display().to_string();
     assert!(own.iter().any(|p| p["stores"][0] == member.as_str()), "{own:#?}");
     assert!(machine("n4")["clock"]["known"]["uncertainty"].is_string(), "{hosts:#}");
+
     lab.kwscale(&["hosts", "n4", "n9"]).exit(2).says(&["n9", "n1"]);
+}
+
+/// Returns the configuration `text` with these seeds, and without its hosts.
+fn with_only_seeds(text: &str, seeds: &[&str]) -> String {
+    let (head, rest) = text.split_once("seeds = ").unwrap();
+    let (_, rest) = rest.split_once('\n').unwrap();
+    let tail = rest.split("[[host]]").next().unwrap();
+    format!("{head}seeds = {seeds:?}\n{tail}")
 }
 
 pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.sql(&["CREATE USER alice"]);
     let file = lab.edited("alice.toml", |t| t.replace("user = \"root\"", "user = \"alice\""));
+
     for command in [&["status"][..], &["plan", "scale-out", "n4"], &["observe"]] {
         let out = lab.with(&file, command).exit(3).says(&["alice", "admin"]);
         assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
     }
+
     // No seed accepts connections, and there are no configured hosts to fall back on.
-    let dead = |t: String| {
-        let at = t.find("seeds = ").unwrap();
-        let end = at + t[at..].find('\n').unwrap();
-        (t[..at].to_owned(), t[end..].split("[[host]]").next().unwrap().to_owned())
-    };
-    let file = lab.edited("dead.toml", |t| {
-        let (head, tail) = dead(t);
-        format!("{head}seeds = [\"127.0.0.1:1\", \"127.0.0.1:2\"]{tail}")
-    });
+    let file = lab.edited("dead.toml", |text| with_only_seeds(&text, &["127.0.0.1:1", "127.0.0.1:2"]));
     let out = lab.with(&file, &["status"]).exit(3).says(&["127.0.0.1:1", "127.0.0.1:2", "cannot be read"]);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
     let error = lab.with(&file, &["status", "--format", "json"]).exit(3).json();
     assert_eq!((error["exit"].as_u64(), error["kind"].as_str()), (Some(3), Some("refused")));
+
     // The seed accepts connections but never replies.
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = mute.local_addr().unwrap();
-    let file = lab.edited("mute.toml", |t| {
-        let (head, tail) = dead(t);
-        let tail = tail.replace(
-            "[sql]",
-            "[sql]\nconnect_timeout = \"1s\"\nstatement_timeout = \"2s\"\ndeadline = \"3s\"",
-        );
-        format!("{head}seeds = [\"{address}\"]{tail}")
+    let short_timeouts = "[sql]\nconnect_timeout = \"1s\"\nstatement_timeout = \"2s\"\ndeadline = \"3s\"";
+    let file = lab.edited("mute.toml", |text| {
+        with_only_seeds(&text, &[&address.to_string()]).replace("[sql]", short_timeouts)
     });
     let begun = Instant::now();
     lab.with(&file, &["status"]).exit(3).says(&[&address.to_string()]);
@@ -269,12 +320,14 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
 pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure"]);
     lab.kwscale(&["status"]).exit(0);
+
     // A CA of another cluster, with client certificates to match.
     let other = lab.inside("other-certs");
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
     let out = lab.with(&file, &["status"]).exit(3).says(&["CA"]);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
+
     // A missing client key, and a malformed one.
     let broken = lab.inside("broken-certs");
     fs::create_dir_all(&broken).unwrap();
@@ -288,6 +341,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     }
     fs::write(broken.join("client.root.key"), "no key\n").unwrap();
     lab.with(&file, &["status"]).exit(2).says(&["client.root.key"]);
+
     // An insecure configuration for a secure cluster gets an error that says so.
     let file = lab.edited("insecure.toml", |t| {
         t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
@@ -314,6 +368,7 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     }
     cluster.advance(Duration::from_secs(120));
     let job = cluster.add_job("SCHEMA CHANGE", "running", "CREATE INDEX ON app.kv (v)");
+
     let shared = Arc::new(Mutex::new(cluster));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let listeners = runtime.block_on(async {
@@ -343,10 +398,13 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     let file = home.path().join("cluster.toml");
     fs::write(&file, text).unwrap();
     let file = file.display().to_string();
+
     let plan = ["--cluster", file.as_str(), "plan", "scale-in", "4"];
     case.kwscale(&plan).exit(3).says(&[&job.to_string(), "SCHEMA CHANGE", "cure"]);
+
     shared.lock().unwrap().set_job_status(job, "succeeded");
     case.kwscale(&plan).exit(0);
+
     drop(runtime.enter());
     drop(listeners);
 }

@@ -34,30 +34,30 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
 /// A scale-in needs only the RPC, even if no host has a working kwbase. Two labs must reach the same final
 /// state: one with `--pace server` and interruptions, and a secure one with `--pace full`.
 pub(crate) fn scale_in_works_without_kwbase(case: &Case) {
-    let ends = std::thread::scope(|scope| {
-        let labs = [false, true].map(|quick| {
+    let outcomes = std::thread::scope(|scope| {
+        let labs = [false, true].map(|is_at_full_speed| {
             scope.spawn(move || {
-                let lab = case.lab(5, SPEED, if quick { SECURE } else { RANGES });
+                let lab = case.lab(5, SPEED, if is_at_full_speed { SECURE } else { RANGES });
                 without_kwbase(&lab);
-                if quick {
+
+                if is_at_full_speed {
                     at_full_speed(&lab)
                 } else {
                     stopped_on_the_way(case, &lab)
                 }
                 scaled_in(&lab);
+
                 let status = lab.status();
                 let replicas = |id| status.node(id).unwrap()["replicas"].as_u64().unwrap();
-                (
-                    status.members(),
-                    (1..=5).map(replicas).sum::<u64>(),
-                    replicas(5),
-                    status.0["ranges"].clone(),
-                )
+                let all_replicas: u64 = (1..=5).map(replicas).sum();
+                (status.members(), all_replicas, replicas(5), status.0["ranges"].clone())
             })
         });
         labs.map(|lab| lab.join().unwrap_or_else(|why| std::panic::resume_unwind(why)))
     });
-    assert_eq!(ends[0], ends[1]);
+
+    // An interrupted scale-in leaves the same cluster as one at full speed.
+    assert_eq!(outcomes[0], outcomes[1]);
 }
 
 /// Points every host's `program` at a missing or non-executable file.
@@ -123,13 +123,16 @@ fn refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
 /// Tests certificates that SQL accepts but the admin RPC rejects, then TLS settings that both reject.
 pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
-    let (certs, theirs, mixed) = (lab.inside("certs"), lab.inside("theirs"), lab.inside("mixed"));
+    let certs = lab.inside("certs");
+    let theirs = lab.inside("theirs");
+    let mixed = lab.inside("mixed");
     kwdb_scale_sim::certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
     kwdb_scale_sim::certs::create_client(&certs, "alice").unwrap();
     lab.sql(&["CREATE USER alice", "GRANT admin TO alice"]);
     lab.control("rpc");
     let plan = lab.plan(&["scale-in", "4"]);
     let commands = [&["plan", "scale-in", "4"][..], &["apply", &plan, "--yes"]];
+
     // Connect to SQL as alice, whose certificate is valid.
     fs::create_dir_all(&mixed).unwrap();
     for name in ["ca.crt", "client.alice.crt", "client.alice.key"] {
@@ -142,6 +145,8 @@ pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
             text.replacen("user = \"root\"", "user = \"alice\"", 1)
         })
     };
+
+    // The RPC uses root's files. Replace them with those of another CA, and then of another user.
     for (from, name, words) in [
         (&theirs, "root", "the node refused the client certificate"),
         (&certs, "alice", "use the certificate of root or node"),
@@ -151,6 +156,7 @@ pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
             let _ = fs::remove_file(&to);
             fs::copy(from.join(format!("client.{name}.{file}")), to).unwrap();
         }
+
         let file = as_alice("rpc");
         for command in commands {
             refused(&lab, &file, command, &["not available, but control = \"rpc\" requires it", words]);
@@ -161,6 +167,8 @@ pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
             "the same certificate that a member refused",
         ]);
     }
+
+    // A wrong CA, a wrong server name, and no TLS.
     let edits: [(_, _, &dyn Fn(String) -> String); 3] = [
         ("ca.toml", "not signed by the given CA", &|t| {
             t.replacen("certs = \"certs\"", "certs = \"theirs\"", 1)
@@ -178,6 +186,7 @@ pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
             refused(&lab, &file, command, &[words]);
         }
     }
+
     assert!(!lab.status().marked(4));
 }
 

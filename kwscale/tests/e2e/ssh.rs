@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::sshd::{self, Sshd};
-use crate::support::Case;
+use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 40;
 
@@ -12,6 +12,7 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
     let server = Sshd::start(&program, "");
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
     lab.lab("add", &[]);
+
     // In this ssh_config, every host name is an alias for this machine.
     let text = format!(
         "Host n*\n  HostName 127.0.0.1\n  HostKeyAlias lab\n  Port {}\n  User {}\n  IdentityFile {}\n  IdentitiesOnly yes\n  \
@@ -26,6 +27,7 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
         let text = text.replace("transport = \"local\"", "transport = \"ssh\"");
         format!("[ssh]\nconfig = \"ssh_config\"\n{text}")
     });
+
     let plan = lab.path("plan.json");
     let change = |args: &[&str]| {
         let mut all = vec!["plan", "-o", plan.as_str(), "--wait-healthy", "90s"];
@@ -37,18 +39,30 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
     // A host with an unknown or changed key is refused.
     lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "fingerprint", "known_hosts"]);
     sshd::key(&lab.inside(""), "other", "ed25519", "");
-    let known = |key: &str| fs::write(lab.inside("known_hosts"), format!("lab {key}")).unwrap();
-    known(&sshd::public(&lab.inside("other")));
+    let trust_host_key = |key: &str| fs::write(lab.inside("known_hosts"), format!("lab {key}")).unwrap();
+    trust_host_key(&sshd::public(&lab.inside("other")));
     lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "known_hosts"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
 
-    known(&sshd::public(&server.path("host")));
+    trust_host_key(&sshd::public(&server.path("host")));
     change(&["scale-out", "n5"]).says(&["joined as node 5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
     change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good() && server.logins() > 0);
+
+    unusable_entries_affect_only_their_hosts(&lab, &file);
+
+    // A rejected login is reported, and the host is not assumed to be empty.
+    lab.with(&file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
+    fs::write(server.path("authorized_keys"), "").unwrap();
+    lab.with(&file, &["hosts", "n5"]).exit(3).says(&["n5", "could be inspected"]);
+    fs::remove_dir_all(lab.inside("nodes/n5/store")).unwrap();
+    lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "cure"]);
+}
+
+fn unusable_entries_affect_only_their_hosts(lab: &TestLab<'_>, file: &str) {
     // A host that needs a ProxyCommand or an encrypted key does not prevent `status` or `check`.
     let text = fs::read_to_string(lab.inside("ssh_config")).unwrap();
     sshd::key(&lab.inside(""), "locked", "ed25519", "secret");
@@ -56,17 +70,14 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
     let more =
         format!("Host n1\n  ProxyCommand nc %h %p\nHost n2\n  IdentityFile {locked}\n  IdentityAgent none\n");
     fs::write(lab.inside("ssh_config"), format!("{more}{text}")).unwrap();
-    lab.with(&file, &["status"]).exit(0);
-    lab.with(&file, &["check", "scale-in", "4"]).exit(0);
-    lab.with(&file, &["hosts", "n1"]).exit(3).says(&["ProxyJump"]);
-    lab.with(&file, &["hosts", "n2"]).exit(0);
+
+    lab.with(file, &["status"]).exit(0);
+    lab.with(file, &["check", "scale-in", "4"]).exit(0);
+    lab.with(file, &["hosts", "n1"]).exit(3).says(&["ProxyJump"]);
+    lab.with(file, &["hosts", "n2"]).exit(0);
+
+    // The encrypted key is now the only one.
     fs::write(lab.inside("ssh_config"), more + &text.replace("IdentityFile", "#")).unwrap();
-    lab.with(&file, &["hosts", "n2"]).exit(3).says(&[&format!("ssh-add {locked}")]);
+    lab.with(file, &["hosts", "n2"]).exit(3).says(&[&format!("ssh-add {locked}")]);
     fs::write(lab.inside("ssh_config"), text).unwrap();
-    // A rejected login is reported, and the host is not assumed to be empty.
-    lab.with(&file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
-    fs::write(server.path("authorized_keys"), "").unwrap();
-    lab.with(&file, &["hosts", "n5"]).exit(3).says(&["n5", "could be inspected"]);
-    fs::remove_dir_all(lab.inside("nodes/n5/store")).unwrap();
-    lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "cure"]);
 }

@@ -80,6 +80,8 @@ impl<'a> Site<'a> {
 pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     let Some(site) = Site::new(case, 6, 5, "100") else { return };
     site.on(B, &["watch"]).exit(2).says(&["none is recorded in the store"]);
+
+    // Machine A applies the plan, and machine B watches and pauses it.
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
     let mut applying = site.start(A, &["apply", &plan, "--yes"]);
     site.wait_for(&mut applying, "replicas left");
@@ -87,11 +89,13 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     site.wait_for(&mut watching, "replicas left");
     site.on(B, &["status"]).exit(0).says(&["scale-in of n6", "replicas left", "schema public"]);
     site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["another operation is running"]);
+
     site.on(B, &["pause"]).exit(0).says(&["balancing is off since"]);
     applying.end(case).exit(4).says(&["paused"]);
     watching.end(case).exit(4).says(&["paused"]);
     assert!(!site.lab.status().marked(6));
 
+    // B resumes it, and outlasts a restart of the store.
     let journal = site.on(B, &["status", "--format", "json"]).json()["last"]["journal"].clone();
     let mut resuming = site.start(B, &["resume", "--yes", "--journal", journal.as_str().unwrap()]);
     site.wait_for(&mut resuming, "replicas left");
@@ -99,11 +103,10 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     sleep(Duration::from_secs(3));
     site.server.up();
     resuming.end(case).exit(0);
-    assert_eq!(
-        (site.results(A), site.lab.status().members()),
-        (vec!["done".to_owned()], vec![1, 2, 3, 4, 5])
-    );
+    assert_eq!(site.results(A), ["done"]);
+    assert_eq!(site.lab.status().members(), [1, 2, 3, 4, 5]);
 
+    // The cluster itself is not accepted as its store.
     let kwdb = site.lab.status().0["gateway"].as_str().unwrap().to_owned();
     for address in [kwdb.clone(), kwdb.replace("127.0.0.1", "localhost")] {
         let file = site.lab.edited("kwdb.toml", |text| with_store(&text, "a", &address));
@@ -119,14 +122,19 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
     case.until("the lease no longer covers the mark", 30, || {
         site.server.sql("SELECT extended_until <= renewed_until FROM kwscale_lock").trim() == "t"
     });
+
+    // A is killed, and B takes over.
     killed.signal(Signal::KILL);
     let mut frozen = site.take_over(B);
     site.wait_for(&mut frozen, "replicas left");
+
+    // B freezes, and A takes over. B stops when it wakes up.
     frozen.signal(Signal::STOP);
     let mut last = site.take_over(A);
     site.wait_for(&mut last, "replicas left");
     frozen.signal(Signal::CONT);
     frozen.end(case).exit(4).says(&["another process has taken over the lock"]);
+
     site.on(B, &["pause"]).exit(0);
     last.end(case).exit(4);
     site.on(B, &["resume", "--undo", "--yes"]).exit(0);
@@ -142,22 +150,27 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     let slow = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
     let mut applying = case.start(&["--cluster", &slow, "apply", &plan, "--yes"], &[]);
     site.wait_for(&mut applying, "[2/4]");
+
     site.server.down();
     site.lab.lab("kill", &["n2"]);
     applying.end(case).exit(4).says(&["could not record", "n5 (node 5) was recommissioned"]);
     assert!(!site.lab.status().marked(5));
 
+    // Without the store, only a repair may run, and it needs a local journal.
     site.on(B, &["status"]).exit(0).says(&["last operation: unknown", "--journal DIR"]);
     let own = site.lab.inside("b").display().to_string();
     site.on(B, &["apply", &plan, "--yes", "--journal", &own]).exit(3).says(&["only for removing dead nodes"]);
     let repair = site.lab.path("repair.json");
     site.on(B, &["plan", "scale-in", "2", "--gone", "-o", &repair, "--wait-healthy", "90s"]).exit(0);
     assert_ne!(site.on(B, &["apply", &repair, "--yes"]).says(&["--journal DIR"]).code, Some(0));
+
     let mut repairing = site.start(B, &["apply", &repair, "--yes", "--journal", &own]);
     site.wait_for(&mut repairing, "[2/");
     repairing.signal(Signal::KILL);
     repairing.end(case);
     site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
+
+    // When the store is back, the interrupted repair comes first.
     site.server.up();
     site.await_end_of_lease(B);
     site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);

@@ -207,7 +207,8 @@ impl Case {
     pub(crate) fn lab_up(&self, nodes: u32, speed: u32, more: &[&str]) -> (TestLab<'_>, Out) {
         // Create the guard first, so that the lab is stopped even if its start fails.
         let lab = self.place();
-        let (nodes, speed) = (nodes.to_string(), speed.to_string());
+        let nodes = nodes.to_string();
+        let speed = speed.to_string();
         let mut args = vec!["lab", "up", "--dir", &lab.dir, "--nodes", &nodes];
         args.extend(more);
         let kwbase = self.real.as_ref().map(|p| p.display().to_string());

@@ -10,6 +10,7 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
     let host = format!("--host={}", lab.listen_addr("n1"));
     lab.plan(&["scale-in", "n5"]);
     case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host]).exit(0);
+
     lab.kwscale(&["plan", "scale-in", "n5"]).exit(3).says(&["--take-over"]);
     let plan = lab.plan(&["scale-in", "n5", "--take-over"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
@@ -17,12 +18,14 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
         running.assert_running();
         running.stderr().contains("[2/4]")
     });
+
     lab.lab("kill", &["n2"]);
     case.until("the guard has recommissioned the node", 60, || {
         running.assert_running();
         running.stderr().contains("to mark n5 (node 5) again")
     });
     assert!(!lab.status().marked(5));
+
     lab.lab("restart", &["n2"]);
     running.end(case).exit(0).says(&["5 → 4 members"]);
     assert_eq!((lab.status().class(5), lab.status().good()), ("removed", true));

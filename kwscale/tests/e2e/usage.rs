@@ -1,12 +1,14 @@
 //! Wrong usage, and files that are missing or malformed: exit code 2, one clear message.
 
 use std::fs;
+use std::path::Path;
 
 use crate::support::Case;
 
 pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
     let home = tempfile::tempdir().unwrap();
     let path = |name: &str| home.path().join(name).display().to_string();
+
     case.kwscale(&["--help"]).exit(0).says(&["scale", "exit codes", "resume"]);
     case.kwscale(&[]).exit(2);
     case.kwscale(&["plan"]).exit(2);
@@ -53,16 +55,23 @@ pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
         .says(&["no-dir: there is no such directory"]);
     case.kwscale(&["--cluster", &cluster, "resume", "--yes"]).exit(2).says(&["no operation to resume"]);
 
-    let (none, dir) = (path("no-kwbase"), path("bench"));
+    let none = path("no-kwbase");
+    let dir = path("bench");
     for change in ["scale-in", "scale-out"] {
         case.kwscale(&["bench", change, "--kwbase", &none, "--dir", &dir])
             .exit(2)
             .says(&["no-kwbase", "no such program"]);
     }
 
-    // Invalid arguments of `lab`.
+    invalid_lab_arguments_are_rejected(case, home.path());
+    usage_errors_leave_a_running_lab_unchanged(case, home.path());
+}
+
+fn invalid_lab_arguments_are_rejected(case: &Case, home: &Path) {
+    let path = |name: &str| home.join(name).display().to_string();
+
     case.kwscale(&["lab", "down", "--dir", &path("no-lab")]).exit(2).says(&["no lab"]);
-    case.kwscale(&["lab", "up", "--dir", &home.path().display().to_string(), "--nodes", "3"])
+    case.kwscale(&["lab", "up", "--dir", &home.display().to_string(), "--nodes", "3"])
         .exit(2)
         .says(&["not empty"]);
     case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "3", "--kwbase", &path("no-kwbase")])
@@ -74,28 +83,35 @@ pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
     let other = case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "3", "--kwbase", "/bin/true"]);
     other.exit(2).says(&["/true is no kwbase"]);
     case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "2"]).exit(2).says(&["2 nodes", "3 or more"]);
-    assert!(begun.elapsed().as_secs() < 30 && !std::path::Path::new(&path("l")).exists());
+    assert!(begun.elapsed().as_secs() < 30 && !Path::new(&path("l")).exists());
+}
 
-    // Usage errors that need a running lab.
+fn usage_errors_leave_a_running_lab_unchanged(case: &Case, home: &Path) {
+    let path = |name: &str| home.join(name).display().to_string();
     let lab = case.lab(3, 40, &[]);
+
     case.kwscale(&["lab", "kill", "--dir", &lab.inside("").display().to_string(), "n9"])
         .exit(2)
         .says(&["n9"]);
     case.kwscale(&["lab", "restart", "--dir", &lab.inside("").display().to_string(), "n1"])
         .exit(2)
         .says(&["runs"]);
+
     lab.lab("add", &[]);
     let plan = lab.plan(&["scale-out", "n4"]);
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-1"])
         .exit(2)
         .says(&["--consent has no effect"]);
+
     // Without a terminal, `apply` needs `--yes`.
     lab.kwscale(&["apply", &plan]).exit(2).says(&["--yes"]);
+
     // A plan that was edited by hand.
     let text =
         fs::read_to_string(&plan).unwrap().replace("\"await_balance\":true", "\"await_balance\":false");
     fs::write(path("edited.json"), text).unwrap();
     lab.kwscale(&["apply", &path("edited.json"), "--yes"]).exit(2).says(&["changed"]);
+
     // An edited plan with a recomputed id is still refused, because it lacks the verify step.
     let mut careful: kwdb_scale_core::plan::Plan =
         serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
@@ -103,6 +119,7 @@ pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
     careful.id = careful.content_id().unwrap();
     fs::write(path("careful.json"), careful.to_json().unwrap()).unwrap();
     lab.kwscale(&["apply", &path("careful.json"), "--yes"]).exit(3).says(&["breaks rules", "verify"]);
+
     lab.kwscale(&["observe", "-o", &path("obs.json")]).exit(0);
     let observation: serde_json::Value =
         serde_json::from_str(&fs::read_to_string(path("obs.json")).unwrap()).unwrap();

@@ -18,7 +18,7 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
     let home = lab.inside("nodes/n4");
     fs::remove_dir_all(home.join("store")).unwrap();
 
-    let relative = by_hand(case, &lab, "cd \"$1\"; shift; exec \"$@\" --store=store", &home);
+    let relative = start_node_by_hand(case, &lab, "cd \"$1\"; shift; exec \"$@\" --store=store", &home);
     is_refused(&lab, &lab.cluster_file(), relative);
     // The store is also recognized if the configuration names a symbolic link to it.
     std::os::unix::fs::symlink(home.join("store"), home.join("link")).unwrap();
@@ -34,7 +34,7 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
         format!("{}ts_store = [\"{}\"]\n{}", &text[..at], home.join("ts").display(), &text[at..])
     });
     let other = "cd \"$1\"; shift; exec \"$@\" --store=new --ts-store=ts";
-    let other = by_hand(case, &lab, other, &home);
+    let other = start_node_by_hand(case, &lab, other, &home);
     lab.with(&series, &["safe-to-wipe", "n4"]).exit(3).says(&["is in use by", "a node that has data there"]);
     let wipe = ["plan", "scale-out", "n4", "--wipe-old-data=delete"];
     lab.with(&series, &wipe).exit(3).says(&[&format!("process {}", other.as_raw_nonzero())]);
@@ -59,31 +59,41 @@ fn refuses_a_store_that_is_mounted_elsewhere(case: &Case, lab: &TestLab<'_>, hom
     fs::create_dir(home.join("elsewhere")).unwrap();
     let mount = "cd \"$1\"; shift; exec unshare -m sh -ec 'mount --bind store elsewhere; exec \"$@\"' sh \"$@\" \
                  --store=\"$PWD/elsewhere\"";
-    let mounted = by_hand(case, lab, mount, home);
+    let mounted = start_node_by_hand(case, lab, mount, home);
     is_refused(lab, &lab.cluster_file(), mounted);
     end(case, mounted);
 }
 
 pub(crate) fn refuses_to_wipe_a_host_that_holds_exports(case: &Case) {
     let lab = case.lab(4, 40, &["--ranges", "4"]);
-    let (inside, outside) = (lab.inside("nodes/n4/store/extern"), lab.inside("nodes/n4/backups"));
+    let inside = lab.inside("nodes/n4/store/extern");
+    let outside = lab.inside("nodes/n4/backups");
     for directory in [&inside, &outside] {
         fs::create_dir_all(directory).unwrap();
         fs::write(directory.join("n4.0.csv"), "1,one").unwrap();
     }
-    let holds = |directory: &Path| format!("{} of host n4 holds exports", directory.display());
-    lab.kwscale(&["check", "scale-in", "n4", "--wait-healthy", "2m"]).exit(0).says(&[&holds(&inside)]);
+    let holds_exports = |directory: &Path| format!("{} of host n4 holds exports", directory.display());
+
+    lab.kwscale(&["check", "scale-in", "n4", "--wait-healthy", "2m"])
+        .exit(0)
+        .says(&[&holds_exports(&inside)]);
     lab.change(&["scale-in", "n4"]);
-    lab.kwscale(&["safe-to-wipe", "n4"]).exit(3).says(&[&holds(&inside)]);
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(3).says(&[&holds_exports(&inside)]);
+
+    // The exports may be moved aside, but not deleted.
     let rejoin = ["check", "scale-out", "n4", "--wait-healthy", "2m"];
-    lab.kwscale(&[&rejoin[..], &["--wipe-old-data=delete"]].concat()).exit(3).says(&[&holds(&inside)]);
+    lab.kwscale(&[&rejoin[..], &["--wipe-old-data=delete"]].concat())
+        .exit(3)
+        .says(&[&holds_exports(&inside)]);
     lab.kwscale(&[&rejoin[..], &["--wipe-old-data"]].concat()).exit(0);
 
     fs::remove_file(inside.join("n4.0.csv")).unwrap();
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0);
+
+    // Exports outside the store count if a flag names their directory.
     let flag = format!("name = \"n4\"\nextra_flags = [\"--external-io-dir={}\"]\n", outside.display());
     let external = lab.edited("external.toml", |text| text.replace("name = \"n4\"\n", &flag));
-    lab.with(&external, &["safe-to-wipe", "n4"]).exit(3).says(&[&holds(&outside)]);
+    lab.with(&external, &["safe-to-wipe", "n4"]).exit(3).says(&[&holds_exports(&outside)]);
 }
 
 /// With `owner = "pid"`, the node is stopped by a signal, so its process must be found by its store.
@@ -92,7 +102,7 @@ pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
     lab.lab("add", &[]);
     let home = lab.inside("nodes/n4");
     fs::create_dir_all(&home).unwrap();
-    let pid = by_hand(case, &lab, "cd \"$1\"; shift; exec \"$@\" --store store", &home);
+    let pid = start_node_by_hand(case, &lab, "cd \"$1\"; shift; exec \"$@\" --store store", &home);
     let address = lab.status().node(4).unwrap()["address"].to_string();
     let described = format!("\"{}\"", lab.listen_addr("n4"));
     lab.rewrite(|text| {
@@ -109,13 +119,14 @@ pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
 
 /// Starts a node with the script `shell`, whose arguments are `home` and the kwbase command line. Returns the
 /// node's pid.
-fn by_hand(case: &Case, lab: &TestLab<'_>, shell: &str, home: &Path) -> Pid {
+fn start_node_by_hand(case: &Case, lab: &TestLab<'_>, shell: &str, home: &Path) -> Pid {
     let file = home.join("by-hand.pid");
     let _ = fs::remove_file(&file);
     let errors = home.join("by-hand.stderr");
     let [listen, http, brpc] = [(); 3].map(|()| format!("127.0.0.1:{}", lab.unused_port()));
     let member = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let (name, value) = kwdb_scale_sim::lab::NO_REPORTS;
+
     let status = Command::new("sh")
         .env(name, value)
         .args(["-ec", shell, "sh"])
@@ -133,6 +144,7 @@ fn by_hand(case: &Case, lab: &TestLab<'_>, shell: &str, home: &Path) -> Pid {
         .status()
         .unwrap();
     assert!(status.success(), "{status}: {}", fs::read_to_string(&errors).unwrap());
+
     let pid = || fs::read_to_string(&file).ok()?.trim().parse().ok().and_then(Pid::from_raw);
     case.until("the node has a process", 60, || pid().is_some());
     case.until("the node is a member", 60, || {

@@ -147,6 +147,7 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
     let copy = tempfile::tempdir().unwrap();
     let to = copy.path().to_str().unwrap();
     case.run(Path::new("cp"), &["-R", SAMPLES, to]).exit(0);
+
     for (lab, expected, says) in [
         ("eec158e/lab", &["cut_off", "done"][..], "cut off"),
         ("4ed72f8/lab/two-unfinished", &["cut_off", "stopped"], "cut off"),
@@ -162,6 +163,7 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
         let results: Vec<&Value> =
             history["operations"].as_array().unwrap().iter().map(|o| &o["result"]).collect();
         assert_eq!(results, expected, "{lab}");
+
         let newest = expected.len().to_string();
         case.kwscale(&["history", "--cluster", &cluster, &newest]).exit(0).says(&[says, "kwscale resume"]);
     }

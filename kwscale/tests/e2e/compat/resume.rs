@@ -78,8 +78,9 @@ impl HookRunner for Hooks {
 
 /// Resumes a journal, and checks its end, its hooks, and that the settings are again those of `before`.
 async fn resume(world: &World, before: &World, records: &[JournalRecord], at: &str) {
-    let (plan, ports, hooks) =
-        (super::plan_of(records), on(world, records).await, Arc::new(Hooks::default()));
+    let plan = super::plan_of(records);
+    let ports = on(world, records).await;
+    let hooks = Arc::new(Hooks::default());
     let run = async || {
         let mut operation = Operation::resume(ports.clone()).await.unwrap();
         operation.set_hooks(hooks.clone());
@@ -137,15 +138,16 @@ pub(super) fn before(plan: &Plan) -> World {
         timings: Timings { boot: (BOOT, BOOT), ..Timings::default() },
         ..Config::default()
     };
-    let started = |node: NodeId| plan.leaving(node).map(|l| l.started_at);
-    if let Some(first) = plan.known_ids.iter().find_map(|id| started(*id)) {
+
+    let started_at = |node: NodeId| plan.leaving(node).map(|l| l.started_at);
+    if let Some(first) = plan.known_ids.iter().find_map(|id| started_at(*id)) {
         config.base_time = first - SignedDuration::from_mins(1);
     }
-    let print = |node: &NodeId| plan.fingerprint.nodes.get(node);
-    if let Some(Fact::Known(build)) = print(&NodeId(1)).map(|n| &n.build) {
+    let fingerprint_of = |node: &NodeId| plan.fingerprint.nodes.get(node);
+    if let Some(Fact::Known(build)) = fingerprint_of(&NodeId(1)).map(|n| &n.build) {
         config.version.clone_from(build);
     }
-    if let Some(store) = print(&NodeId(1)).and_then(|node| node.stores.first()) {
+    if let Some(store) = fingerprint_of(&NodeId(1)).and_then(|node| node.stores.first()) {
         config.first_store_id = store.0;
     }
     let world = World::new(config);
@@ -157,7 +159,7 @@ pub(super) fn before(plan: &Plan) -> World {
         let node = NodeId(id);
         let mut host =
             SimHost { security: security.clone(), http_address: None, ..SimHost::numbered(id as u16) };
-        if let Some(Fact::Known(address)) = print(&node).map(|n| &n.address) {
+        if let Some(Fact::Known(address)) = fingerprint_of(&node).map(|n| &n.address) {
             host.address = Address::new(address.clone());
             host.name = inventory.host_at(&host.address).unwrap().clone();
         } else {
@@ -173,9 +175,10 @@ pub(super) fn before(plan: &Plan) -> World {
             removed.push((node, host.address.clone()));
         }
         host.stores = stores(plan, &host.name);
-        if let Some(at) = started(node) {
+        if let Some(at) = started_at(node) {
             world.advance_to(at - SignedDuration::try_from(BOOT).unwrap());
         }
+
         let join = first.iter().cloned().collect();
         world.cluster().start_node(host.node_start(plan.start_mode.clone(), join)).unwrap();
         world.advance(BOOT);
@@ -185,14 +188,18 @@ pub(super) fn before(plan: &Plan) -> World {
             world.add_host(host);
         }
     }
+
     world.cluster().create_table(TableSpec::new("app", "kv", 10)).unwrap();
     world.advance(10 * MINUTE);
+
+    // Give the nodes the states that the plan saw: removed, dead or leaving.
     for (node, address) in removed {
         world.cluster().decommission(first.as_ref().unwrap(), &[node]).unwrap();
         until(&world, |w| w.cluster().replica_count(node) == 0);
         world.cluster().shutdown(&address).unwrap();
     }
     world.advance(10 * MINUTE);
+
     for leaving in plan.leaving.iter().filter(|l| plan.fingerprint.nodes[&l.node].class == NodeClass::Dead) {
         world.cluster().kill_node(&leaving.address);
         world.advance(MINUTE);
@@ -204,6 +211,7 @@ pub(super) fn before(plan: &Plan) -> World {
         world.advance(Duration::from_secs(15));
     }
 
+    // Add the hosts that have no node yet.
     for (name, host) in &inventory.hosts {
         if world.host(name).is_err() {
             let certified =
@@ -220,6 +228,7 @@ pub(super) fn before(plan: &Plan) -> World {
             });
         }
     }
+
     for (name, value) in &plan.fingerprint.settings {
         world.cluster().set_setting(name, value.known().unwrap()).unwrap();
     }
@@ -271,19 +280,22 @@ async fn act_on(world: &World, plan: &Plan, act: &Act) {
     let ports = world.ports();
     let via: &Gateway = &plan.gateways[0];
     let deadline = 15 * MINUTE;
-    let stop = |node: &NodeId| {
+    let stop_request = |node: &NodeId| {
         let leaving = plan.leaving(*node).unwrap();
-        let (address, host) = (leaving.address.clone(), leaving.host.clone());
+        let address = leaving.address.clone();
+        let host = leaving.host.clone();
         StopNode { node: *node, address, host, via: via.clone(), deadline }
     };
     let certificates = ports.certificates.as_ref().unwrap();
     let job = |job: &Certification| certify(job, world.now());
+
     match act {
         Act::SetSetting { name, value, .. } | Act::RestoreSetting { name, value } => {
             ports.settings.set(&via.sql_address, name, value).await.unwrap();
         }
         Act::ClearData { host, directories } => {
-            let (host, directories) = (host.clone(), directories.clone());
+            let host = host.clone();
+            let directories = directories.clone();
             ports.lifecycle.clear_data(&ClearData { host, directories, deadline }).await.unwrap();
         }
         Act::Certify { job: made } => certificates.install(&job(made)).await.unwrap(),
@@ -299,8 +311,8 @@ async fn act_on(world: &World, plan: &Plan, act: &Act) {
         Act::Recommission { nodes } => {
             ports.control.recommission(via, nodes, deadline).await.unwrap();
         }
-        Act::Drain { node } => ports.lifecycle.drain(&stop(node)).await.unwrap(),
-        Act::Stop { node } => ports.lifecycle.stop(&stop(node)).await.unwrap(),
+        Act::Drain { node } => ports.lifecycle.drain(&stop_request(node)).await.unwrap(),
+        Act::Stop { node } => ports.lifecycle.stop(&stop_request(node)).await.unwrap(),
         other => panic!("say here what {other:?} does to a cluster"),
     }
 }

@@ -57,6 +57,7 @@ fn make(secure: bool, hosts: usize, change: impl Fn(usize, &mut Standin, &LabInf
     let mut lab = Lab::up(options).unwrap().scoped();
     let spare: Vec<LabHost> = (0..hosts).map(|_| lab.add().unwrap()).collect();
     let info = lab.info();
+
     let mut standins = BTreeMap::new();
     let mut described: Vec<KwbaseHost> = info.hosts[..3].iter().map(|host| member(info, host)).collect();
     let mut scripted = Vec::new();
@@ -69,6 +70,7 @@ fn make(secure: bool, hosts: usize, change: impl Fn(usize, &mut Standin, &LabInf
             &info.kwbase,
             format!("127.0.0.{}", 10 + index),
         );
+
         // Use ports that are reserved for this lab, so that concurrent labs do not collide.
         let ports = &spare[index - 1];
         standin.port = ports.address.port().unwrap();
@@ -79,16 +81,19 @@ fn make(secure: bool, hosts: usize, change: impl Fn(usize, &mut Standin, &LabInf
         standin.start_arg = "--cache=1GiB --max-sql-memory=256MiB".to_owned();
         change(index, &mut standin, info);
         standin.install().unwrap();
+
         described.push(kwbase_host(&name, &standin));
         scripted.push(deploy_host(&name, &standin));
         standins.insert(name, standin);
     }
+
     let transport = LocalTransport::new(described.iter().map(|h| h.name.clone()));
     let kwbase = Kwbase::new(Arc::new(transport), described).unwrap();
     let mut source = SqlSource::builder(info.seeds());
     if let Some(certs) = &info.certs_dir {
         source = source.security(Secure::certs_dir(certs, "root"));
     }
+
     Bench {
         deploy: DeployScript::new(kwbase, scripted).unwrap(),
         source: source.build().unwrap(),

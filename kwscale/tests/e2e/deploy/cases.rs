@@ -132,7 +132,7 @@ pub(crate) async fn known_pitfalls_of_the_script_are_handled() {
     bench.deploy.recommission(&bench.via(), &[NodeId(4)], DEADLINE).await.unwrap();
     assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "taken back, the loop is ended");
 
-    guarded(&bench).await;
+    stop_needs_a_marked_and_empty_node(&bench).await;
     nothing_left(&bench, "d1");
     let shown = bench.deploy.show(&"d1".into()).await.unwrap();
     assert_eq!((shown.running, shown.cluster.len()), (Some(false), 0), "{shown:?}");
@@ -141,49 +141,55 @@ pub(crate) async fn known_pitfalls_of_the_script_are_handled() {
 }
 
 /// Before a stop, the leaving host asks a remaining member whether the node is decommissioning and empty.
-async fn guarded(bench: &Bench) {
+async fn stop_needs_a_marked_and_empty_node(bench: &Bench) {
     let wants = bench.file("d1", "/etc/systemd/system/multi-user.target.wants/kaiwudb.service");
     let systemctl = bench.file("d1", "/usr/bin/systemctl");
-    let ctl = |args: &[&str]| std::process::Command::new(&systemctl).args(args).output().unwrap().status;
-    assert!(ctl(&["enable", "kaiwudb"]).success() && wants.symlink_metadata().is_ok());
+    let run_systemctl =
+        |args: &[&str]| std::process::Command::new(&systemctl).args(args).output().unwrap().status;
+    assert!(run_systemctl(&["enable", "kaiwudb"]).success() && wants.symlink_metadata().is_ok());
 
     let stop = bench.stop(4, "d1");
-    let refused = async |stop: &StopNode, words: &str| {
+    let assert_stop_refused = async |stop: &StopNode, words: &str| {
         let error = bench.deploy.stop(stop).await.unwrap_err();
         assert!(error.to_string().contains("nothing was stopped"), "{error}");
         assert!(error.to_string().contains(words), "{words}: {error}");
         assert!(!error.kind().may_have_been_done(), "{error}");
         assert_eq!(bench.deploy.process(&bench.stop(4, "d1")).await.unwrap(), ProcessState::Running);
     };
-    refused(&stop, "not marked").await;
+
+    assert_stop_refused(&stop, "not marked").await;
     let elsewhere = StopNode { address: bench.address("d2"), ..stop.clone() };
-    refused(&elsewhere, "does not look like the node").await;
+    assert_stop_refused(&elsewhere, "does not look like the node").await;
     let other = StopNode { node: NodeId(5), ..stop.clone() };
-    refused(&other, "a remaining member knows node 5 at").await;
+    assert_stop_refused(&other, "a remaining member knows node 5 at").await;
+
     let mut silent = stop.clone();
     let (_taken, nobody) = refusing_address().unwrap();
     silent.via.sql_address = nobody;
-    refused(&silent, "did not report").await;
+    assert_stop_refused(&silent, "did not report").await;
 
     let end = Instant::now() + EMPTY;
     let marked = bench.deploy.mark(&bench.via(), &[NodeId(4)], DEADLINE).await.unwrap();
     if marked[0].replicas > 0 {
-        refused(&stop, "replicas on node 4").await;
+        assert_stop_refused(&stop, "replicas on node 4").await;
     }
     while bench.deploy.mark(&bench.via(), &[NodeId(4)], DEADLINE).await.unwrap()[0].replicas > 0 {
         assert!(Instant::now() < end, "node 4 is not emptied");
     }
+
+    // An empty node is stopped for good, and the stop may be repeated.
     bench.deploy.stop(&stop).await.unwrap();
     assert_eq!(bench.deploy.process(&stop).await.unwrap(), ProcessState::Stopped);
     assert!(wants.symlink_metadata().is_err(), "a reboot does not bring it back");
-    assert_eq!(ctl(&["is-active", "kaiwudb"]).code(), Some(3));
+    assert_eq!(run_systemctl(&["is-active", "kaiwudb"]).code(), Some(3));
     bench.deploy.stop(&stop).await.unwrap();
 }
 
 pub(crate) async fn failed_join_restores_the_hosts_files() {
     let bench = bench(1, |_, standin, info| standin.port = info.hosts[0].address.port().unwrap());
     let read = |path: &str| fs::read_to_string(bench.file("d1", path)).unwrap();
-    let (unit, mode) = ("/etc/systemd/system/kaiwudb.service", "/etc/kaiwudb/info/MODE");
+    let unit = "/etc/systemd/system/kaiwudb.service";
+    let mode = "/etc/kaiwudb/info/MODE";
     fs::write(bench.file("d1", "/etc/kaiwudb/certs/ca.crt"), "old").unwrap();
     let before = (read(unit), read(mode));
     for _ in 0..2 {

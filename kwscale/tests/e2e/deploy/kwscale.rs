@@ -20,13 +20,15 @@ pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
     let _ = match &info.certs_dir {
         None => write!(text, "secure = false\n{POLICY}"),
         Some(dir) => {
-            let (dir, program) = (dir.display(), info.kwbase.display());
+            let dir = dir.display();
+            let program = info.kwbase.display();
             write!(
                 text,
                 "secure = true\ncerts = \"{dir}\"\n{POLICY}[certificates]\nca_key = \"{dir}/ca.key\"\nprogram = \"{program}\"\n"
             )
         }
     };
+
     for host in &info.hosts[..3] {
         let _ = write!(
             text,
@@ -40,6 +42,7 @@ pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
             host.brpc_address
         );
     }
+
     for (name, standin) in &bench.standins {
         let _ = write!(
             text,
@@ -56,6 +59,7 @@ pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
             keys(name)
         );
     }
+
     let path = bench.tmp.path().join("cluster.toml");
     fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()
@@ -95,16 +99,38 @@ pub(crate) fn change(bench: &Bench, file: &str, args: &[&str]) -> Output {
 pub(crate) async fn adds_and_removes_two_nodes() {
     let bench = bench(2, |_, _, _| {});
     let file = file(&bench, |name| scripted(&bench, name));
+
+    unusable_installations_are_refused(&bench, &file);
+
+    let applied = change(&bench, &file, &["scale-out", "d1", "d2"]);
+    assert!(applied.status.success(), "{}", said(&applied));
+    let unit = fs::read_to_string(bench.file("d1", "/etc/systemd/system/kaiwudb.service")).unwrap();
+    assert!(unit.contains("--join 127.0.0.1:"), "{unit}");
+
+    let applied = change(&bench, &file, &["scale-in", "4", "5"]);
+    assert!(applied.status.success(), "{}", said(&applied));
+    let status = kwscale(&file, &["status", "--format", "json"]);
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    assert!(status.to_string().contains("removed"), "{status}");
+    for name in ["d1", "d2"] {
+        nothing_left(&bench, name);
+    }
+    let left = bench.processes("/d1/").into_iter().chain(bench.processes("/d2/")).collect::<Vec<_>>();
+    assert_eq!(left, Vec::<String>::new(), "no process is left on the hosts");
+}
+
+fn unusable_installations_are_refused(bench: &Bench, file: &str) {
     // An installation on which `deploy.sh join` would fail is refused beforehand.
     let mode = bench.file("d2", "/etc/kaiwudb/info/MODE");
     let text = fs::read_to_string(&mode).unwrap();
     fs::write(&mode, text.replace("127.0.0.1", "127.0.0.9")).unwrap();
-    let refused = kwscale(&file, &["check", "scale-out", "d1", "d2"]);
+    let refused = kwscale(file, &["check", "scale-out", "d1", "d2"]);
     assert_eq!(refused.status.code(), Some(3), "{}", said(&refused));
     let words = said(&refused);
     assert!(words.contains("deploy.sh join cannot add a node on host d2"), "{words}");
     assert!(words.contains("it is installed for the address 127.0.0.92:"), "{words}");
     fs::write(&mode, text).unwrap();
+
     // So is an edited unit or environment file that contradicts the configuration.
     for (path, from, to, told) in [
         (
@@ -122,27 +148,13 @@ pub(crate) async fn adds_and_removes_two_nodes() {
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.contains(from), "{text}");
         fs::write(&path, text.replace(from, to)).unwrap();
-        let refused = kwscale(&file, &["check", "scale-out", "d2"]);
+
+        let refused = kwscale(file, &["check", "scale-out", "d2"]);
         let words = said(&refused);
         assert_eq!(refused.status.code(), Some(3), "{words}");
         assert!(words.contains("script-join") && words.contains(told), "{told}: {words}");
         fs::write(&path, text).unwrap();
     }
-    let applied = change(&bench, &file, &["scale-out", "d1", "d2"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    let unit = fs::read_to_string(bench.file("d1", "/etc/systemd/system/kaiwudb.service")).unwrap();
-    assert!(unit.contains("--join 127.0.0.1:"), "{unit}");
-
-    let applied = change(&bench, &file, &["scale-in", "4", "5"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    let status = kwscale(&file, &["status", "--format", "json"]);
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
-    assert!(status.to_string().contains("removed"), "{status}");
-    for name in ["d1", "d2"] {
-        nothing_left(&bench, name);
-    }
-    let left = bench.processes("/d1/").into_iter().chain(bench.processes("/d2/")).collect::<Vec<_>>();
-    assert_eq!(left, Vec::<String>::new(), "no process is left on the hosts");
 }
 
 /// d1's unit has `Restart=always`, but `cluster.toml` does not mention the unit. The refusal's remedy makes
@@ -188,25 +200,34 @@ pub(crate) async fn scale_in_stops_a_oneshot_unit() {
 pub(crate) async fn scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node() {
     let bench = bench(1, |_, _, _| {});
     bench.join("d1").await;
-    let works = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
-    let check = |more: &[&str]| kwscale(&works, &[&["check", "scale-in", "4"], more].concat());
-    assert!(check(&["--wait-healthy", "90s"]).status.success());
-    let (real, wrapper) = (program(&bench.standins["d1"]), bench.tmp.path().join("kwbase"));
+    let cluster_file = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
+    let check_scale_in =
+        |more: &[&str]| kwscale(&cluster_file, &[&["check", "scale-in", "4"], more].concat());
+    assert!(check_scale_in(&["--wait-healthy", "90s"]).status.success());
+
+    // Configure a kwbase that can only report its version.
+    let real = program(&bench.standins["d1"]);
+    let wrapper = bench.tmp.path().join("kwbase");
     fs::write(
         &wrapper,
         format!("#!/bin/sh\n[ $1 = version ] || {{ echo no route >&2; exit 1; }}\nexec {real} version\n"),
     )
     .unwrap();
     fs::set_permissions(&wrapper, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    fs::write(&works, fs::read_to_string(&works).unwrap().replace(&real, wrapper.to_str().unwrap())).unwrap();
-    let refused = check(&[]);
+    fs::write(
+        &cluster_file,
+        fs::read_to_string(&cluster_file).unwrap().replace(&real, wrapper.to_str().unwrap()),
+    )
+    .unwrap();
+
+    let refused = check_scale_in(&[]);
     let text = said(&refused);
-    assert!(
-        refused.status.code() == Some(3) && text.contains("[stop-works]") && text.contains("no route"),
-        "{text}"
-    );
-    assert!(check(&["--finish", "leave-drained"]).status.success());
-    let status = said(&kwscale(&works, &["status", "--format", "json"]));
+    assert_eq!(refused.status.code(), Some(3), "{text}");
+    assert!(text.contains("[stop-works]") && text.contains("no route"), "{text}");
+
+    // A scale-in that stops no node is still allowed.
+    assert!(check_scale_in(&["--finish", "leave-drained"]).status.success());
+    let status = said(&kwscale(&cluster_file, &["status", "--format", "json"]));
     assert!(
         !status.contains("leaving") && bench.processes("/d1/").len() == 1,
         "the trials changed something: {status}"

@@ -13,6 +13,7 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.has_members(&[1, 2, 3]);
     fleet.configure(4);
+
     fleet.ops("kwscale check scale-out db4 --certificates issue").exit(3).says(&["--install"]);
     let plan = fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&[
         "as a copy of db1",
@@ -23,6 +24,7 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
     fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
 
+    // The node runs as its own user, who cannot change the installation or use sudo.
     assert_eq!(fleet.root("db4", "ps -o user= -p $(systemctl show --value -p MainPID kaiwudb)"), "kaiwudb");
     let not_roots = "find /usr/local/kaiwudb /etc/kaiwudb /etc/systemd/system ! -path '/etc/kaiwudb/certs*' ! -type l \\( ! -user root -o -perm /6022 \\)";
     assert_eq!(
@@ -31,14 +33,15 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     );
     fleet.root("db4", &format!("cmp /usr/lib/libkwdbts2.so /run/kwdb-lab/library; grep -q {SECRET} /etc/kaiwudb/script/kaiwudb_env"));
     fleet.start(&["run", "db4", "runuser -u kaiwudb -- sudo -n true"]).end(case).exit(1);
-    let is_back = |members: &[u64]| {
+
+    let reboot_and_expect_members = |members: &[u64]| {
         fleet.reboot("db4");
         case.until("kw-status works", 20, || {
             fleet.start(&["ssh", "db4", "kw-status"]).end(case).code == Some(0)
         });
         fleet.has_members(members);
     };
-    is_back(&[1, 2, 3, 4]);
+    reboot_and_expect_members(&[1, 2, 3, 4]);
 
     // The logout must not end a detached operation.
     fleet.plan("scale-in db4");
@@ -53,7 +56,7 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     assert!(!plan.contains("install KWDB"), "the host is installed already");
     let token = plan.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
     fleet.ops(&format!("kwscale apply plan.json --yes --consent {token}")).exit(0);
-    is_back(&[1, 2, 3, 5]);
+    reboot_and_expect_members(&[1, 2, 3, 5]);
 }
 
 /// Runs `kwscale`, and kills it as soon as it reports an action.
@@ -79,6 +82,8 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
     // As with a mounted disk, the store exists and belongs to root.
     fleet.root("db5", "mkdir -p /var/lib/kaiwudb/lost+found");
     let before = fleet.root("db5", STATE);
+
+    // An undo restores the machine, whichever action was interrupted.
     for action in ACTIONS.into_iter().chain(["make certificates"]) {
         fleet.plan(&format!("scale-out db5 {INSTALL}"));
         killed_at(&fleet, "apply plan.json", action);
@@ -86,6 +91,7 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
         assert_eq!(fleet.root("db5", STATE), before, "after {action}");
     }
 
+    // Someone else's files are never overwritten.
     fleet.root("db5", "mkdir -p /usr/local/kaiwudb/bin; echo theirs >/usr/local/kaiwudb/bin/kwbase");
     fleet
         .ops(&format!("kwscale check scale-out db5 {INSTALL}"))
@@ -93,11 +99,13 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
         .says(&["are not overwritten: /usr/local/kaiwudb/bin/kwbase"]);
     fleet.root("db5", "rm -r /usr/local/kaiwudb");
 
+    // Replace db1, the configured holder of the CA key, and resume after a kill in each action.
     fleet.start(&["cut-power", "db1"]).end(case).exit(0);
     let replace = format!("replace db1 --with db5 --gone {INSTALL}");
     case.until("db1 is dead", 60, || fleet.ops("kwscale status").stdout.contains(" dead "));
     fleet.ops(&format!("kwscale check {replace}")).exit(3).says(&["ca_host", "db2, db3"]);
     fleet.ops("sed -i '/^ca_host/s/db1/db2/' cluster.toml").exit(0);
+
     fleet.plan(&replace).says(&["as a copy of db2"]);
     for (index, action) in ACTIONS.into_iter().enumerate() {
         killed_at(&fleet, if index == 0 { "apply plan.json" } else { "resume" }, action);
@@ -130,11 +138,14 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     fleet.ops("echo 'max_sql_memory = \"777MiB\"' >>cluster.toml").exit(0);
     fleet.boot_db5();
     fleet.configure(5);
+
+    // Give the model a drop-in and a linked store.
     fleet.root(
         "db1",
         "mkdir /etc/systemd/system/kaiwudb.service.d; printf '[Service]\\nCPUQuota=150%%\\n' >/etc/systemd/system/kaiwudb.service.d/cpu.conf; systemctl daemon-reload",
     );
     fleet.root("db1", "cd /var/lib; mv kaiwudb disk; ln -s disk kaiwudb");
+
     // As root, this program would leave a file.
     fleet.root(
         "db4",
@@ -206,9 +217,11 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
         "chown -R",
         "u+rwx /etc/kaiwudb/certs",
     );
+
     fleet.plan(second);
     fleet.ops("kwscale apply plan.json --yes").exit(0);
     fleet.has_members(&[1, 2, 3, 4, 5]);
+
     fleet.root("db5", "chgrp -R kaiwudb /etc/kaiwudb/certs; usermod -g kaiwudb kaiwudb");
     let first = fleet.root("db4", INSTALLED);
     assert!(first.starts_with("10000000\n"), "{first}");

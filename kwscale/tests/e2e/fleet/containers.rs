@@ -11,6 +11,7 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Container) else { return };
     fleet.has_members(&[1, 2, 3]);
     fleet.configure(4);
+
     let plan = fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&[
         "image: kwdb/kwdb:3.2.1",
         "not privileged; mounts /etc/kaiwudb/certs:/kaiwudb/certs",
@@ -26,6 +27,8 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     fleet.root("db1", &format!("sed -i /privileged/d {COMPOSE}"));
     killed_at(&fleet, "resume", "copy the image (2 of");
     killed_at(&fleet, "resume", "make certificates");
+
+    // The tag names another image by the time of the start.
     fleet.root("db4", "docker import /dev/null kwdb/kwdb:other; docker tag kwdb/kwdb:other kwdb/kwdb:3.2.1");
     fleet.ops("kwscale resume --yes").exit(4).says(&["does not name the image that the model runs"]);
     fleet.ops("kwscale resume --undo --yes").exit(0).says(&["is removed"]);
@@ -48,6 +51,8 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&["host db2 differs in compose settings"]);
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
     fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
+
+    // The new host has the model's image and settings, and no temporary file or CA key.
     assert_eq!(fleet.root("db4", IMAGES), fleet.root("db1", IMAGES));
     for host in ["db1", "db4"] {
         assert_eq!(fleet.root(host, "find /var/lib -maxdepth 1 -name 'kwdb-scale*'"), "");
@@ -63,6 +68,7 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     let running = fleet
         .root("db4", "docker inspect -f '{{.HostConfig.LogConfig}} {{.HostConfig.Binds}}' kaiwudb-container");
     assert!(running.contains("max-size:10m") && running.contains("/etc/localtime:ro"), "{running}");
+
     fleet.reboot("db4");
     case.until("kw-status works", 60, || fleet.start(&["run", "db4", "kw-status"]).end(case).code == Some(0));
     fleet.has_members(&[1, 2, 3, 4]);
