@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale_core::execute::{End, Record, StopReason};
+use kwdb_scale_core::execute::{End, StopReason};
 use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::rows::Rows;
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_sim::memory::{Call, Edit, Fault, Which};
 
-use super::scene::{Book, CALLS, Scene};
+use super::scene::{CALLS, Scene, TestJournal};
 
 pub(crate) fn faults() -> [Fault; 6] {
     [
@@ -23,24 +23,24 @@ pub(crate) fn faults() -> [Fault; 6] {
     ]
 }
 
-pub(crate) async fn run_with_fault(scene: &Scene, call: Call, which: Which, fault: Fault) {
+pub(crate) async fn assert_survives_fault(scene: &Scene, call: Call, which: Which, fault: Fault) {
     let what = format!("{call:?} {which:?} {fault:?}");
-    let mut stage = scene.stage();
-    let book = Book::default();
-    let mut end = stage.run(&book, &[(call, which, fault)]).await.unwrap();
-    let refused = |end: &End| matches!(end, End::Stopped(s) if s.reason == StopReason::Refused);
-    if refused(&end) {
+    let mut trial = scene.new_trial();
+    let journal = TestJournal::default();
+    let mut end = trial.run_with_faults(&journal, &[(call, which, fault)]).await.unwrap();
+
+    if matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Refused) {
         // A refusal is allowed only before the first action.
-        stage.nothing_wrong(&what);
-        let acts = book.all().await.iter().any(|r| matches!(r, Record::Intent { .. }));
-        assert!(!acts, "{what}: {end:?}");
+        trial.assert_no_rule_broken(&what);
+        assert!(!journal.has_any_intent().await, "{what}: {end:?}");
         return;
     }
+
     if let End::Stopped(stopped) = &end {
-        stage.prove_marks_listed(&book, stopped, &what).await;
-        end = stage.resume(&book).await;
+        trial.assert_marks_listed(&journal, stopped, &what).await;
+        end = trial.resume(&journal).await;
     }
-    stage.prove_done(&end, &what);
+    trial.assert_done(&end, &what);
 }
 
 #[tokio::test]
@@ -58,16 +58,15 @@ async fn operations_finish_despite_one_fault_in_any_action() {
 /// Returns scenes that make every call between them.
 async fn scenes() -> [Scene; 3] {
     [
-        Scene::replace_with_everything().await,
-        Scene::come_back().await,
-        Scene::guarded(Duration::from_secs(40)).await,
+        Scene::replace_with_setting_and_drain().await,
+        Scene::rejoin_over_old_data().await,
+        Scene::scale_in_during_outage(Duration::from_secs(40)).await,
     ]
 }
 
 async fn count_calls(scene: &Scene) -> BTreeMap<Call, u32> {
-    let mut clean = scene.stage();
-    let end = clean.run(&Book::default(), &[]).await.unwrap();
-    clean.prove_done(&end, "without faults");
+    let mut clean = scene.new_trial();
+    clean.assert_runs_to_done("without faults").await;
     clean.calls
 }
 
@@ -78,9 +77,10 @@ async fn fail_each_action_once(scene: &Scene, calls: &BTreeMap<Call, u32>) {
             for fault in faults() {
                 // Skip a duplicated start: the executor cannot prevent the port itself from starting a node
                 // twice.
-                if (call, matches!(fault, Fault::Twice)) != (Call::Start, true) {
-                    run_with_fault(scene, call, Which::Nth(n), fault).await;
+                if call == Call::Start && matches!(fault, Fault::Twice) {
+                    continue;
                 }
+                assert_survives_fault(scene, call, Which::Nth(n), fault).await;
             }
         }
     }
@@ -88,33 +88,37 @@ async fn fail_each_action_once(scene: &Scene, calls: &BTreeMap<Call, u32>) {
 
 #[tokio::test]
 async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() {
-    let scene = Scene::come_back().await;
-    let mut clean = scene.stage();
-    let end = clean.run(&Book::default(), &[]).await.unwrap();
-    clean.prove_done(&end, "without faults");
-    assert_eq!(clean.calls[&Call::ClearData], 1);
+    let scene = Scene::rejoin_over_old_data().await;
+    let calls = count_calls(&scene).await;
+    assert_eq!(calls[&Call::ClearData], 1);
+
     for fault in faults() {
-        run_with_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
+        assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
-    for n in 1..=clean.calls[&Call::Inspect] {
-        run_with_fault(&scene, Call::Inspect, Which::Nth(n), faults()[n as usize % 2].clone()).await;
+
+    // Inspections alternate between the two plain failures.
+    for n in 1..=calls[&Call::Inspect] {
+        let fault = faults()[n as usize % 2].clone();
+        assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), fault).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn replace_survives_a_failed_or_delayed_read() {
-    let scene = Scene::replace_with_everything().await;
-    let mut clean = scene.stage();
-    clean.run(&Book::default(), &[]).await.unwrap();
+    let scene = Scene::replace_with_setting_and_drain().await;
+    let mut clean = scene.new_trial();
+    clean.run(&TestJournal::default()).await.unwrap();
+
+    // The reads are too many to try all. About seven of each kind get two faults each, in rotation.
     for call in [Call::Fetch, Call::Inspect] {
         let count = clean.calls[&call];
         let step = (count / 7).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
             let fault = faults()[i % 5].clone();
-            run_with_fault(&scene, call, Which::Nth(n), fault).await;
+            assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
             let fault = faults()[(i + 2) % 5].clone();
-            run_with_fault(&scene, call, Which::Nth(n), fault).await;
+            assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
         }
     }
 }
@@ -134,59 +138,69 @@ async fn keep_failing_each_call(scene: &Scene) {
         let step = (count / 5).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
             let kind = [PortErrorKind::Unreachable, PortErrorKind::Denied][i % 2];
-            run_with_fault(scene, call, Which::From(n), Fault::Fail(kind)).await;
+            assert_survives_fault(scene, call, Which::From(n), Fault::Fail(kind)).await;
         }
     }
+}
+
+/// Runs a scale-out that loses the answer to its start. The members list the new node after 60 s, and as live
+/// after `live_after` seconds. Returns the number of inspections.
+async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
+    let mut trial = scene.new_trial();
+    let world = trial.world.clone();
+    let begun = world.now();
+    let known = scene.plan.known_ids.clone();
+    let list_late: Edit = Arc::new(move |_, answer| {
+        let Rows::Nodes(rows) = &mut answer.rows else { return };
+        let seconds = world.now().duration_since(begun).as_secs();
+        rows.retain(|row| known.contains(&row.node_id) || seconds >= 60);
+        for row in rows.iter_mut().filter(|row| !known.contains(&row.node_id)) {
+            row.is_live = Some(seconds >= live_after);
+        }
+    });
+    let faults = [
+        (Call::Start, Which::Nth(1), Fault::LoseAnswer(PortErrorKind::ConnectionLost)),
+        (Call::Fetch, Which::All, Fault::Falsify(list_late)),
+    ];
+
+    let end = trial.run_with_faults(&TestJournal::default(), &faults).await.unwrap();
+    trial.assert_done(&end, "heard of late");
+    trial.calls[&Call::Inspect]
 }
 
 /// After the answer to a start is lost, the host is inspected only until the members list the new node.
 #[tokio::test]
 async fn host_is_not_inspected_again_once_members_list_its_node() {
-    let scene = Scene::out().await;
-    let mut looks = Vec::new();
-    for unheard in [80, 110] {
-        let mut stage = scene.stage();
-        let (world, begun) = (stage.world.clone(), stage.world.now());
-        let known = scene.plan.known_ids.clone();
-        let late: Edit = Arc::new(move |_, answer| {
-            let Rows::Nodes(rows) = &mut answer.rows else { return };
-            let seconds = world.now().duration_since(begun).as_secs();
-            rows.retain(|row| known.contains(&row.node_id) || seconds >= 60);
-            for row in rows.iter_mut().filter(|row| !known.contains(&row.node_id)) {
-                row.is_live = Some(seconds >= unheard);
-            }
-        });
-        let faults = [
-            (Call::Start, Which::Nth(1), Fault::LoseAnswer(PortErrorKind::ConnectionLost)),
-            (Call::Fetch, Which::All, Fault::Falsify(late)),
-        ];
-        let end = stage.run(&Book::default(), &faults).await.unwrap();
-        stage.prove_done(&end, "heard of late");
-        looks.push(stage.calls[&Call::Inspect]);
-    }
-    assert_eq!(looks[0], looks[1]);
+    let scene = Scene::scale_out_by_one().await;
+
+    let with_short_wait = inspections_if_live_after(&scene, 80).await;
+    let with_long_wait = inspections_if_live_after(&scene, 110).await;
+
+    assert_eq!(with_short_wait, with_long_wait);
 }
 
 /// A stop call that never returns is abandoned at its deadline, and a resume finishes.
 #[tokio::test(start_paused = true)]
 async fn hanging_stop_call_times_out_and_a_resume_finishes() {
-    let scene = Scene::leave_one().await;
-    let mut stage = scene.stage();
-    stage.stop_hangs = true;
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
+    let scene = Scene::remove_one_of_five().await;
+    let mut trial = scene.new_trial();
+    trial.stop_hangs = true;
+
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
-    stage.stop_hangs = false;
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "answers again");
+
+    trial.stop_hangs = false;
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "answers again");
 }
 
 /// If gossip lacks a member, the number of nodes and so the needed replicas are too low. No node may be
 /// stopped on that basis.
 #[tokio::test]
 async fn no_node_is_stopped_while_gossip_lacks_a_member() {
-    let scene = Scene::leave_one().await;
-    let mut stage = scene.stage();
+    let scene = Scene::remove_one_of_five().await;
+    let mut trial = scene.new_trial();
     let lacking: Edit = Arc::new(|_, answer| {
         if let Rows::Liveness(rows) = &mut answer.rows
             && rows.iter().any(|r| r.decommissioning == Some(true))
@@ -194,12 +208,15 @@ async fn no_node_is_stopped_while_gossip_lacks_a_member() {
             rows.retain(|r| r.node_id != NodeId(3));
         }
     });
-    let book = Book::default();
-    let end = stage.run(&book, &[(Call::Fetch, Which::All, Fault::Falsify(lacking))]).await.unwrap();
+
+    let journal = TestJournal::default();
+    let end =
+        trial.run_with_faults(&journal, &[(Call::Fetch, Which::All, Fault::Falsify(lacking))]).await.unwrap();
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed);
     assert!(stopped.message.contains("does not know") && stopped.message.contains("node 3"), "{stopped:?}");
-    assert!(!stage.was_stopped(&book.all().await));
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "complete again");
+    assert!(!journal.has_stop_intent().await);
+
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "complete again");
 }

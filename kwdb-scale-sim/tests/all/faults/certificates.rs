@@ -14,35 +14,43 @@ use kwdb_scale_core::request::Certificates;
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_sim::memory::{Call, Fault, Which};
 
-use super::calls::{faults, run_with_fault};
-use super::cancels::cancel_everywhere;
-use super::crashes::crash_everywhere;
-use super::scene::{Book, CERTIFICATE_CALLS, Moment, Scene};
+use super::calls::{assert_survives_fault, faults};
+use super::cancels::assert_can_be_cancelled_everywhere;
+use super::crashes::assert_resumes_after_every_crash;
+use super::scene::{CERTIFICATE_CALLS, Moment, OldCertificates, Scene, TestJournal};
+
+/// The first four records are: begun, admitted, the intent to install certificates, and its outcome.
+const AFTER_INSTALLATION: Moment = Moment::Record(4);
 
 #[tokio::test]
 async fn certificate_installation_resumes_after_a_crash_at_any_record() {
-    crash_everywhere(Scene::out_with_certificates(false).await).await;
+    assert_resumes_after_every_crash(Scene::scale_out_issuing_certificates(OldCertificates::None).await)
+        .await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn certificate_installation_can_be_cancelled_or_undone_at_any_point() {
-    cancel_everywhere(Scene::out_with_certificates(false).await).await;
-    cancel_everywhere(Scene::out_with_certificates(true).await).await;
+    assert_can_be_cancelled_everywhere(Scene::scale_out_issuing_certificates(OldCertificates::None).await)
+        .await;
+    assert_can_be_cancelled_everywhere(
+        Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await,
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn scale_out_survives_one_fault_in_any_certificate_call() {
-    let scene = Scene::out_with_certificates(true).await;
-    let mut clean = scene.stage();
-    let end = clean.run(&Book::default(), &[]).await.unwrap();
-    clean.prove_done(&end, "without faults");
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
+    let mut clean = scene.new_trial();
+    clean.assert_runs_to_done("without faults").await;
+
     for call in CERTIFICATE_CALLS {
         let count = clean.calls[&call];
         assert!(count > 0, "{call:?} was never called");
         for n in 1..=count {
             for fault in faults() {
-                run_with_fault(&scene, call, Which::Nth(n), fault).await;
+                assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
             }
         }
     }
@@ -51,23 +59,22 @@ async fn scale_out_survives_one_fault_in_any_certificate_call() {
 /// An interrupted installation is finished if the operation continues, and rolled back if it is undone.
 #[tokio::test]
 async fn interrupted_installation_is_finished_or_rolled_back() {
-    for old in [false, true] {
-        let scene = Scene::out_with_certificates(old).await;
-        let mut stage = scene.stage();
-        stage.world.cut_certificates(&HostName::new("n5"));
-        let book = Book::default();
-        let end = stage.run(&book, &[]).await.unwrap();
-        let end = if matches!(end, End::Stopped(_)) { stage.resume(&book).await } else { end };
-        stage.prove_done(&end, "cut");
+    for old in [OldCertificates::None, OldCertificates::RootOnly] {
+        let scene = Scene::scale_out_issuing_certificates(old).await;
+        let mut trial = scene.new_trial();
+        trial.world.cut_certificates(&HostName::new("n5"));
+        let journal = TestJournal::default();
+        let end = trial.run(&journal).await.unwrap();
+        let end = if matches!(end, End::Stopped(_)) { trial.resume(&journal).await } else { end };
+        trial.assert_done(&end, "cut");
 
-        let mut stage = scene.stage();
-        stage.world.cut_certificates(&HostName::new("n5"));
-        // Cancel at the fourth record. The first four are: begun, admitted, the intent, and its outcome.
-        let book = Book::cancelling(&[(Moment::Record(4), Cancel::Undo)]);
-        let end = stage.run(&book, &[]).await.unwrap();
-        stage.prove_undone(&end, "cut, then undone");
+        let mut trial = scene.new_trial();
+        trial.world.cut_certificates(&HostName::new("n5"));
+        let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
+        let end = trial.run(&journal).await.unwrap();
+        trial.assert_undone(&end, "cut, then undone");
         let put_back = |r: &Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
-        assert!(book.all().await.iter().any(put_back));
+        assert!(journal.all_records().await.iter().any(put_back));
     }
 }
 
@@ -77,8 +84,8 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
     const OLD: &str = "the certificates of host n5 are unchanged";
     const DOUBT: &str = "the certificates of host n5 may have been replaced; an undo restores them";
     let fail = |kind| (Call::InstallCertificates, Which::All, Fault::Fail(kind));
-    for old in [false, true] {
-        let scene = Scene::out_with_certificates(old).await;
+    for old in [OldCertificates::None, OldCertificates::RootOnly] {
+        let scene = Scene::scale_out_issuing_certificates(old).await;
         let cut = (Call::InstallCertificates, Which::From(2), Fault::Fail(PortErrorKind::Malformed));
         for (rule, is_cut, said, unsaid) in [
             (fail(PortErrorKind::Malformed), false, OLD, DOUBT),
@@ -86,12 +93,14 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
             (fail(PortErrorKind::ConnectionLost), false, DOUBT, OLD),
             (cut, true, DOUBT, OLD),
         ] {
-            let mut stage = scene.stage();
+            let mut trial = scene.new_trial();
             if is_cut {
-                stage.world.cut_certificates(&HostName::new("n5"));
+                trial.world.cut_certificates(&HostName::new("n5"));
             }
+
             let what = format!("{rule:?}");
-            let end = stage.run(&Book::default(), &[rule]).await.unwrap();
+            let end = trial.run_with_faults(&TestJournal::default(), &[rule]).await.unwrap();
+
             let End::Stopped(stopped) = end else { panic!("{what}: {end:?}") };
             let has = |line: &str| stopped.evidence.iter().any(|l| l == line);
             assert!(has(said) && !has(unsaid), "{what}: {stopped:?}");
@@ -111,12 +120,14 @@ fn names_what_is_left(stopped: &Stopped) -> bool {
 /// private keys.
 #[tokio::test]
 async fn failed_undo_lists_the_temporary_files_left_behind() {
-    let scene = Scene::out_with_certificates(true).await;
-    let mut stage = scene.stage();
-    stage.world.cut_certificates(&HostName::new("n5"));
-    let book = Book::cancelling(&[(Moment::Record(4), Cancel::Undo)]);
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
+    let mut trial = scene.new_trial();
+    trial.world.cut_certificates(&HostName::new("n5"));
+    let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
     let rule = (Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Malformed));
-    let end = stage.run(&book, &[rule]).await.unwrap();
+
+    let end = trial.run_with_faults(&journal, &[rule]).await.unwrap();
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::ActFailed, "{stopped:?}");
     assert!(names_what_is_left(&stopped), "{stopped:?}");
@@ -124,15 +135,15 @@ async fn failed_undo_lists_the_temporary_files_left_behind() {
 
 #[tokio::test]
 async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
-    let scene = Scene::out_with_certificates(true).await;
-    let mut stage = scene.stage();
-    let book = Book::cancelling(&[(Moment::Record(4), Cancel::Undo)]);
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
+    let mut trial = scene.new_trial();
+    let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
     let lost = [(Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Unreachable))];
-    let end = stage.run(&book, &lost).await.unwrap();
+    let end = trial.run_with_faults(&journal, &lost).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
 
-    stage.gone = vec!["n5".into()];
-    let end = stage.run(&book.reopened(), &lost).await.unwrap();
+    trial.gone = vec!["n5".into()];
+    let end = trial.run_with_faults(&journal.reopened(), &lost).await.unwrap();
     let End::Undone(told) = end else { panic!("{end:?}") };
     assert!(told.iter().any(|line| line.contains("host n5") && line.contains("gone")), "{told:?}");
 }
@@ -140,51 +151,57 @@ async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
 /// Once a start was attempted, the node may be running, so an undo keeps its certificates and reports that.
 #[tokio::test]
 async fn undo_after_a_failed_start_reports_that_certificates_remain() {
-    let scene = Scene::out_with_certificates(false).await;
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::None).await;
     let rule = (Call::Start, Which::All, Fault::Fail(PortErrorKind::Other));
-    let book = Book::default();
-    let end = scene.stage().run(&book, std::slice::from_ref(&rule)).await.unwrap();
+
+    // A first run finds the number of the record with the start's outcome. Records count from one.
+    let journal = TestJournal::default();
+    let end = scene.new_trial().run_with_faults(&journal, std::slice::from_ref(&rule)).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
     let begun = |r: &Record| matches!(r, Record::Intent { act: Act::Start { .. }, .. });
-    let at = book.all().await.iter().position(begun).unwrap();
+    let start_outcome = journal.all_records().await.iter().position(begun).unwrap() + 2;
 
-    let book = Book::cancelling(&[(Moment::Record(at + 2), Cancel::Undo)]);
-    let mut stage = scene.stage();
-    let end = stage.run(&book, &[rule]).await.unwrap();
-    stage.prove_undone(&end, "after a start that failed");
+    let journal = TestJournal::cancelling_at(&[(Moment::Record(start_outcome), Cancel::Undo)]);
+    let mut trial = scene.new_trial();
+    let end = trial.run_with_faults(&journal, &[rule]).await.unwrap();
+
+    trial.assert_undone(&end, "after a start that failed");
     let End::Undone(told) = end else { panic!() };
     assert!(told.iter().any(|l| l.contains("made for host n5 stay there")), "{told:?}");
 }
 
-/// Valid certificates that are already on the host are not replaced.
 #[tokio::test]
 async fn valid_existing_certificates_are_not_replaced() {
-    let scene = Scene::out_with_certificates(true).await;
-    let mut stage = scene.stage();
-    let mut host = stage.world.host(&HostName::new("n5")).unwrap();
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
+    let mut trial = scene.new_trial();
+    let mut host = trial.world.host(&HostName::new("n5")).unwrap();
     host.node_certificate = true;
-    stage.world.add_host(host);
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
-    stage.prove_done(&end, "good already");
+    trial.world.add_host(host);
+
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+
+    trial.assert_done(&end, "good already");
     let certify = |r: &Record| matches!(r, Record::Intent { act: Act::Certify { .. }, .. });
-    assert!(!book.all().await.iter().any(certify));
+    assert!(!journal.all_records().await.iter().any(certify));
 }
 
 /// Another user has started a node on the host since the plan was made. Its certificates must not be touched.
 #[tokio::test]
 async fn stops_if_a_node_was_started_on_the_host_after_planning() {
-    let scene = Scene::out_with_certificates(true).await;
-    let mut stage = scene.stage();
-    let host = stage.world.host(&HostName::new("n5")).unwrap();
-    let join = stage.plan.gateways.iter().map(|g| g.address.clone()).collect();
-    let start = host.node_start(stage.plan.start_mode.clone(), join);
-    let at = stage.world.now() + std::time::Duration::from_millis(200);
-    stage.world.at(at, move |cluster| {
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
+    let mut trial = scene.new_trial();
+    let host = trial.world.host(&HostName::new("n5")).unwrap();
+    let join = trial.plan.gateways.iter().map(|g| g.address.clone()).collect();
+    let start = host.node_start(trial.plan.start_mode.clone(), join);
+    let at = trial.world.now() + std::time::Duration::from_millis(200);
+    trial.world.at(at, move |cluster| {
         cluster.start_node(start).unwrap();
     });
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.nothing_wrong("somebody else's node");
+
+    let end = trial.run(&TestJournal::default()).await.unwrap();
+
+    trial.assert_no_rule_broken("somebody else's node");
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert!(matches!(stopped.reason, StopReason::GateClosed | StopReason::Refused), "{stopped:?}");
 }
@@ -236,11 +253,12 @@ impl CertificateControl for Abandoned {
 /// Temporary files of an abandoned operation are removed. Anything else is only reported.
 #[tokio::test]
 async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
-    let scene = Scene::out_with_certificates(true).await;
+    let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
     let n5 = HostName::new("n5");
-    let mut ledger = Ledger::new(scene.stage().plan.clone());
+    let mut ledger = Ledger::new(scene.new_trial().plan.clone());
     let now = Timestamp::UNIX_EPOCH;
     assert!(clean_certificates(&ledger, &Abandoned::default(), now).await.is_empty());
+
     let certification = Certification {
         host: n5.clone(),
         method: Certificates::Archive,
@@ -250,6 +268,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
         made: Some("/etc/kaiwudb".to_owned()),
     };
     ledger.certified.insert(n5.clone(), certification);
+
     let path = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1 on host n5".to_owned();
     let temporary = CertificateFacts { leftovers: vec![path.clone()], ..CertificateFacts::default() };
     let half = CertificateFacts { state: CertificateState::Half, ..temporary.clone() };
@@ -259,19 +278,22 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
         what: what.iter().map(|w| (*w).to_owned()).collect(),
         why: why.to_owned(),
     };
-    let (denied, lost) = (Some(PortErrorKind::Denied), Some(PortErrorKind::Unreachable));
-    let of = |facts: &CertificateFacts| Abandoned { facts: facts.clone(), ..Abandoned::default() };
+    let denied = Some(PortErrorKind::Denied);
+    let lost = Some(PortErrorKind::Unreachable);
+    let host_with = |facts: &CertificateFacts| Abandoned { facts: facts.clone(), ..Abandoned::default() };
+
     for (control, cleans, want) in [
         (Abandoned::default(), 0, Remains::Nothing),
-        (of(&temporary), 1, Remains::Removed(vec![path.clone()])),
-        (of(&half), 0, left(&[&path], "being installed")),
-        (of(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
-        (Abandoned { look: lost, ..of(&temporary) }, 0, left(&[], "could not be inspected: ")),
-        (Abandoned { clean: denied, ..of(&temporary) }, 0, left(&[&path], "could not be removed: ")),
-        (Abandoned { stays: true, ..of(&temporary) }, 1, left(&[&path], "still exists")),
+        (host_with(&temporary), 1, Remains::Removed(vec![path.clone()])),
+        (host_with(&half), 0, left(&[&path], "being installed")),
+        (host_with(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
+        (Abandoned { look: lost, ..host_with(&temporary) }, 0, left(&[], "could not be inspected: ")),
+        (Abandoned { clean: denied, ..host_with(&temporary) }, 0, left(&[&path], "could not be removed: ")),
+        (Abandoned { stays: true, ..host_with(&temporary) }, 1, left(&[&path], "still exists")),
     ] {
         let mut found = clean_certificates(&ledger, &control, now).await;
         let got = found.remove(&n5).unwrap();
+
         assert_eq!(control.cleaned.lock().unwrap().len(), cleans, "{control:?}");
         match (&got, &want) {
             (Remains::Left { what, why }, Remains::Left { what: wanted, why: word }) => {

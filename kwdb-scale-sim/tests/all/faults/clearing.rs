@@ -6,7 +6,7 @@ use kwdb_scale_core::rows::{Answer, NodeRow, Query, Rows};
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
 
-use super::scene::{Book, Crash, Scene};
+use super::scene::{Crash, Scene, TestJournal};
 
 fn show_recommission(_: &Query, answer: &mut Answer) {
     let Rows::Liveness(rows) = &mut answer.rows else { return };
@@ -24,18 +24,19 @@ fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
 #[tokio::test]
 async fn data_is_not_cleared_once_a_node_may_need_it() {
     const ADMISSION: usize = 2;
-    let scene = Scene::come_back().await;
+    let scene = Scene::rejoin_over_old_data().await;
 
     for (change, words) in [
         (Fault::Falsify(Arc::new(show_recommission)), "is no longer removed"),
         (Fault::Falsify(Arc::new(show_new_node_at_the_address)), "is live at the address"),
     ] {
-        let mut stage = scene.stage();
-        let book = Book::crashing(ADMISSION, Crash::After);
-        stage.run(&book, &[]).await.unwrap();
+        let mut trial = scene.new_trial();
+        let journal = TestJournal::crashing_at(ADMISSION, Crash::After);
+        trial.run(&journal).await.unwrap();
 
-        let end = stage.run(&book.reopened(), &[(Call::Fetch, Which::All, change)]).await.unwrap();
+        let end =
+            trial.run_with_faults(&journal.reopened(), &[(Call::Fetch, Which::All, change)]).await.unwrap();
         assert!(end.to_string().contains(words), "{end}");
-        assert_eq!(stage.calls[&Call::ClearData], 0);
+        assert_eq!(trial.calls[&Call::ClearData], 0);
     }
 }

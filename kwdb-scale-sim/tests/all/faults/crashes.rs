@@ -4,92 +4,98 @@ use std::time::Duration;
 
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 
-use super::scene::{Book, Crash, Moment, Scene};
+use super::scene::{Crash, Moment, Scene, TestJournal};
 
-pub(crate) async fn crash_everywhere(scene: Scene) {
-    let mut stage = scene.stage();
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
-    stage.prove_done(&end, "without a crash");
-    let records = book.all().await.len();
+pub(crate) async fn assert_resumes_after_every_crash(scene: Scene) {
+    let mut trial = scene.new_trial();
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+    trial.assert_done(&end, "without a crash");
+    let records = journal.all_records().await.len();
     assert!(records > 5, "{records}");
+
     for n in 1..=records {
         for how in [Crash::Before, Crash::After] {
-            let which = format!("crash {how:?} record {n} of {records}");
-            let mut stage = scene.stage();
-            let book = Book::crashing(n, how);
-            match stage.run(&book, &[]).await {
-                Ok(End::Stopped(stopped)) => assert_eq!(stopped.reason, StopReason::Journal, "{which}"),
-                Ok(end) => panic!("{which}: {end:?}"),
-                Err(e) => panic!("{which}: {e}"),
+            let case = format!("crash {how:?} record {n} of {records}");
+            let mut trial = scene.new_trial();
+            let journal = TestJournal::crashing_at(n, how);
+            match trial.run(&journal).await {
+                Ok(End::Stopped(stopped)) => assert_eq!(stopped.reason, StopReason::Journal, "{case}"),
+                Ok(end) => panic!("{case}: {end:?}"),
+                Err(e) => panic!("{case}: {e}"),
             }
+
             if how == Crash::After {
-                stage.world.advance(Duration::from_secs(400));
+                trial.world.advance(Duration::from_secs(400));
             }
-            let end = stage.resume(&book).await;
-            stage.prove_done(&end, &which);
+            let end = trial.resume(&journal).await;
+            trial.assert_done(&end, &case);
         }
     }
 }
 
 #[tokio::test]
 async fn scale_out_resumes_after_any_crash() {
-    crash_everywhere(Scene::out().await).await;
+    assert_resumes_after_every_crash(Scene::scale_out_by_one().await).await;
 }
 
 #[tokio::test]
 async fn scale_out_over_old_data_resumes_after_any_crash() {
-    crash_everywhere(Scene::come_back().await).await;
+    assert_resumes_after_every_crash(Scene::rejoin_over_old_data().await).await;
 }
 
 #[tokio::test]
 async fn scale_in_of_one_node_resumes_after_any_crash() {
-    crash_everywhere(Scene::leave_one().await).await;
+    assert_resumes_after_every_crash(Scene::remove_one_of_five().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_of_two_nodes_resumes_after_any_crash() {
-    crash_everywhere(Scene::leave_two().await).await;
+    assert_resumes_after_every_crash(Scene::remove_two_of_six().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn replace_with_setting_and_drain_resumes_after_any_crash() {
-    crash_everywhere(Scene::replace_with_everything().await).await;
+    assert_resumes_after_every_crash(Scene::replace_with_setting_and_drain().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
-    crash_everywhere(Scene::leave_drained().await).await;
+    assert_resumes_after_every_crash(Scene::leave_drained().await).await;
 }
 
 /// After a crash at any record of an undo, a resume continues the undo.
 #[tokio::test]
 async fn undo_resumes_after_any_crash() {
-    let scene = Scene::replace_with_everything().await;
-    let cancel = [(Moment::Record(12), Cancel::Undo)];
-    let mut stage = scene.stage();
-    let book = Book::cancelling(&cancel);
-    let end = stage.run(&book, &[]).await.unwrap();
-    stage.prove_undone(&end, "without a crash");
-    let records = book.all().await.len();
-    assert!(records > 15, "{:#?}", book.all().await);
-    for n in 13..=records {
+    const UNDO_REQUEST: usize = 13;
+    let scene = Scene::replace_with_setting_and_drain().await;
+    let cancel = [(Moment::Record(UNDO_REQUEST - 1), Cancel::Undo)];
+
+    let mut trial = scene.new_trial();
+    let journal = TestJournal::cancelling_at(&cancel);
+    let end = trial.run(&journal).await.unwrap();
+    trial.assert_undone(&end, "without a crash");
+    let records = journal.all_records().await.len();
+    assert!(records > 15, "{:#?}", journal.all_records().await);
+
+    for n in UNDO_REQUEST..=records {
         for how in [Crash::Before, Crash::After] {
-            let which = format!("crash {how:?} record {n} of {records}");
-            let mut stage = scene.stage();
-            let book = Book::cancelling(&cancel).and_crashing(n, how);
-            let end = stage.run(&book, &[]).await.unwrap();
-            let End::Stopped(stopped) = end else { panic!("{which}: {end:?}") };
-            assert_eq!(stopped.reason, StopReason::Journal, "{which}");
-            let end = stage.resume(&book).await;
-            if (n, how) == (13, Crash::Before) {
+            let case = format!("crash {how:?} record {n} of {records}");
+            let mut trial = scene.new_trial();
+            let journal = TestJournal::cancelling_at(&cancel).and_crashing(n, how);
+            let end = trial.run(&journal).await.unwrap();
+            let End::Stopped(stopped) = end else { panic!("{case}: {end:?}") };
+            assert_eq!(stopped.reason, StopReason::Journal, "{case}");
+
+            let end = trial.resume(&journal).await;
+            if n == UNDO_REQUEST && how == Crash::Before {
                 // The crash came before the undo request was journalled, so the operation continues forwards.
-                stage.prove_done(&end, &which);
+                trial.assert_done(&end, &case);
             } else {
-                stage.prove_undone(&end, &which);
+                trial.assert_undone(&end, &case);
             }
         }
     }

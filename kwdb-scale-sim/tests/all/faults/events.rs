@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::execute::{End, Record, StopReason};
+use kwdb_scale_core::execute::{End, StopReason};
 use kwdb_scale_core::request::Options;
 use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_sim::memory::SimHost;
 use kwdb_scale_sim::model::{Cluster, MembershipStatus, Phase, TableSpec, ZoneTarget};
 
-use super::scene::{Book, Scene, Stage, cluster_of, is_marked, scale_in};
+use super::scene::{Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 
 /// Seconds after the start at which to inject an event: in the preflight, around the mark, in the middle,
 /// around the stop, and at the end.
@@ -18,37 +18,39 @@ fn address(n: u16) -> Address {
     SimHost::numbered(n).address
 }
 
-fn after(stage: &Stage, seconds: u64, act: impl FnOnce(&mut Cluster) + Send + 'static) {
-    stage.world.at(stage.world.now() + Duration::from_secs(seconds), act);
+fn schedule_after(trial: &Trial, seconds: u64, act: impl FnOnce(&mut Cluster) + Send + 'static) {
+    trial.world.at(trial.world.now() + Duration::from_secs(seconds), act);
 }
 
-fn reason(end: &End) -> Option<StopReason> {
+fn stop_reason(end: &End) -> Option<StopReason> {
     match end {
         End::Stopped(stopped) => Some(stopped.reason),
         _ => None,
     }
 }
 
-async fn acted(book: &Book) -> bool {
-    book.all().await.iter().any(|r| matches!(r, Record::Intent { .. }))
+fn kill_after(trial: &Trial, seconds: u64, node: u16) {
+    schedule_after(trial, seconds, move |cluster| {
+        cluster.kill_node(&address(node));
+    });
 }
 
 #[tokio::test]
 async fn scale_in_finishes_if_the_leaving_node_dies() {
-    let scene = Scene::leave_one().await;
-    for t in TIMES {
-        let which = format!("killed at {t} s");
-        let mut stage = scene.stage();
-        after(&stage, t, |c| {
-            c.kill_node(&address(5));
-        });
-        let book = Book::default();
-        let end = stage.run(&book, &[]).await.unwrap();
-        if acted(&book).await {
-            stage.prove_done(&end, &which);
+    let scene = Scene::remove_one_of_five().await;
+    for second in TIMES {
+        let case = format!("killed at {second} s");
+        let mut trial = scene.new_trial();
+        kill_after(&trial, second, 5);
+
+        let journal = TestJournal::default();
+        let end = trial.run(&journal).await.unwrap();
+
+        if journal.has_any_intent().await {
+            trial.assert_done(&end, &case);
         } else {
-            assert_eq!(reason(&end), Some(StopReason::Refused), "{which}");
-            stage.nothing_wrong(&which);
+            assert_eq!(stop_reason(&end), Some(StopReason::Refused), "{case}");
+            trial.assert_no_rule_broken(&case);
         }
     }
 }
@@ -56,23 +58,22 @@ async fn scale_in_finishes_if_the_leaving_node_dies() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_finishes_if_a_remaining_node_restarts() {
-    let scene = Scene::leave_one().await;
-    for t in TIMES {
+    let scene = Scene::remove_one_of_five().await;
+    for second in TIMES {
         for victim in [1, 3] {
-            let which = format!("n{victim} restarted at {t} s");
-            let mut stage = scene.stage();
-            after(&stage, t, move |c| {
-                c.kill_node(&address(victim));
-            });
-            let back = stage.restart(victim);
-            after(&stage, t + 40, back);
-            let book = Book::default();
-            let end = stage.run(&book, &[]).await.unwrap();
-            if reason(&end) == Some(StopReason::Refused) {
-                assert!(!acted(&book).await, "{which}");
+            let case = format!("n{victim} restarted at {second} s");
+            let mut trial = scene.new_trial();
+            kill_after(&trial, second, victim);
+            schedule_after(&trial, second + 40, trial.restart_event(victim));
+
+            let journal = TestJournal::default();
+            let end = trial.run(&journal).await.unwrap();
+
+            if stop_reason(&end) == Some(StopReason::Refused) {
+                assert!(!journal.has_any_intent().await, "{case}");
                 continue;
             }
-            stage.prove_done(&end, &which);
+            trial.assert_done(&end, &case);
         }
     }
 }
@@ -81,27 +82,26 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
-    let scene = Scene::leave_one().await;
-    for t in TIMES {
-        let which = format!("gateway killed at {t} s");
-        let mut stage = scene.stage();
-        after(&stage, t, |c| {
-            c.kill_node(&address(1));
-        });
-        let book = Book::default();
-        let end = stage.run(&book, &[]).await.unwrap();
-        stage.nothing_wrong(&which);
-        match reason(&end) {
-            Some(StopReason::Refused) => assert!(!acted(&book).await, "{which}"),
+    let scene = Scene::remove_one_of_five().await;
+    for second in TIMES {
+        let case = format!("gateway killed at {second} s");
+        let mut trial = scene.new_trial();
+        kill_after(&trial, second, 1);
+
+        let journal = TestJournal::default();
+        let end = trial.run(&journal).await.unwrap();
+
+        trial.assert_no_rule_broken(&case);
+        match stop_reason(&end) {
+            Some(StopReason::Refused) => assert!(!journal.has_any_intent().await, "{case}"),
             Some(StopReason::GateClosed | StopReason::Deadline) => {
-                let back = stage.restart(1);
-                back(&mut stage.world.cluster());
-                stage.world.advance(Duration::from_secs(60));
-                let end = stage.resume(&book).await;
-                stage.prove_done(&end, &which);
+                trial.restart_now(1);
+                trial.world.advance(Duration::from_secs(60));
+                let end = trial.resume(&journal).await;
+                trial.assert_done(&end, &case);
             }
-            None => assert!(matches!(end, End::Done(_)), "{which}"),
-            Some(other) => panic!("{which}: {other:?} {end:?}"),
+            None => assert!(matches!(end, End::Done(_)), "{case}"),
+            Some(other) => panic!("{case}: {other:?} {end:?}"),
         }
     }
 }
@@ -109,20 +109,22 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn node_recommissioned_by_another_user_is_not_marked_again() {
-    let scene = Scene::leave_one().await;
+    let scene = Scene::remove_one_of_five().await;
     let mut seen = 0;
-    for t in (0..120).step_by(6) {
-        let which = format!("recommissioned at {t} s");
-        let mut stage = scene.stage();
-        after(&stage, t, |c| {
-            c.recommission(&address(2), &[NodeId(5)]).unwrap();
+    for second in (0..120).step_by(6) {
+        let case = format!("recommissioned at {second} s");
+        let mut trial = scene.new_trial();
+        schedule_after(&trial, second, |cluster| {
+            cluster.recommission(&address(2), &[NodeId(5)]).unwrap();
         });
-        let end = stage.run(&Book::default(), &[]).await.unwrap();
-        stage.nothing_wrong(&which);
-        if reason(&end) == Some(StopReason::Recommissioned) {
+
+        let end = trial.run(&TestJournal::default()).await.unwrap();
+
+        trial.assert_no_rule_broken(&case);
+        if stop_reason(&end) == Some(StopReason::Recommissioned) {
             seen += 1;
-            let cluster = stage.world.cluster();
-            assert!(!is_marked(&cluster, NodeId(5)), "{which}: it was marked again");
+            let cluster = trial.world.cluster();
+            assert!(!is_marked(&cluster, NodeId(5)), "{case}: it was marked again");
         }
     }
     assert!(seen > 3, "{seen}");
@@ -131,31 +133,32 @@ async fn node_recommissioned_by_another_user_is_not_marked_again() {
 /// A new node starts at the leaving node's address before the operation reaches its stop step.
 #[tokio::test]
 async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
-    let scene = Scene::leave_one().await;
+    let scene = Scene::remove_one_of_five().await;
     // The stop is sent after about 81 s. A node that joins in the last second before it cannot be seen in time.
-    for (t, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
-        let which = format!("killed at {t} s, another there {gap} s later");
-        let mut stage = scene.stage();
-        after(&stage, t, |c| {
-            c.kill_node(&address(5));
-        });
+    for (second, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
+        let case = format!("killed at {second} s, another there {gap} s later");
+        let mut trial = scene.new_trial();
+        kill_after(&trial, second, 5);
+
         let mut start = SimHost::numbered(5)
             .node_start(kwdb_scale_core::topology::StartMode::MultiReplica, vec![address(1), address(2)]);
         start.stores = vec!["n5:/data/fresh".to_owned()];
-        after(&stage, t + gap, move |c| {
-            c.start_node(start).unwrap();
+        schedule_after(&trial, second + gap, move |cluster| {
+            cluster.start_node(start).unwrap();
         });
-        let book = Book::default();
-        let mut end = stage.run(&book, &[]).await.unwrap();
-        stage.nothing_wrong(&which);
+
+        let journal = TestJournal::default();
+        let mut end = trial.run(&journal).await.unwrap();
+        trial.assert_no_rule_broken(&case);
         if matches!(end, End::Stopped(_)) {
-            end = stage.resume(&book).await;
+            end = trial.resume(&journal).await;
         }
-        stage.nothing_wrong(&which);
-        assert!(matches!(end, End::Done(_)), "{which}: {end:?}");
-        stage.world.advance(Duration::from_secs(60));
-        let status = stage.world.cluster().membership_status(NodeId(6));
-        assert_eq!(status, Some(MembershipStatus::Live), "{which}");
+        trial.assert_no_rule_broken(&case);
+        assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
+
+        trial.world.advance(Duration::from_secs(60));
+        let status = trial.world.cluster().membership_status(NodeId(6));
+        assert_eq!(status, Some(MembershipStatus::Live), "{case}");
     }
 }
 
@@ -163,19 +166,21 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
 /// listener is that node.
 #[tokio::test]
 async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
-    let scene = Scene::leave_one().await;
-    let mut stage = scene.stage();
-    after(&stage, 20, |c| {
-        c.freeze_node(&address(5), true);
+    let scene = Scene::remove_one_of_five().await;
+    let mut trial = scene.new_trial();
+    schedule_after(&trial, 20, |cluster| {
+        cluster.freeze_node(&address(5), true);
     });
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
-    assert_eq!(reason(&end), Some(StopReason::GateClosed), "{end:?}");
-    assert!(!stage.was_stopped(&book.all().await));
-    stage.world.cluster().freeze_node(&address(5), false);
-    stage.world.advance(Duration::from_secs(30));
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "thawed");
+
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+    assert_eq!(stop_reason(&end), Some(StopReason::GateClosed), "{end:?}");
+    assert!(!journal.has_stop_intent().await);
+
+    trial.world.cluster().freeze_node(&address(5), false);
+    trial.world.advance(Duration::from_secs(30));
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "thawed");
 }
 
 /// A constraint added after the mark leaves some replicas with no target. The operation stops and lists their
@@ -187,7 +192,8 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
     world.cluster().create_table(spec).unwrap();
     world.advance(Duration::from_secs(300));
     let scene = Scene::new(&world, scale_in(&[4]), Options::default()).await;
-    let mut stage = scene.stage();
+    let mut trial = scene.new_trial();
+
     let partition = |p: &str| ZoneTarget::Partition {
         database: "app".into(),
         table: "parts".into(),
@@ -195,40 +201,46 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
     };
     let targets = ["p0", "p1"].map(partition);
     let blocked = targets.clone();
-    stage.world.when(
-        |c| is_marked(c, NodeId(4)),
-        move |c| {
+    trial.world.when(
+        |cluster| is_marked(cluster, NodeId(4)),
+        move |cluster| {
             for target in blocked {
-                c.configure_zone(target, None, Some("[-region=NODE3]")).unwrap();
+                cluster.configure_zone(target, None, Some("[-region=NODE3]")).unwrap();
             }
         },
     );
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
+
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled, "{end:?}");
-    let left = stage.world.cluster().replica_count(NodeId(4));
+    let left = trial.world.cluster().replica_count(NodeId(4));
     let ranges = stopped.evidence.iter().filter(|line| line.contains("app.parts"));
     assert_eq!(ranges.count() as u64, left, "{:?}", stopped.evidence);
+
     for target in &targets {
-        assert!(stage.world.cluster().discard_zone(target));
+        assert!(trial.world.cluster().discard_zone(target));
     }
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "discarded");
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "discarded");
 }
 
 /// A stopped node that its supervisor restarts is never reported as removed. Its newer start time reveals it.
 #[tokio::test]
 async fn node_that_restarts_after_its_stop_is_not_reported_as_removed() {
-    let scene = Scene::leave_one().await;
-    let mut stage = scene.stage();
-    let down = |c: &Cluster| c.process(&address(5)).is_some_and(|p| matches!(p.phase, Phase::Exited { .. }));
-    let back = stage.restart(5);
-    stage.world.when(down, back);
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
-    stage.nothing_wrong("came back");
-    assert_eq!(reason(&end), Some(StopReason::GateClosed), "{end:?}");
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "came back once");
+    let scene = Scene::remove_one_of_five().await;
+    let mut trial = scene.new_trial();
+    let has_exited = |cluster: &Cluster| {
+        cluster.process(&address(5)).is_some_and(|p| matches!(p.phase, Phase::Exited { .. }))
+    };
+    trial.world.when(has_exited, trial.restart_event(5));
+
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+    trial.assert_no_rule_broken("came back");
+    assert_eq!(stop_reason(&end), Some(StopReason::GateClosed), "{end:?}");
+
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "came back once");
 }

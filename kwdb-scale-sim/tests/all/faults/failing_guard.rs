@@ -12,43 +12,51 @@ use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
 
-use super::scene::{Book, Crash, Moment, Scene, Stage, cluster_of, is_marked, scale_in};
+use super::scene::{Crash, Moment, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 
 const FOR_GOOD: Duration = Duration::from_secs(3600);
 const STALL_MINUTES: i64 = 4;
 /// The record of the outcome of the guard's first recommission.
 const FIRST_FAILURE: Moment = Moment::Record(7);
+/// A round of attempts asks each of the remaining members once.
+const CALLS_PER_ROUND: u32 = 4;
+/// The first three records are: begun, admitted, and the intent to mark.
+const MARK_INTENT: usize = 3;
 
-async fn guarded(outage: Duration) -> Stage {
-    let mut stage = Scene::guarded(outage).await.stage();
-    stage.plan.policy.stall_after = SignedDuration::from_mins(STALL_MINUTES);
-    stage
+async fn scale_in_with_member_down(outage: Duration) -> Trial {
+    let mut trial = Scene::scale_in_during_outage(outage).await.new_trial();
+    trial.plan.policy.stall_after = SignedDuration::from_mins(STALL_MINUTES);
+    trial
 }
 
-fn failing(kind: PortErrorKind) -> (Call, Which, Fault) {
+fn failing_recommission(kind: PortErrorKind) -> (Call, Which, Fault) {
     (Call::Recommission, Which::All, Fault::Fail(kind))
 }
 
 /// Returns the stop, and the whole minutes until it came.
-async fn run_to_stop(stage: &mut Stage, book: &Book, faults: &[(Call, Which, Fault)]) -> (Stopped, i64) {
-    let began = stage.world.now();
-    let end = stage.run(book, faults).await.unwrap();
+async fn run_to_stop(
+    trial: &mut Trial,
+    journal: &TestJournal,
+    faults: &[(Call, Which, Fault)],
+) -> (Stopped, i64) {
+    let began = trial.world.now();
+    let end = trial.run_with_faults(journal, faults).await.unwrap();
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
 
-    stage.prove_marks_listed(book, &stopped, "at the stop").await;
-    (stopped, stage.world.now().duration_since(began).as_mins())
+    trial.assert_marks_listed(journal, &stopped, "at the stop").await;
+    (stopped, trial.world.now().duration_since(began).as_mins())
 }
 
-fn says(stopped: &Stopped, words: &str) -> bool {
+fn evidence_mentions(stopped: &Stopped, words: &str) -> bool {
     stopped.evidence.iter().any(|line| line.contains(words))
 }
 
 fn names_danger(stopped: &Stopped) -> bool {
-    says(stopped, "drops live replicas") && says(stopped, "kwscale recommission 5")
+    evidence_mentions(stopped, "drops live replicas") && evidence_mentions(stopped, "kwscale recommission 5")
 }
 
-fn is_shrinking(stage: &Stage) -> bool {
-    let cluster = stage.world.cluster();
+fn is_shrinking(trial: &Trial) -> bool {
+    let cluster = trial.world.cluster();
     let answer = cluster.rows(SimHost::numbered(1).sql(), &Query::Ranges).unwrap();
     let Rows::Ranges(ranges) = answer.rows else { panic!("no ranges") };
     is_marked(&cluster, NodeId(5)) && ranges.iter().any(|range| range.replicas.len() == 5)
@@ -61,25 +69,28 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
         (Denied, StopReason::ActFailed, STALL_MINUTES),
         (Authentication, StopReason::ActFailed, 0),
     ] {
-        let mut stage = guarded(FOR_GOOD).await;
-        let (stopped, took) = run_to_stop(&mut stage, &Book::default(), &[failing(kind)]).await;
+        let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+        let (stopped, took) =
+            run_to_stop(&mut trial, &TestJournal::default(), &[failing_recommission(kind)]).await;
 
         assert_eq!((stopped.reason, took), (reason, minutes), "{stopped:?}");
         assert!(names_danger(&stopped), "{stopped:?}");
-        assert!(stage.calls[&Call::Recommission] < 4 * 15, "the pauses grow");
+        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * 15, "the pauses grow");
     }
 }
 
 #[tokio::test]
 async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() {
+    // If the first member is unreachable, all that answer reject the credentials, so one round is enough.
     for (other, rounds) in [(Unreachable, 1), (CommandFailed, 2)] {
-        let mut stage = guarded(FOR_GOOD).await;
+        let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let faults = [
             (Call::Recommission, Which::Nth(1), Fault::Fail(other)),
             (Call::Recommission, Which::From(2), Fault::Fail(Authentication)),
         ];
-        run_to_stop(&mut stage, &Book::default(), &faults).await;
-        assert_eq!(stage.calls[&Call::Recommission], 4 * rounds);
+        run_to_stop(&mut trial, &TestJournal::default(), &faults).await;
+
+        assert_eq!(trial.calls[&Call::Recommission], CALLS_PER_ROUND * rounds);
     }
 }
 
@@ -88,20 +99,23 @@ async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
     let faults =
         Vec::from_iter((1..=9).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))));
 
-    let mut stage = guarded(Duration::from_secs(90)).await;
-    let end = stage.run(&Book::default(), &faults).await.unwrap();
-    stage.prove_done(&end, "the guard");
+    let mut trial = scale_in_with_member_down(Duration::from_secs(90)).await;
+    let end = trial.run_with_faults(&TestJournal::default(), &faults).await.unwrap();
+    trial.assert_done(&end, "the guard");
 
-    let mut stage = guarded(FOR_GOOD).await;
-    let end = stage.run(&Book::cancelling(&[(FIRST_FAILURE, Cancel::Undo)]), &faults).await.unwrap();
-    stage.prove_undone(&end, "the undo");
+    let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+    let end = trial
+        .run_with_faults(&TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Undo)]), &faults)
+        .await
+        .unwrap();
+    trial.assert_undone(&end, "the undo");
 }
 
 #[tokio::test]
 async fn pending_stop_bounds_the_attempts_to_two_minutes() {
-    let mut stage = guarded(FOR_GOOD).await;
-    let book = Book::cancelling(&[(FIRST_FAILURE, Cancel::Leave)]);
-    let (stopped, took) = run_to_stop(&mut stage, &book, &[failing(Denied)]).await;
+    let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+    let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let (stopped, took) = run_to_stop(&mut trial, &journal, &[failing_recommission(Denied)]).await;
 
     assert_eq!(took, 2);
     assert!(names_danger(&stopped), "{stopped:?}");
@@ -109,92 +123,95 @@ async fn pending_stop_bounds_the_attempts_to_two_minutes() {
 
 #[tokio::test]
 async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommission() {
-    let mut stage = guarded(Duration::from_secs(15)).await;
-    let book = Book::cancelling(&[(FIRST_FAILURE, Cancel::Leave)]);
-    let (stopped, _) = run_to_stop(&mut stage, &book, &[failing(Unreachable)]).await;
+    let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
+    let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let (stopped, _) = run_to_stop(&mut trial, &journal, &[failing_recommission(Unreachable)]).await;
 
     assert_eq!(stopped.reason, StopReason::Cancelled);
-    assert!(!is_shrinking(&stage) && !names_danger(&stopped), "{stopped:?}");
+    assert!(!is_shrinking(&trial) && !names_danger(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn second_stop_names_the_danger() {
-    let mut stage = Scene::leave_one().await.stage();
-    let book = Book::cancelling(&[(Moment::Record(4), Cancel::Leave), (Moment::Record(5), Cancel::Leave)]);
-    let (stopped, _) = run_to_stop(&mut stage, &book, &[]).await;
+    let mut trial = Scene::remove_one_of_five().await.new_trial();
+    let first_stop = (Moment::Record(MARK_INTENT + 1), Cancel::Leave);
+    let second_stop = (Moment::Record(MARK_INTENT + 2), Cancel::Leave);
+    let journal = TestJournal::cancelling_at(&[first_stop, second_stop]);
+    let (stopped, _) = run_to_stop(&mut trial, &journal, &[]).await;
 
-    assert!(is_shrinking(&stage) && names_danger(&stopped), "{stopped:?}");
+    assert!(is_shrinking(&trial) && names_danger(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn rejected_mark_is_no_danger() {
-    let mut stage = Scene::leave_one().await.stage();
+    let mut trial = Scene::remove_one_of_five().await.new_trial();
     let fault = (Call::Mark, Which::All, Fault::Fail(Denied));
-    let (stopped, _) = run_to_stop(&mut stage, &Book::default(), &[fault]).await;
+    let (stopped, _) = run_to_stop(&mut trial, &TestJournal::default(), &[fault]).await;
 
     assert!(!names_danger(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
-    let mut stage = guarded(FOR_GOOD).await;
+    let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let fault = (Call::Recommission, Which::All, Fault::LoseAnswer(Deadline));
-    let book = Book::cancelling(&[(FIRST_FAILURE, Cancel::Leave)]);
-    let (stopped, _) = run_to_stop(&mut stage, &book, &[fault]).await;
+    let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let (stopped, _) = run_to_stop(&mut trial, &journal, &[fault]).await;
 
-    assert!(says(&stopped, "was recommissioned") && !names_danger(&stopped), "{stopped:?}");
+    assert!(evidence_mentions(&stopped, "was recommissioned") && !names_danger(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
-    let mut stage = guarded(Duration::from_secs(15)).await;
+    let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
     let fault = (Call::Mark, Which::From(2), Fault::LoseAnswer(CommandFailed));
-    let (stopped, _) = run_to_stop(&mut stage, &Book::default(), &[fault]).await;
+    let (stopped, _) = run_to_stop(&mut trial, &TestJournal::default(), &[fault]).await;
 
     assert_eq!(stopped.reason, StopReason::ActFailed);
-    assert!(!is_marked(&stage.world.cluster(), NodeId(5)), "{stopped:?}");
+    assert!(!is_marked(&trial.world.cluster(), NodeId(5)), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
-    let mut stage = Scene::new(&cluster_of(5), scale_in(&[4, 5]), Options::default()).await.stage();
-    let book = Book::crashing(3, Crash::After);
-    stage.run(&book, &[]).await.unwrap();
-    stage.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
-    stage.world.advance(Duration::from_secs(2));
+    let mut trial = Scene::new(&cluster_of(5), scale_in(&[4, 5]), Options::default()).await.new_trial();
+    // The process dies during the mark, which reaches only one of the two nodes.
+    let journal = TestJournal::crashing_at(MARK_INTENT, Crash::After);
+    trial.run(&journal).await.unwrap();
+    trial.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
+    trial.world.advance(Duration::from_secs(2));
 
-    let end = stage.run(&book.reopened(), &[]).await.unwrap();
-    stage.prove_done(&end, "resumed");
-    assert_eq!(stage.calls[&Call::Recommission], 1);
+    let end = trial.run(&journal.reopened()).await.unwrap();
+    trial.assert_done(&end, "resumed");
+    assert_eq!(trial.calls[&Call::Recommission], 1);
 }
 
 #[tokio::test]
 async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
-    let scene = Scene::replace_with_everything().await;
+    let scene = Scene::replace_with_setting_and_drain().await;
     for (call, words) in [
         (Call::SetSetting, "may have been changed from"),
         (Call::Mark, "was changed from"),
         (Call::Stop, "but may still run"),
     ] {
         let fault = (call, Which::All, Fault::Fail(Denied));
-        let (stopped, _) = run_to_stop(&mut scene.stage(), &Book::default(), &[fault]).await;
-        assert!(says(&stopped, words), "{stopped:?}");
+        let (stopped, _) = run_to_stop(&mut scene.new_trial(), &TestJournal::default(), &[fault]).await;
+        assert!(evidence_mentions(&stopped, words), "{stopped:?}");
     }
 }
 
 #[tokio::test]
 async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() {
     for is_repaired in [false, true] {
-        let mut stage = guarded(FOR_GOOD).await;
-        let died = stage.world.now() + Duration::from_secs(60);
-        stage.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
+        let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+        let died = trial.world.now() + Duration::from_secs(60);
+        trial.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
         if is_repaired {
-            stage.world.at(died + Duration::from_secs(30), |cluster| {
+            trial.world.at(died + Duration::from_secs(30), |cluster| {
                 cluster.decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
             });
         }
 
-        let end = stage.run(&Book::default(), &[]).await.unwrap();
+        let end = trial.run(&TestJournal::default()).await.unwrap();
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         let advises_repair = stopped.next.iter().any(|line| line.contains("scale-in of it with --gone"));
         assert_eq!(advises_repair, !is_repaired, "{stopped:?}");

@@ -11,26 +11,29 @@ use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::ZoneTarget;
 
-use super::cancels::cancel_everywhere;
-use super::crashes::crash_everywhere;
-use super::scene::{Book, Scene, cluster_of, ids, is_marked, names};
+use super::cancels::assert_can_be_cancelled_everywhere;
+use super::crashes::assert_resumes_after_every_crash;
+use super::scene::{Scene, TestJournal, cluster_of, ids, is_marked, names};
 
 fn one_by_one(nodes: &[u32], hosts: &[u16]) -> Goal {
     Goal::ReplaceOneByOne { nodes: ids(nodes), hosts: names(hosts) }
 }
 
 /// Creates a cluster of `nodes` nodes, and `spares` spare hosts numbered from 11.
-fn with_spares(nodes: u16, spares: u16) -> World {
+fn cluster_with_spares(nodes: u16, spares: u16) -> World {
     let world = cluster_of(nodes);
-    (11..11 + spares).for_each(|n| world.add_host(SimHost::numbered(n)));
+    for n in 11..11 + spares {
+        world.add_host(SimHost::numbered(n));
+    }
     world
 }
 
-async fn all_of_three() -> Scene {
-    Scene::new(&with_spares(3, 3), one_by_one(&[1, 2, 3], &[11, 12, 13]), Options::default()).await
+async fn replacing_all_of_three() -> Scene {
+    Scene::new(&cluster_with_spares(3, 3), one_by_one(&[1, 2, 3], &[11, 12, 13]), Options::default()).await
 }
 
-fn order(plan: &Plan) -> Vec<String> {
+/// Returns the order of the plan: `+HOST` for a join, and `-NODE` for a stop.
+fn joins_and_stops(plan: &Plan) -> Vec<String> {
     let name = |step: &Step| match step {
         Step::Join { host, .. } => Some(format!("+{host}")),
         Step::Stop { node } => Some(format!("-{}", node.0)),
@@ -39,30 +42,38 @@ fn order(plan: &Plan) -> Vec<String> {
     plan.steps.iter().filter_map(name).collect()
 }
 
-#[tokio::test]
-async fn replaces_all_three_nodes_with_at_most_four_running() {
-    let scene = all_of_three().await;
-    assert_eq!(order(&scene.plan), ["+n11", "-1", "+n12", "-2", "+n13", "-3"]);
-    assert_eq!(check(&scene.plan, None), []);
-    let mut stage = scene.stage();
-    // Track the peak number of running nodes. It must never exceed the original size by more than one.
-    let most = Arc::new(Mutex::new(0));
-    let seen = most.clone();
+/// Returns a counter that follows the highest number of nodes that run at once.
+fn track_peak_of_running_nodes(world: &World) -> Arc<Mutex<usize>> {
+    let peak = Arc::new(Mutex::new(0));
+    let shared = peak.clone();
     let addresses: Vec<Address> = (1..20).map(|n| SimHost::numbered(n).address).collect();
-    stage.world.when(
+
+    // The condition never holds, so the world keeps evaluating it.
+    world.when(
         move |cluster| {
-            let up = addresses.iter().filter(|address| cluster.listening(address)).count();
-            let mut most = seen.lock().unwrap();
-            *most = up.max(*most);
+            let running = addresses.iter().filter(|address| cluster.listening(address)).count();
+            let mut peak = shared.lock().unwrap();
+            *peak = running.max(*peak);
             false
         },
         |_| {},
     );
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.prove_done(&end, "all of three");
-    assert_eq!(*most.lock().unwrap(), 4);
+    peak
+}
+
+#[tokio::test]
+async fn replaces_all_three_nodes_with_at_most_four_running() {
+    let scene = replacing_all_of_three().await;
+    assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-1", "+n12", "-2", "+n13", "-3"]);
+    assert_eq!(check(&scene.plan, None), []);
+
+    let mut trial = scene.new_trial();
+    let peak = track_peak_of_running_nodes(&trial.world);
+    trial.assert_runs_to_done("all of three").await;
+
+    assert_eq!(*peak.lock().unwrap(), 4);
     for node in 4..=6 {
-        assert!(stage.world.cluster().replica_count(NodeId(node)) > 0);
+        assert!(trial.world.cluster().replica_count(NodeId(node)) > 0);
     }
 }
 
@@ -71,74 +82,76 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
 async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let goal = one_by_one(&[1, 2, 3, 4, 5], &[11, 12, 13, 14, 15]);
-    let scene = Scene::new(&with_spares(5, 5), goal, options).await;
+    let scene = Scene::new(&cluster_with_spares(5, 5), goal, options).await;
     let expected = ["+n11", "+n12", "-1", "-2", "+n13", "+n14", "-3", "-4", "+n15", "-5"];
-    assert_eq!(order(&scene.plan), expected);
-    let mut stage = scene.stage();
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.prove_done(&end, "two at a time");
+    assert_eq!(joins_and_stops(&scene.plan), expected);
+
+    let mut trial = scene.new_trial();
+    trial.assert_runs_to_done("two at a time").await;
 }
 
 #[tokio::test]
 async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
     let goal = Goal::ReachOneByOne { members: names(&[1, 11, 12, 13, 14]) };
-    let scene = Scene::new(&with_spares(3, 4), goal, Options::default()).await;
-    assert_eq!(order(&scene.plan), ["+n11", "-2", "+n12", "-3", "+n13", "+n14"]);
-    let mut stage = scene.stage();
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.prove_done(&end, "reach");
+    let scene = Scene::new(&cluster_with_spares(3, 4), goal, Options::default()).await;
+    assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-2", "+n12", "-3", "+n13", "+n14"]);
+
+    let mut trial = scene.new_trial();
+    trial.assert_runs_to_done("reach").await;
 }
 
 /// Each join raises the number of replicas that ranges with a factor of five need, and each mark lowers it
 /// again.
 #[tokio::test]
 async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
-    let world = with_spares(4, 2);
+    let world = cluster_with_spares(4, 2);
     world.cluster().configure_zone(ZoneTarget::Database("app".into()), Some(5), None).unwrap();
     world.advance(Duration::from_secs(600));
     let scene = Scene::new(&world, one_by_one(&[1, 2], &[11, 12]), Options::default()).await;
-    let mut stage = scene.stage();
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.prove_done(&end, "factor of five");
+
+    let mut trial = scene.new_trial();
+    trial.assert_runs_to_done("factor of five").await;
 }
 
 /// The next node to leave dies while the previous one is leaving. No node is stopped until it is back.
 #[tokio::test]
 async fn no_node_is_stopped_while_another_member_is_down() {
-    let scene = all_of_three().await;
-    let mut stage = scene.stage();
+    let scene = replacing_all_of_three().await;
+    let mut trial = scene.new_trial();
     let third = SimHost::numbered(3).address;
-    stage.world.when(
-        |c| is_marked(c, NodeId(2)),
-        move |c| {
-            c.kill_node(&third);
+    trial.world.when(
+        |cluster| is_marked(cluster, NodeId(2)),
+        move |cluster| {
+            cluster.kill_node(&third);
         },
     );
-    let book = Book::default();
-    let End::Stopped(stopped) = stage.run(&book, &[]).await.unwrap() else { panic!("it went on") };
+
+    let journal = TestJournal::default();
+    let End::Stopped(stopped) = trial.run(&journal).await.unwrap() else { panic!("it went on") };
     // The operation may stall instead, if the last replicas have no target.
     let waited = matches!(stopped.reason, StopReason::GateClosed | StopReason::Stalled);
     assert!(waited, "{stopped:?}");
-    assert!(stage.world.cluster().listening(&SimHost::numbered(2).address), "node 2 was stopped");
-    stage.restart(3)(&mut stage.world.cluster());
-    stage.world.advance(Duration::from_secs(60));
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "after the death of node 3");
+    assert!(trial.world.cluster().listening(&SimHost::numbered(2).address), "node 2 was stopped");
+
+    trial.restart_now(3);
+    trial.world.advance(Duration::from_secs(60));
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "after the death of node 3");
 }
 
 /// Replaces only two of the three nodes, since the third would repeat the second's steps.
-async fn two_of_three() -> Scene {
-    Scene::new(&with_spares(3, 2), one_by_one(&[1, 2], &[11, 12]), Options::default()).await
+async fn replacing_two_of_three() -> Scene {
+    Scene::new(&cluster_with_spares(3, 2), one_by_one(&[1, 2], &[11, 12]), Options::default()).await
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn rolling_replace_resumes_after_any_crash() {
-    crash_everywhere(two_of_three().await).await;
+    assert_resumes_after_every_crash(replacing_two_of_three().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn rolling_replace_can_be_cancelled_or_undone_at_any_point() {
-    cancel_everywhere(two_of_three().await).await;
+    assert_can_be_cancelled_everywhere(replacing_two_of_three().await).await;
 }

@@ -9,37 +9,40 @@ use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, SimHost, World};
 use kwdb_scale_sim::model::{Config, MembershipStatus, TableSpec, ZoneTarget};
 
-use super::scene::{Book, Scene, Stage, cluster_of, moved_aside, names, planned, scale_in, scale_out};
+use super::scene::{
+    Scene, TestJournal, Trial, cluster_of, moved_aside, names, scale_in, scale_out, try_plan,
+};
 
 /// Plans and runs an operation on a copy of the world, and checks its end state.
-async fn done(world: &World, operation: Goal, options: Options) -> Stage {
+async fn run_to_done(world: &World, operation: Goal, options: Options) -> Trial {
     let scene = Scene::new(world, operation, options).await;
-    let mut stage = scene.stage();
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.prove_done(&end, "done");
-    stage
+    let mut trial = scene.new_trial();
+    trial.assert_runs_to_done("done").await;
+    trial
 }
 
-fn drained() -> Options {
+fn leave_drained() -> Options {
     Options { finish: Finish::LeaveDrained, ..Options::default() }
 }
 
 /// A node that was left drained blocks no other operation, and a later scale-in stops it.
 #[tokio::test]
 async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
-    let stage = done(&cluster_of(5), scale_in(&[5]), drained()).await;
-    let again = planned(&stage.world, scale_in(&[5]), drained()).await.unwrap();
+    let trial = run_to_done(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
+    let again = try_plan(&trial.world, scale_in(&[5]), leave_drained()).await.unwrap();
     assert!(again.is_empty(), "it is so already");
+
     // Another node may leave meanwhile, and one may join.
-    let stage = done(&stage.world, scale_in(&[4]), Options::default()).await;
-    stage.world.add_host(SimHost::numbered(6));
-    let stage = done(&stage.world, scale_out(&[6]), Options::default()).await;
-    let stage = done(&stage.world, scale_in(&[5]), Options::default()).await;
+    let trial = run_to_done(&trial.world, scale_in(&[4]), Options::default()).await;
+    trial.world.add_host(SimHost::numbered(6));
+    let trial = run_to_done(&trial.world, scale_out(&[6]), Options::default()).await;
+    let trial = run_to_done(&trial.world, scale_in(&[5]), Options::default()).await;
+
     // If it is restarted on its old store, another scale-in stops it again.
-    stage.restart(5)(&mut stage.world.cluster());
-    stage.world.advance(Duration::from_secs(30));
-    let stage = done(&stage.world, scale_in(&[5]), Options::default()).await;
-    let plan = planned(&stage.world, scale_in(&[5]), Options::default()).await.unwrap();
+    trial.restart_now(5);
+    trial.world.advance(Duration::from_secs(30));
+    let trial = run_to_done(&trial.world, scale_in(&[5]), Options::default()).await;
+    let plan = try_plan(&trial.world, scale_in(&[5]), Options::default()).await.unwrap();
     assert!(plan.is_empty());
 }
 
@@ -49,12 +52,14 @@ async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
     world.add_host(SimHost::numbered(5));
     world.add_host(SimHost::numbered(6));
     let reach = |hosts: &[u16]| Goal::Reach { members: names(hosts) };
-    let stage = done(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
-    let again = planned(&stage.world, reach(&[1, 2, 3, 5, 6]), Options::default()).await.unwrap();
+
+    let trial = run_to_done(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
+    let again = try_plan(&trial.world, reach(&[1, 2, 3, 5, 6]), Options::default()).await.unwrap();
     assert!(again.is_empty());
-    let stage = done(&stage.world, reach(&[1, 2, 3, 5]), Options::default()).await;
-    assert_eq!(stage.world.cluster().replica_count(NodeId(4)), 0);
-    assert_eq!(stage.plan.leaving.len(), 1);
+
+    let trial = run_to_done(&trial.world, reach(&[1, 2, 3, 5]), Options::default()).await;
+    assert_eq!(trial.world.cluster().replica_count(NodeId(4)), 0);
+    assert_eq!(trial.plan.leaving.len(), 1);
 }
 
 #[tokio::test]
@@ -62,9 +67,11 @@ async fn two_hosts_join_and_both_get_replicas() {
     let world = cluster_of(3);
     world.add_host(SimHost::numbered(4));
     world.add_host(SimHost::numbered(5));
-    let stage = done(&world, scale_out(&[4, 5]), Options::default()).await;
+
+    let trial = run_to_done(&world, scale_out(&[4, 5]), Options::default()).await;
+
     for node in [4, 5] {
-        assert!(stage.world.cluster().replica_count(NodeId(node)) > 0);
+        assert!(trial.world.cluster().replica_count(NodeId(node)) > 0);
     }
 }
 
@@ -79,18 +86,21 @@ async fn removes_a_node_with_two_stores() {
     world.cluster().create_table(TableSpec::new("app", "kv", 20)).unwrap();
     world.advance(Duration::from_secs(300));
     assert!(world.cluster().replica_count(NodeId(4)) > 0);
-    let stage = done(&world, scale_in(&[4]), Options::default()).await;
-    assert_eq!(stage.plan.leaving[0].stores.len(), 2);
+
+    let trial = run_to_done(&world, scale_in(&[4]), Options::default()).await;
+    assert_eq!(trial.plan.leaving[0].stores.len(), 2);
 }
 
 #[tokio::test]
 async fn wiped_machine_rejoins_at_its_old_address_with_a_new_id() {
-    let stage = done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    assert!(stage.world.cluster().wipe_store(&SimHost::numbered(5).store_key("/data/n5")));
-    let stage = done(&stage.world, scale_out(&[5]), Options::default()).await;
-    assert_eq!(stage.world.node_on("n5"), Some(NodeId(6)));
-    let stage = done(&stage.world, scale_in(&[6]), Options::default()).await;
-    assert_eq!(stage.world.cluster().membership_status(NodeId(1)), Some(MembershipStatus::Live));
+    let trial = run_to_done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    assert!(trial.world.cluster().wipe_store(&SimHost::numbered(5).store_key("/data/n5")));
+
+    let trial = run_to_done(&trial.world, scale_out(&[5]), Options::default()).await;
+    assert_eq!(trial.world.node_on("n5"), Some(NodeId(6)));
+
+    let trial = run_to_done(&trial.world, scale_in(&[6]), Options::default()).await;
+    assert_eq!(trial.world.cluster().membership_status(NodeId(1)), Some(MembershipStatus::Live));
 }
 
 #[tokio::test]
@@ -100,8 +110,9 @@ async fn scale_in_below_replication_factor_five_succeeds_with_a_finding() {
     world.cluster().configure_zone(target, Some(5), None).unwrap();
     world.advance(Duration::from_secs(600));
     assert_eq!(world.cluster().under_replicated(), 0);
-    let stage = done(&world, scale_in(&[5]), Options::default()).await;
-    assert!(stage.plan.findings.iter().any(|f| f.check == "factor-shrinks"));
+
+    let trial = run_to_done(&world, scale_in(&[5]), Options::default()).await;
+    assert!(trial.plan.findings.iter().any(|f| f.check == "factor-shrinks"));
 }
 
 #[tokio::test]
@@ -110,12 +121,14 @@ async fn adds_a_node_to_a_single_replica_cluster() {
     world.cluster().create_table(TableSpec::new("app", "kv", 6)).unwrap();
     world.advance(Duration::from_secs(60));
     world.add_host(SimHost::numbered(3));
+
     let scene = Scene::new(&world, scale_out(&[3]), Options::default()).await;
-    let mut stage = scene.stage();
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    assert!(matches!(end, kwdb_scale_core::execute::End::Done(_)), "{end:?}");
-    stage.nothing_wrong("single replica");
-    assert_eq!(stage.world.node_on("n3"), Some(NodeId(3)));
+    let mut trial = scene.new_trial();
+    let end = trial.run(&TestJournal::default()).await.unwrap();
+
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    trial.assert_no_rule_broken("single replica");
+    assert_eq!(trial.world.node_on("n3"), Some(NodeId(3)));
 }
 
 /// A new node may be the remedy for a dead one, so the scale-out must not wait for the dead node.
@@ -126,11 +139,13 @@ async fn adds_a_node_while_another_is_dead() {
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(600));
     world.add_host(SimHost::numbered(5));
+
     let scene = Scene::new(&world, scale_out(&[5]), Options::default()).await;
-    let mut stage = scene.stage();
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    assert!(matches!(end, kwdb_scale_core::execute::End::Done(_)), "{end:?}");
-    stage.nothing_wrong("one is down");
+    let mut trial = scene.new_trial();
+    let end = trial.run(&TestJournal::default()).await.unwrap();
+
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    trial.assert_no_rule_broken("one is down");
 }
 
 fn reasons(refusal: &Refusal) -> String {
@@ -141,13 +156,13 @@ fn reasons(refusal: &Refusal) -> String {
 /// plan's consent token.
 #[tokio::test]
 async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
-    let stage = done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    let refusal = planned(&stage.world, scale_out(&[5]), Options::default()).await.unwrap_err();
+    let trial = run_to_done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let refusal = try_plan(&trial.world, scale_out(&[5]), Options::default()).await.unwrap_err();
     assert!(reasons(&refusal).contains("/data/n5 of host n5 holds a node's files"), "{refusal}");
 
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let options = Options { old_data, ..Options::default() };
-        let scene = Scene::new(&stage.world, scale_out(&[5]), options).await;
+        let scene = Scene::new(&trial.world, scale_out(&[5]), options).await;
         assert_eq!(check(&scene.plan, None), []);
         let text = scene.plan.to_string();
         let fate = match old_data {
@@ -155,13 +170,14 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
             _ => "DELETE what is in /data/n5",
         };
         assert!(text.contains(fate) && text.contains(&scene.plan.consent().unwrap()), "{text}");
+
         for consent in [None, Some("yes"), Some("clear-0123456789abcdef")] {
-            let begun = Operation::begin_with_consent(scene.plan.clone(), stage.world.ports(), consent).await;
+            let begun = Operation::begin_with_consent(scene.plan.clone(), trial.world.ports(), consent).await;
             assert!(matches!(begun, Err(ExecuteError::Consent { .. })), "{consent:?}");
         }
-        let mut back = scene.stage();
-        let end = back.run(&Book::default(), &[]).await.unwrap();
-        back.prove_done(&end, "back");
+
+        let mut back = scene.new_trial();
+        back.assert_runs_to_done("back").await;
         let cluster = back.world.cluster();
         let host = back.world.host(&names(&[5])[0]).unwrap();
         assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it got an id of its own");
@@ -172,30 +188,34 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
 #[tokio::test]
 async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
     let world = cluster_of(5);
-    let refusal = planned(&world, scale_out(&[5]), moved_aside()).await.map(|p| p.is_empty());
-    assert_eq!(refusal, Ok(true), "a member is there already");
+    let is_plan_empty = try_plan(&world, scale_out(&[5]), moved_aside()).await.map(|plan| plan.is_empty());
+    assert_eq!(is_plan_empty, Ok(true), "a member is there already");
+
     // Move the store to another address, which no removed node had.
-    let stage = done(&world, scale_in(&[5]), Options::default()).await;
+    let trial = run_to_done(&world, scale_in(&[5]), Options::default()).await;
     let moved = SimHost { address: "10.0.0.77:26257".into(), ..SimHost::numbered(5) };
-    let other = World::over(std::sync::Arc::new(std::sync::Mutex::new(stage.world.cluster().clone())));
+    let other = World::over(std::sync::Arc::new(std::sync::Mutex::new(trial.world.cluster().clone())));
     for n in 1..=4 {
         other.add_host(SimHost::numbered(n));
     }
     other.add_host(moved);
-    let refusal = planned(&other, scale_out(&[5]), moved_aside()).await.unwrap_err();
+
+    let refusal = try_plan(&other, scale_out(&[5]), moved_aside()).await.unwrap_err();
     assert!(reasons(&refusal).contains("their owner is unknown"), "{refusal}");
 }
 
 /// A removed node that was restarted after planning keeps running, and keeps its data.
 #[tokio::test]
 async fn data_of_a_removed_node_that_runs_again_is_not_cleared() {
-    let scene = Scene::come_back().await;
-    let mut stage = scene.stage();
-    stage.restart(5)(&mut stage.world.cluster());
-    stage.world.advance(Duration::from_secs(30));
-    let end = stage.run(&Book::default(), &[]).await.unwrap();
-    stage.nothing_wrong("came back");
+    let scene = Scene::rejoin_over_old_data().await;
+    let mut trial = scene.new_trial();
+    trial.restart_now(5);
+    trial.world.advance(Duration::from_secs(30));
+
+    let end = trial.run(&TestJournal::default()).await.unwrap();
+
+    trial.assert_no_rule_broken("came back");
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Refused, "{stopped:?}");
-    assert_eq!(stage.calls[&Call::ClearData], 0);
+    assert_eq!(trial.calls[&Call::ClearData], 0);
 }

@@ -14,7 +14,7 @@ use kwdb_scale_core::topology::{Address, NodeId, RangeId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::Cluster;
 
-use super::scene::{Book, Crash, Scene, Stage, cluster_of, is_marked, scale_in};
+use super::scene::{Crash, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -31,6 +31,7 @@ fn voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
     let ask = |query: &Query| hosts.iter().find_map(|h| cluster.rows(h.sql(), query).ok()).map(|a| a.rows);
     let Some(Rows::Ranges(ranges)) = ask(&Query::Ranges) else { panic!("no quorum of the system") };
     let Some(Rows::Stores(stores)) = ask(&Query::Stores) else { panic!("no stores") };
+
     let up: BTreeSet<NodeId> = hosts
         .iter()
         .filter(|h| cluster.listening(&h.address))
@@ -42,7 +43,7 @@ fn voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
 }
 
 /// Returns the ranges that currently have five replicas.
-fn want_five(world: &World) -> BTreeSet<RangeId> {
+fn ranges_with_five_replicas(world: &World) -> BTreeSet<RangeId> {
     voters(world).into_iter().filter(|(_, (_, all))| *all == 5).map(|(range, _)| range).collect()
 }
 
@@ -51,12 +52,12 @@ fn marked_at(records: &[(Timestamp, Record)]) -> Timestamp {
     records.iter().find(|(_, r)| is_mark(r)).map(|(at, _)| *at).unwrap()
 }
 
-async fn records(book: &Book) -> Vec<(Timestamp, Record)> {
+async fn timed_records(journal: &TestJournal) -> Vec<(Timestamp, Record)> {
     use kwdb_scale_core::ports::Journal as _;
-    book.records.records().await.unwrap().into_iter().map(|r| (r.at, r.record)).collect()
+    journal.records.records().await.unwrap().into_iter().map(|r| (r.at, r.record)).collect()
 }
 
-fn taken_back(records: &[(Timestamp, Record)]) -> bool {
+fn has_recommission(records: &[(Timestamp, Record)]) -> bool {
     records.iter().any(|(_, r)| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. }))
 }
 
@@ -72,64 +73,76 @@ async fn run_until(operation: &mut Operation, world: &World, until: Timestamp) -
     None
 }
 
-fn ports(stage: &Stage, book: &Book, queue: bool) -> Ports {
-    let plain = stage.world.ports();
-    Ports {
-        journal: std::sync::Arc::new(book.clone()),
-        queue: plain.queue.clone().filter(|_| queue),
-        ..plain
+/// Whether the operation can request moves from the replicate queue, or must wait for the servers' scanner.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Queue {
+    Available,
+    Missing,
+}
+
+fn ports(trial: &Trial, journal: &TestJournal, queue: Queue) -> Ports {
+    let mut ports = Ports { journal: std::sync::Arc::new(journal.clone()), ..trial.world.ports() };
+    if queue == Queue::Missing {
+        ports.queue = None;
     }
+    ports
 }
 
 /// Runs the scale-in without faults. Returns when node 5 was marked, and the seconds until every range had
 /// shrunk.
-async fn undisturbed(scene: &Scene, queue: bool) -> (Timestamp, u64) {
-    let stage = scene.stage();
-    let five = want_five(&stage.world);
+async fn time_undisturbed_run(scene: &Scene, queue: Queue) -> (Timestamp, u64) {
+    let trial = scene.new_trial();
+    let five = ranges_with_five_replicas(&trial.world);
     assert!(five.len() >= 39, "{}", five.len());
-    let book = Book::default();
-    let mut operation = Operation::begin(stage.plan.clone(), ports(&stage, &book, queue)).await.unwrap();
+
+    let journal = TestJournal::default();
+    let mut operation = Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
     let shrinks = |world: &World| {
         let now = voters(world);
         five.iter().any(|r| now.get(r).is_some_and(|(_, all)| *all > 3))
     };
-    while shrinks(&stage.world) {
-        let next = stage.world.now() + Duration::from_millis(500);
-        assert_eq!(run_until(&mut operation, &stage.world, next).await, None);
+    while shrinks(&trial.world) {
+        let next = trial.world.now() + Duration::from_millis(500);
+        assert_eq!(run_until(&mut operation, &trial.world, next).await, None);
     }
-    let marked = marked_at(&records(&book).await);
-    (marked, stage.world.now().duration_since(marked).as_secs().unsigned_abs() + 1)
+
+    let marked = marked_at(&timed_records(&journal).await);
+    (marked, trial.world.now().duration_since(marked).as_secs().unsigned_abs() + 1)
 }
 
 /// Removes one of five nodes, and kills a remaining one at every `step` seconds while ranges shrink. Two
 /// minutes later, every range that had five replicas must have three live ones. Once the node is back, the
 /// operation continues by itself.
-async fn a_member_dies(queue: bool, step: usize) {
+async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
     let mut scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     scene.plan.policy.stall_after = SignedDuration::from_mins(10);
-    let (marked, seconds) = undisturbed(&scene, queue).await;
+    let (marked, seconds) = time_undisturbed_run(&scene, queue).await;
     println!("ranges gave up replicas for {seconds} s");
+
     let mut stepped_in = 0;
     for victim in 1..=4 {
         for second in (0..=seconds).step_by(step) {
-            let which = format!("n{victim} killed {second} s after the mark");
-            let stage = scene.stage();
-            let five = want_five(&stage.world);
-            stage.world.at(marked + Duration::from_secs(second), move |c| kill(c, victim));
-            let book = Book::default();
+            let case = format!("n{victim} killed {second} s after the mark");
+            let trial = scene.new_trial();
+            let five = ranges_with_five_replicas(&trial.world);
+            trial.world.at(marked + Duration::from_secs(second), move |cluster| kill(cluster, victim));
+
+            let journal = TestJournal::default();
             let mut operation =
-                Operation::begin(stage.plan.clone(), ports(&stage, &book, queue)).await.unwrap();
+                Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
             let later = marked + Duration::from_secs(second + 120);
-            let end = run_until(&mut operation, &stage.world, later).await;
-            assert_eq!(end, None, "{which}");
-            let now = voters(&stage.world);
+            let end = run_until(&mut operation, &trial.world, later).await;
+            assert_eq!(end, None, "{case}");
+
+            let now = voters(&trial.world);
             let thin: Vec<_> = five.iter().filter(|r| now.get(r).is_none_or(|(live, _)| *live < 3)).collect();
-            assert!(thin.is_empty(), "{which}: {} ranges have fewer than 3 live replicas", thin.len());
-            stepped_in += usize::from(taken_back(&records(&book).await));
+            assert!(thin.is_empty(), "{case}: {} ranges have fewer than 3 live replicas", thin.len());
+            stepped_in += usize::from(has_recommission(&timed_records(&journal).await));
+
             if second % 3 == 0 {
-                stage.restart(victim)(&mut stage.world.cluster());
+                trial.restart_now(victim);
                 let end = operation.run().await;
-                stage.prove_done(&end, &which);
+                trial.assert_done(&end, &case);
             }
         }
     }
@@ -138,14 +151,16 @@ async fn a_member_dies(queue: bool, step: usize) {
 
 #[tokio::test]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink() {
-    a_member_dies(true, 1).await;
+    let kill_every_seconds = 1;
+    assert_ranges_survive_any_death(Queue::Available, kill_every_seconds).await;
 }
 
 /// Without requests to the replicate queue, the servers' scanner sets the pace, so this takes longer.
 #[tokio::test]
 #[ignore = "slow"]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_at_the_scanners_pace() {
-    a_member_dies(false, 9).await;
+    let kill_every_seconds = 9;
+    assert_ranges_survive_any_death(Queue::Missing, kill_every_seconds).await;
 }
 
 /// If ranges keep their replica count, KWDB only swaps replicas, so a restart is no reason to recommission.
@@ -153,18 +168,17 @@ async fn ranges_keep_three_live_replicas_if_a_member_dies_at_the_scanners_pace()
 async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
     let scene = Scene::new(&cluster_of(7), scale_in(&[7]), Options::default()).await;
     for second in [0, 2, 10, 30] {
-        let which = format!("restarted {second} s after the mark");
-        let mut stage = scene.stage();
-        let back = stage.restart(3);
-        let down = |c: &mut Cluster| kill(c, 3);
-        let world = stage.world.clone();
-        let begun = world.now();
-        world.at(begun + Duration::from_secs(4 + second), down);
-        world.at(begun + Duration::from_secs(24 + second), back);
-        let book = Book::default();
-        let end = stage.run(&book, &[]).await.unwrap();
-        stage.prove_done(&end, &which);
-        assert!(!taken_back(&records(&book).await), "{which}");
+        let case = format!("restarted {second} s after the mark");
+        let mut trial = scene.new_trial();
+        let begun = trial.world.now();
+        trial.world.at(begun + Duration::from_secs(4 + second), |cluster| kill(cluster, 3));
+        trial.world.at(begun + Duration::from_secs(24 + second), trial.restart_event(3));
+
+        let journal = TestJournal::default();
+        let end = trial.run(&journal).await.unwrap();
+
+        trial.assert_done(&end, &case);
+        assert!(!has_recommission(&timed_records(&journal).await), "{case}");
     }
 }
 
@@ -174,35 +188,42 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
 #[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    let (marked, _) = undisturbed(&scene, true).await;
-    let troubled = || {
-        let stage = scene.stage();
-        let back = stage.restart(4);
-        stage.world.at(marked + Duration::from_millis(300), |c| kill(c, 4));
-        stage.world.at(marked + Duration::from_secs(70), back);
-        stage
+    let (marked, _) = time_undisturbed_run(&scene, Queue::Available).await;
+    let trial_with_outage = || {
+        let trial = scene.new_trial();
+        let back = trial.restart_event(4);
+        trial.world.at(marked + Duration::from_millis(300), |cluster| kill(cluster, 4));
+        trial.world.at(marked + Duration::from_secs(70), back);
+        trial
     };
-    let book = Book::default();
-    let mut stage = troubled();
-    let end = stage.run(&book, &[]).await.unwrap();
-    stage.prove_done(&end, "without a crash");
-    let all = records(&book).await;
-    assert!(taken_back(&all), "{all:#?}");
+
+    let journal = TestJournal::default();
+    let mut trial = trial_with_outage();
+    let end = trial.run(&journal).await.unwrap();
+    trial.assert_done(&end, "without a crash");
+    let all = timed_records(&journal).await;
+    assert!(has_recommission(&all), "{all:#?}");
+
     // Skip crashes before the mark's intent: there is nothing to guard yet, and the plan would be out of
     // date.
     for n in 3..=all.len() {
-        for how in [Crash::Before, Crash::After].into_iter().skip(usize::from(n == 3)) {
-            let which = format!("crash {how:?} record {n} of {}", all.len());
-            let mut stage = troubled();
-            let five = want_five(&stage.world);
-            let book = Book::crashing(n, how);
-            let end = stage.run(&book, &[]).await.unwrap();
-            assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{which}: {end:?}");
-            stage.world.advance(Duration::from_secs(if how == Crash::After { 5 } else { 90 }));
-            let end = stage.resume(&book).await;
-            stage.prove_done(&end, &which);
-            let now = voters(&stage.world);
-            assert!(five.iter().all(|r| now.get(r).is_some_and(|(live, _)| *live >= 3)), "{which}");
+        for how in [Crash::Before, Crash::After] {
+            if n == 3 && how == Crash::Before {
+                continue;
+            }
+
+            let case = format!("crash {how:?} record {n} of {}", all.len());
+            let mut trial = trial_with_outage();
+            let five = ranges_with_five_replicas(&trial.world);
+            let journal = TestJournal::crashing_at(n, how);
+            let end = trial.run(&journal).await.unwrap();
+            assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{case}: {end:?}");
+
+            trial.world.advance(Duration::from_secs(if how == Crash::After { 5 } else { 90 }));
+            let end = trial.resume(&journal).await;
+            trial.assert_done(&end, &case);
+            let now = voters(&trial.world);
+            assert!(five.iter().all(|r| now.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
         }
     }
 }
@@ -212,58 +233,65 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 #[tokio::test]
 async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    let (marked, _) = undisturbed(&scene, true).await;
-    let mut stage = scene.stage();
-    stage.world.at(marked + Duration::from_millis(300), |c| kill(c, 2));
-    let book = Book::default();
-    let end = stage.run(&book, &[]).await.unwrap();
+    let (marked, _) = time_undisturbed_run(&scene, Queue::Available).await;
+    let mut trial = scene.new_trial();
+    trial.world.at(marked + Duration::from_millis(300), |cluster| kill(cluster, 2));
+
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
     assert!(
         stopped.message.contains("was recommissioned") && stopped.message.contains("node 2"),
         "{stopped:?}"
     );
-    assert!(!is_marked(&stage.world.cluster(), NodeId(5)));
-    stage.restart(2)(&mut stage.world.cluster());
-    stage.world.advance(Duration::from_secs(30));
-    let end = stage.resume(&book).await;
-    stage.prove_done(&end, "resumed");
+    assert!(!is_marked(&trial.world.cluster(), NodeId(5)));
+
+    trial.restart_now(2);
+    trial.world.advance(Duration::from_secs(30));
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "resumed");
 }
 
 /// A leaving node that is itself dead is never recommissioned.
 #[tokio::test]
 async fn dead_leaving_node_is_not_recommissioned() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    let (marked, _) = undisturbed(&scene, false).await;
-    let stage = scene.stage();
-    stage.world.at(marked + Duration::from_secs(1), |c| kill(c, 5));
-    stage.world.at(marked + Duration::from_secs(12), |c| kill(c, 4));
-    let book = Book::default();
-    let mut operation = Operation::begin(stage.plan.clone(), ports(&stage, &book, false)).await.unwrap();
-    run_until(&mut operation, &stage.world, marked + Duration::from_secs(100)).await;
-    assert!(!taken_back(&records(&book).await));
-    assert!(is_marked(&stage.world.cluster(), NodeId(5)));
+    let (marked, _) = time_undisturbed_run(&scene, Queue::Missing).await;
+    let trial = scene.new_trial();
+    trial.world.at(marked + Duration::from_secs(1), |cluster| kill(cluster, 5));
+    trial.world.at(marked + Duration::from_secs(12), |cluster| kill(cluster, 4));
+
+    let journal = TestJournal::default();
+    let mut operation =
+        Operation::begin(trial.plan.clone(), ports(&trial, &journal, Queue::Missing)).await.unwrap();
+    run_until(&mut operation, &trial.world, marked + Duration::from_secs(100)).await;
+
+    assert!(!has_recommission(&timed_records(&journal).await));
+    assert!(is_marked(&trial.world.cluster(), NodeId(5)));
 }
 
 /// Runs until node 5 is marked, then sends `Cancel::Leave` `times` times.
-async fn left(scene: &Scene, queue: bool, times: u32) -> (Stage, Book, End) {
-    let stage = scene.stage();
-    let book = Book::default();
-    let mut operation = Operation::begin(stage.plan.clone(), ports(&stage, &book, queue)).await.unwrap();
+async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, TestJournal, End) {
+    let trial = scene.new_trial();
+    let journal = TestJournal::default();
+    let mut operation = Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
     let canceller: Canceller = operation.canceller();
-    while !is_marked(&stage.world.cluster(), NodeId(5)) {
-        let next = stage.world.now() + Duration::from_millis(10);
-        assert_eq!(run_until(&mut operation, &stage.world, next).await, None);
+    while !is_marked(&trial.world.cluster(), NodeId(5)) {
+        let next = trial.world.now() + Duration::from_millis(10);
+        assert_eq!(run_until(&mut operation, &trial.world, next).await, None);
     }
+
     for _ in 0..times {
         canceller.cancel(Cancel::Leave);
-        let next = stage.world.now() + Duration::from_millis(10);
-        if let Some(end) = run_until(&mut operation, &stage.world, next).await {
-            return (stage, book, end);
+        let next = trial.world.now() + Duration::from_millis(10);
+        if let Some(end) = run_until(&mut operation, &trial.world, next).await {
+            return (trial, journal, end);
         }
     }
     let end = operation.run().await;
-    (stage, book, end)
+    (trial, journal, end)
 }
 
 /// The first cancel waits until all ranges have shrunk. A second one exits immediately.
@@ -271,15 +299,15 @@ async fn left(scene: &Scene, queue: bool, times: u32) -> (Stage, Book, End) {
 async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     // With the admin RPC, the ranges shrink before a second cancel could arrive.
-    for (queue, most) in [(true, 1), (false, 2)] {
-        for times in 1..=most {
-            let which = format!("queue {queue}, asked {times} times");
-            let (mut stage, book, end) = left(&scene, queue, times).await;
-            assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{which}: {end:?}");
-            let shrinks = voters(&stage.world).values().filter(|(_, all)| *all > 3).count();
-            assert_eq!(shrinks == 0, times == 1, "{which}: {shrinks} ranges are left alone");
-            let end = stage.resume(&book).await;
-            stage.prove_done(&end, &which);
-        }
+    for (queue, cancels) in [(Queue::Available, 1), (Queue::Missing, 1), (Queue::Missing, 2)] {
+        let case = format!("queue {queue:?}, asked {cancels} times");
+        let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
+
+        assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
+        let shrinking = voters(&trial.world).values().filter(|(_, all)| *all > 3).count();
+        assert_eq!(shrinking == 0, cancels == 1, "{case}: {shrinking} ranges are left alone");
+
+        let end = trial.resume(&journal).await;
+        trial.assert_done(&end, &case);
     }
 }

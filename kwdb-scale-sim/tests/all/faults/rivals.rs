@@ -10,11 +10,11 @@ use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, TableSpec, Timings};
 
-use super::scene::{Book, is_marked, planned, scale_in};
+use super::scene::{TestJournal, is_marked, scale_in, try_plan};
 
 /// Creates a cluster whose liveness gossip is so slow that two operations can both check before either sees
 /// the other's mark.
-fn slow_to_hear(nodes: u16) -> World {
+fn cluster_with_slow_gossip(nodes: u16) -> World {
     let lag = Duration::from_millis(1500);
     let timings = Timings { liveness_lag: (lag, lag), ..Timings::default() };
     let config = Config { timings, ..Config::default() };
@@ -25,35 +25,35 @@ fn slow_to_hear(nodes: u16) -> World {
 }
 
 async fn plan_of(world: &World, goal: Goal) -> Plan {
-    match planned(world, goal, Options::default()).await {
+    match try_plan(world, goal, Options::default()).await {
         Ok(plan) => plan,
         Err(refusal) => panic!("{refusal}"),
     }
 }
 
 struct Operator {
-    book: Book,
+    journal: TestJournal,
     operation: Option<Operation>,
     until: jiff::Timestamp,
     end: Option<End>,
 }
 
 impl Operator {
-    fn ports(world: &World, book: &Book) -> Ports {
-        Ports { journal: Arc::new(book.clone()), ..world.ports() }
+    fn ports(world: &World, journal: &TestJournal) -> Ports {
+        Ports { journal: Arc::new(journal.clone()), ..world.ports() }
     }
 
     async fn begin(world: &World, plan: &Plan) -> Self {
-        let book = Book::default();
-        let operation = Operation::begin(plan.clone(), Self::ports(world, &book)).await.unwrap();
-        Self { book, operation: Some(operation), until: world.now(), end: None }
+        let journal = TestJournal::default();
+        let operation = Operation::begin(plan.clone(), Self::ports(world, &journal)).await.unwrap();
+        Self { journal, operation: Some(operation), until: world.now(), end: None }
     }
 
     async fn resume(&mut self, world: &World) {
-        match Operation::resume(Self::ports(world, &self.book)).await {
-            Ok(operation) => (self.operation, self.end, self.until) = (Some(operation), None, world.now()),
-            Err(e) => panic!("{e}"),
-        }
+        let resumed = Operation::resume(Self::ports(world, &self.journal)).await;
+        self.operation = Some(resumed.unwrap_or_else(|error| panic!("{error}")));
+        self.end = None;
+        self.until = world.now();
     }
 
     /// Drops the operation without cleanup, like `kill -9`.
@@ -61,15 +61,20 @@ impl Operator {
         self.operation = None;
     }
 
-    async fn is_marking(&self) -> bool {
-        self.book.all().await.iter().any(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. }))
+    async fn has_begun_to_mark(&self) -> bool {
+        self.journal
+            .all_records()
+            .await
+            .iter()
+            .any(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. }))
     }
 
     async fn turn(&mut self, world: &World) {
-        let Some(operation) = self.operation.as_mut().filter(|_| self.end.is_none()) else { return };
-        if self.until > world.now() {
+        let Some(operation) = &mut self.operation else { return };
+        if self.end.is_some() || self.until > world.now() {
             return;
         }
+
         match operation.advance(Duration::from_nanos(1)).await {
             Advance::Waiting { until, .. } => self.until = until,
             Advance::Progress => {}
@@ -78,8 +83,15 @@ impl Operator {
     }
 }
 
+/// Plans two scale-ins before either begins, and then begins both.
+async fn begin_two_scale_ins(world: &World, first: &[u32], second: &[u32]) -> [Operator; 2] {
+    let first = plan_of(world, scale_in(first)).await;
+    let second = plan_of(world, scale_in(second)).await;
+    [Operator::begin(world, &first).await, Operator::begin(world, &second).await]
+}
+
 /// Advances both operations in turn, until both have ended or `limit` has passed.
-async fn both(world: &World, operators: &mut [Operator; 2], limit: Duration) {
+async fn run_both(world: &World, operators: &mut [Operator; 2], limit: Duration) {
     let last = world.now() + limit;
     while world.now() < last {
         for operator in operators.iter_mut() {
@@ -101,25 +113,27 @@ fn has_yielded(end: &Option<End>) -> bool {
 #[tokio::test]
 async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
     for (nodes, first, second) in [(6, 5, 6), (6, 6, 5), (4, 3, 4), (4, 4, 3)] {
-        let world = slow_to_hear(nodes);
-        let plans = [plan_of(&world, scale_in(&[first])).await, plan_of(&world, scale_in(&[second])).await];
-        let mut operators =
-            [Operator::begin(&world, &plans[0]).await, Operator::begin(&world, &plans[1]).await];
-        both(&world, &mut operators, LONG).await;
-        let which = format!("{nodes} nodes, {first} and {second}");
+        let world = cluster_with_slow_gossip(nodes);
+        let mut operators = begin_two_scale_ins(&world, &[first], &[second]).await;
+
+        run_both(&world, &mut operators, LONG).await;
+
+        let case = format!("{nodes} nodes, {first} and {second}");
         for operator in &operators {
             assert!(
-                operator.is_marking().await,
-                "{which}: they were not in the same moment: this shows nothing"
+                operator.has_begun_to_mark().await,
+                "{case}: they were not in the same moment: this shows nothing"
             );
         }
-        let [a, b] = operators.map(|o| o.end);
-        let (winner, loser, goes, stays) =
-            if first < second { (a, b, first, second) } else { (b, a, second, first) };
-        assert!(matches!(winner, Some(End::Done(_))), "{which}: {winner:?}");
-        assert!(has_yielded(&loser), "{which}: {loser:?}");
-        assert!(is_marked(&world.cluster(), NodeId(goes)), "{which}");
-        assert!(!is_marked(&world.cluster(), NodeId(stays)), "{which}");
+
+        if second < first {
+            operators.reverse();
+        }
+        let [winner, loser] = operators.map(|operator| operator.end);
+        assert!(matches!(winner, Some(End::Done(_))), "{case}: {winner:?}");
+        assert!(has_yielded(&loser), "{case}: {loser:?}");
+        assert!(is_marked(&world.cluster(), NodeId(first.min(second))), "{case}");
+        assert!(!is_marked(&world.cluster(), NodeId(first.max(second))), "{case}");
     }
 }
 
@@ -128,27 +142,27 @@ async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
 async fn same_operation_wins_if_either_crashes_and_resumes() {
     for killed in [0, 1] {
         for away in [3, 40, 400] {
-            let which = format!("operator {killed} killed, resumed {away} s later");
-            let world = slow_to_hear(6);
-            let plans = [plan_of(&world, scale_in(&[5])).await, plan_of(&world, scale_in(&[6])).await];
-            let mut operators =
-                [Operator::begin(&world, &plans[0]).await, Operator::begin(&world, &plans[1]).await];
-            while !(operators[0].is_marking().await && operators[1].is_marking().await) {
-                both(&world, &mut operators, Duration::from_millis(5)).await;
+            let case = format!("operator {killed} killed, resumed {away} s later");
+            let world = cluster_with_slow_gossip(6);
+            let mut operators = begin_two_scale_ins(&world, &[5], &[6]).await;
+            while !(operators[0].has_begun_to_mark().await && operators[1].has_begun_to_mark().await) {
+                run_both(&world, &mut operators, Duration::from_millis(5)).await;
             }
-            assert!([5, 6].iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{which}");
+            assert!([5, 6].iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{case}");
+
             operators[killed].kill();
-            both(&world, &mut operators, Duration::from_secs(away)).await;
+            run_both(&world, &mut operators, Duration::from_secs(away)).await;
             operators[killed].resume(&world).await;
-            both(&world, &mut operators, LONG).await;
-            assert!(has_yielded(&operators[1].end), "{which}: {:?}", operators[1].end);
+            run_both(&world, &mut operators, LONG).await;
+
+            assert!(has_yielded(&operators[1].end), "{case}: {:?}", operators[1].end);
             if matches!(operators[0].end, Some(End::Stopped(_))) {
                 // The winner stopped waiting for the killed operation, so resume it.
                 operators[0].resume(&world).await;
-                both(&world, &mut operators, LONG).await;
+                run_both(&world, &mut operators, LONG).await;
             }
-            assert!(matches!(operators[0].end, Some(End::Done(_))), "{which}: {:?}", operators[0].end);
-            assert!(!is_marked(&world.cluster(), NodeId(6)), "{which}");
+            assert!(matches!(operators[0].end, Some(End::Done(_))), "{case}: {:?}", operators[0].end);
+            assert!(!is_marked(&world.cluster(), NodeId(6)), "{case}");
         }
     }
 }
@@ -157,17 +171,32 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
 #[tokio::test]
 async fn node_in_both_concurrent_scale_ins_is_still_removed() {
     for (one, other) in [(&[4, 5][..], &[5, 6][..]), (&[4, 5], &[4, 6])] {
-        let which = format!("{one:?} and {other:?}");
-        let world = slow_to_hear(7);
-        let plans = [plan_of(&world, scale_in(one)).await, plan_of(&world, scale_in(other)).await];
-        let mut operators =
-            [Operator::begin(&world, &plans[0]).await, Operator::begin(&world, &plans[1]).await];
-        both(&world, &mut operators, LONG).await;
-        assert!(matches!(operators[0].end, Some(End::Done(_))), "{which}: {:?}", operators[0].end);
-        assert!(has_yielded(&operators[1].end), "{which}: {:?}", operators[1].end);
-        assert!(one.iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{which}");
-        assert!(!is_marked(&world.cluster(), NodeId(6)), "{which}");
+        let case = format!("{one:?} and {other:?}");
+        let world = cluster_with_slow_gossip(7);
+        let mut operators = begin_two_scale_ins(&world, one, other).await;
+
+        run_both(&world, &mut operators, LONG).await;
+
+        assert!(matches!(operators[0].end, Some(End::Done(_))), "{case}: {:?}", operators[0].end);
+        assert!(has_yielded(&operators[1].end), "{case}: {:?}", operators[1].end);
+        assert!(one.iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{case}");
+        assert!(!is_marked(&world.cluster(), NodeId(6)), "{case}");
     }
+}
+
+/// Makes another user mark node 6, `delay` seconds after node 5 is marked.
+fn mark_node_6_after_node_5(world: &World, delay: i64) {
+    let marked_at = std::sync::Mutex::new(None);
+    let is_due = move |cluster: &kwdb_scale_sim::model::Cluster| {
+        let mut marked_at = marked_at.lock().unwrap();
+        if marked_at.is_none() && is_marked(cluster, NodeId(5)) {
+            *marked_at = Some(cluster.now());
+        }
+        marked_at.is_some_and(|at| cluster.now().duration_since(at).as_secs() >= delay)
+    };
+
+    let via = SimHost::numbered(1).address;
+    world.when(is_due, move |cluster| drop(cluster.decommission(&via, &[NodeId(6)])));
 }
 
 /// A node marked by hand never yields. The operation stops and names that node.
@@ -175,31 +204,24 @@ async fn node_in_both_concurrent_scale_ins_is_still_removed() {
 async fn stops_and_names_a_node_that_another_user_decommissions() {
     // Mark it at the same time as ours, or in the middle of the operation.
     for second in [0, 130] {
-        let which = format!("marked {second} s after ours");
-        let world = slow_to_hear(7);
+        let case = format!("marked {second} s after ours");
+        let world = cluster_with_slow_gossip(7);
         world.cluster().create_table(TableSpec::new("app", "large", 300)).unwrap();
         world.advance(Duration::from_secs(900));
         let plan = plan_of(&world, scale_in(&[5])).await;
         let ports = Ports { queue: None, ..world.ports() };
         let mut operation = Operation::begin(plan, ports).await.unwrap();
-        let via = SimHost::numbered(1).address;
-        let marked = std::sync::Mutex::new(None);
-        let at = move |c: &kwdb_scale_sim::model::Cluster| {
-            let mut marked = marked.lock().unwrap();
-            if marked.is_none() && is_marked(c, NodeId(5)) {
-                *marked = Some(c.now());
-            }
-            marked.is_some_and(|t| c.now().duration_since(t).as_secs() >= second)
-        };
-        world.when(at, move |c| drop(c.decommission(&via, &[NodeId(6)])));
+        mark_node_6_after_node_5(&world, second);
+
         let end = operation.run().await;
-        let End::Stopped(stopped) = end else { panic!("{which}: {end:?}") };
-        assert_eq!(stopped.reason, StopReason::GateClosed, "{which}: {stopped:?}");
+
+        let End::Stopped(stopped) = end else { panic!("{case}: {end:?}") };
+        assert_eq!(stopped.reason, StopReason::GateClosed, "{case}: {stopped:?}");
         assert!(
             stopped.message.contains("someone else marked") && stopped.message.contains("node 6"),
-            "{which}: {stopped:?}"
+            "{case}: {stopped:?}"
         );
-        assert!(is_marked(&world.cluster(), NodeId(6)), "{which}: it is not ours to take back");
+        assert!(is_marked(&world.cluster(), NodeId(6)), "{case}: it is not ours to take back");
     }
 }
 
@@ -209,14 +231,16 @@ async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
     let mut both_marked = 0;
     // Depending on timing, the second operation sees the first mark early enough to be refused.
     for delay in 0..8 {
-        let world = slow_to_hear(5);
+        let world = cluster_with_slow_gossip(5);
         world.advance(Duration::from_millis(delay * 1300));
         let plan = plan_of(&world, scale_in(&[5])).await;
         let mut operators = [Operator::begin(&world, &plan).await, Operator::begin(&world, &plan).await];
-        both(&world, &mut operators, LONG).await;
+
+        run_both(&world, &mut operators, LONG).await;
+
         let [first, second] = &operators;
         assert!(matches!(first.end, Some(End::Done(_))), "{:?}", first.end);
-        if second.is_marking().await {
+        if second.has_begun_to_mark().await {
             assert!(matches!(second.end, Some(End::Done(_))), "{:?}", second.end);
             both_marked += 1;
         } else {

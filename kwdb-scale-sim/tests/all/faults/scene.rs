@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{
-    Cancel, Canceller, End, ExecuteError, JournalRecord, Ledger, Operation, Ports, Record, Stopped,
+    Act, Cancel, Canceller, End, ExecuteError, JournalRecord, Ledger, Operation, Ports, Record, Stopped,
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::{Plan, Refusal, Step};
@@ -64,21 +64,21 @@ impl Trigger {
 
 /// A journal that can simulate a crash, or cancel the operation, at a chosen point.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct TestJournal {
     pub(crate) records: MemJournal,
     crash: Option<(usize, Crash)>,
     trigger: Arc<Mutex<Trigger>>,
 }
 
-impl Book {
-    pub(crate) fn crashing(n: usize, how: Crash) -> Self {
+impl TestJournal {
+    pub(crate) fn crashing_at(n: usize, how: Crash) -> Self {
         Self { crash: Some((n, how)), ..Self::default() }
     }
 
-    pub(crate) fn cancelling(cancels: &[(Moment, Cancel)]) -> Self {
-        let book = Self::default();
-        book.trigger.lock().unwrap().cancels = cancels.to_vec();
-        book
+    pub(crate) fn cancelling_at(cancels: &[(Moment, Cancel)]) -> Self {
+        let journal = Self::default();
+        journal.trigger.lock().unwrap().cancels = cancels.to_vec();
+        journal
     }
 
     pub(crate) fn and_crashing(mut self, n: usize, how: Crash) -> Self {
@@ -91,8 +91,21 @@ impl Book {
         Self { records: self.records.clone(), ..Self::default() }
     }
 
-    pub(crate) async fn all(&self) -> Vec<Record> {
+    pub(crate) async fn all_records(&self) -> Vec<Record> {
         self.records.records().await.unwrap().into_iter().map(|r| r.record).collect()
+    }
+
+    /// Returns `true` if the operation has begun to stop a node.
+    pub(crate) async fn has_stop_intent(&self) -> bool {
+        self.all_records()
+            .await
+            .iter()
+            .any(|record| matches!(record, Record::Intent { act: Act::Stop { .. }, .. }))
+    }
+
+    /// Returns `true` if the operation has begun any action.
+    pub(crate) async fn has_any_intent(&self) -> bool {
+        self.all_records().await.iter().any(|record| matches!(record, Record::Intent { .. }))
     }
 
     pub(crate) fn sleeps(&self) -> usize {
@@ -101,7 +114,7 @@ impl Book {
 }
 
 #[async_trait]
-impl Journal for Book {
+impl Journal for TestJournal {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         let number = {
             let mut trigger = self.trigger.lock().unwrap();
@@ -126,14 +139,15 @@ impl Journal for Book {
     }
 }
 
+/// A clock that counts sleeps, so that a test can cancel at one of them.
 #[derive(Debug)]
-struct Watch {
+struct CountingClock {
     inner: Arc<dyn Clock>,
     trigger: Arc<Mutex<Trigger>>,
 }
 
 #[async_trait]
-impl Clock for Watch {
+impl Clock for CountingClock {
     fn now(&self) -> Timestamp {
         self.inner.now()
     }
@@ -150,85 +164,93 @@ impl Clock for Watch {
 
 /// Wraps the ports that change the cluster, and records every action that breaks a safety rule.
 #[derive(Debug)]
-struct Guard {
+struct SafetyMonitor {
     world: World,
     plan: Plan,
     leaving: BTreeSet<NodeId>,
     lifecycle: Arc<dyn NodeLifecycle>,
     control: Arc<dyn DecommissionControl>,
     certificates: Arc<dyn CertificateControl>,
-    wrong: Arc<Mutex<Vec<String>>>,
+    violations: Arc<Mutex<Vec<String>>>,
     stop_hangs: bool,
 }
 
-impl Guard {
-    fn accuse(&self, ok: bool, what: impl Into<String>) {
+impl SafetyMonitor {
+    /// Records `what` as a violation unless `ok` holds.
+    fn require(&self, ok: bool, what: impl Into<String>) {
         if !ok {
             let at = self.world.now();
-            self.wrong.lock().unwrap().push(format!("{at}: {}", what.into()));
+            self.violations.lock().unwrap().push(format!("{at}: {}", what.into()));
         }
     }
 
     /// Returns `true` if the node must not be a gateway. In a rolling operation, that holds only once it is
     /// marked.
     fn leaves(&self, node: NodeId) -> bool {
-        match self.plan.request.operation.is_one_by_one() {
-            true => is_marked(&self.world.cluster(), node),
-            false => self.leaving.contains(&node),
+        if self.plan.request.operation.is_one_by_one() {
+            is_marked(&self.world.cluster(), node)
+        } else {
+            self.leaving.contains(&node)
         }
     }
 
     /// Checks that a drain or stop targets only a marked, empty node that the plan removes.
-    fn judge(&self, what: &str, target: &StopNode) {
+    fn check_stop_target(&self, what: &str, target: &StopNode) {
         let id = target.node;
-        self.accuse(self.leaving.contains(&id), format!("{what} of node {}, which does not leave", id.0));
-        self.accuse(!self.leaves(target.via.node), format!("{what} through a leaving node"));
+        self.require(self.leaving.contains(&id), format!("{what} of node {}, which does not leave", id.0));
+        self.require(!self.leaves(target.via.node), format!("{what} through a leaving node"));
+
         let cluster = self.world.cluster();
         let there = cluster.process(&target.address).filter(|p| !matches!(p.phase, Phase::Exited { .. }));
         let left = cluster.replica_count(id);
         let marked = is_marked(&cluster, id);
         drop(cluster);
-        self.accuse(left == 0, format!("{what} of node {} with {left} replicas", id.0));
-        self.accuse(marked, format!("{what} of node {}, which is not marked", id.0));
+
+        self.require(left == 0, format!("{what} of node {} with {left} replicas", id.0));
+        self.require(marked, format!("{what} of node {}, which is not marked", id.0));
         if let Some(there) = there {
-            self.accuse(there.node == Some(id), format!("{what} of node {} hit {:?}", id.0, there.node));
+            self.require(there.node == Some(id), format!("{what} of node {} hit {:?}", id.0, there.node));
         }
     }
 
     /// Checks that only the data of removed nodes is cleared, and all of it.
-    fn judge_clearing(&self, job: &ClearData) {
+    fn check_clearing(&self, job: &ClearData) {
         let host = self.world.host(&job.host).unwrap();
         let named: BTreeSet<&String> = job.directories.iter().map(|d| &d.path).collect();
         let all = host.stores.iter().all(|s| named.contains(s));
+
         let of_host = |step: &Step| match step {
             Step::ClearData { host, nodes, .. } if *host == job.host => Some(nodes.clone()),
             _ => None,
         };
         let nodes = self.plan.steps.iter().find_map(of_host).unwrap_or_default();
+
         let cluster = self.world.cluster();
         let in_use = cluster.listening(&host.address);
         let removed = nodes.iter().all(|n| is_marked(&cluster, *n) && cluster.replica_count(*n) == 0);
         drop(cluster);
-        self.accuse(!in_use, format!("host {} was cleared while in use", job.host));
-        self.accuse(all, format!("{named:?} were cleared, not all of them"));
-        self.accuse(removed && !nodes.is_empty(), format!("data of {nodes:?} was cleared"));
+
+        self.require(!in_use, format!("host {} was cleared while in use", job.host));
+        self.require(all, format!("{named:?} were cleared, not all of them"));
+        self.require(removed && !nodes.is_empty(), format!("data of {nodes:?} was cleared"));
     }
 }
 
 #[async_trait]
-impl NodeLifecycle for Guard {
+impl NodeLifecycle for SafetyMonitor {
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         self.lifecycle.inspect(host).await
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        let address = self.world.host(&node.host).unwrap().address;
-        let certified = self.world.host(&node.host).unwrap();
-        let certified = !certified.security.is_secure() || certified.node_certificate;
-        self.accuse(certified, format!("host {} was started without certificates", node.host));
-        let twice = self.world.cluster().listening(&address);
-        self.accuse(!twice, format!("host {} was started twice", node.host));
-        self.accuse(!node.join.is_empty(), "a start without --join");
+        let host = self.world.host(&node.host).unwrap();
+        let certified = !host.security.is_secure() || host.node_certificate;
+        self.require(certified, format!("host {} was started without certificates", node.host));
+
+        let twice = self.world.cluster().listening(&host.address);
+        self.require(!twice, format!("host {} was started twice", node.host));
+        self.require(!node.join.is_empty(), "a start without --join");
+
         self.lifecycle.start(node).await
     }
 
@@ -242,7 +264,7 @@ impl NodeLifecycle for Guard {
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
-        self.judge_clearing(job);
+        self.check_clearing(job);
         self.lifecycle.clear_data(job).await
     }
 
@@ -256,19 +278,23 @@ impl NodeLifecycle for Guard {
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.judge("drain", node);
+        self.check_stop_target("drain", node);
         self.lifecycle.drain(node).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.judge("stop", node);
+        self.check_stop_target("stop", node);
         if self.stop_hangs {
             std::future::pending::<()>().await;
         }
+
         let before = without_quorum(&self.world);
         let result = self.lifecycle.stop(node).await;
         let after = without_quorum(&self.world);
-        self.accuse(after <= before, format!("the stop of {} left {after} ranges without quorum", node.node));
+        self.require(
+            after <= before,
+            format!("the stop of {} left {after} ranges without quorum", node.node),
+        );
         result
     }
 
@@ -278,7 +304,7 @@ impl NodeLifecycle for Guard {
 }
 
 #[async_trait]
-impl DecommissionControl for Guard {
+impl DecommissionControl for SafetyMonitor {
     async fn mark(
         &self,
         via: &Gateway,
@@ -286,15 +312,15 @@ impl DecommissionControl for Guard {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let named: BTreeSet<NodeId> = nodes.iter().copied().collect();
-        let all = match self.plan.request.operation.is_one_by_one() {
-            true => {
-                let most = self.plan.request.at_a_time(self.leaving.len());
-                named.len() <= most && named.is_subset(&self.leaving)
-            }
-            false => named == self.leaving,
+        let is_planned = if self.plan.request.operation.is_one_by_one() {
+            let most = self.plan.request.at_a_time(self.leaving.len());
+            named.len() <= most && named.is_subset(&self.leaving)
+        } else {
+            named == self.leaving
         };
-        self.accuse(all, format!("{nodes:?} were marked"));
-        self.accuse(!self.leaves(via.node) && !named.contains(&via.node), "marked through a leaving node");
+        self.require(is_planned, format!("{nodes:?} were marked"));
+        self.require(!self.leaves(via.node) && !named.contains(&via.node), "marked through a leaving node");
+
         self.control.mark(via, nodes, deadline).await
     }
 
@@ -304,7 +330,10 @@ impl DecommissionControl for Guard {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.accuse(nodes.iter().all(|n| self.leaving.contains(n)), format!("{nodes:?} were recommissioned"));
+        self.require(
+            nodes.iter().all(|n| self.leaving.contains(n)),
+            format!("{nodes:?} were recommissioned"),
+        );
         self.control.recommission(via, nodes, deadline).await
     }
 
@@ -318,17 +347,17 @@ impl DecommissionControl for Guard {
     }
 }
 
-impl Guard {
+impl SafetyMonitor {
     /// Checks that certificates do not change while the host's node is running.
-    fn judge_certificates(&self, what: &str, job: &CertifyHost) {
+    fn check_certificate_change(&self, what: &str, job: &CertifyHost) {
         let address = self.world.host(&job.host).unwrap().address;
         let runs = self.world.cluster().listening(&address);
-        self.accuse(!runs, format!("{what} of certificates on host {} while its node runs", job.host));
+        self.require(!runs, format!("{what} of certificates on host {} while its node runs", job.host));
     }
 }
 
 #[async_trait]
-impl CertificateControl for Guard {
+impl CertificateControl for SafetyMonitor {
     fn issues(&self) -> bool {
         self.certificates.issues()
     }
@@ -342,12 +371,12 @@ impl CertificateControl for Guard {
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.judge_certificates("installation", job);
+        self.check_certificate_change("installation", job);
         self.certificates.install(job).await
     }
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.judge_certificates("restoration", job);
+        self.check_certificate_change("restoration", job);
         self.certificates.restore(job).await
     }
 
@@ -371,17 +400,26 @@ fn without_quorum(world: &World) -> usize {
         .filter(|p| matches!(p.phase, Phase::Serving | Phase::Draining) && !p.frozen)
         .filter_map(|p| p.node)
         .collect();
+
     let ask = |query: &Query| hosts.iter().find_map(|h| cluster.rows(h.sql(), query).ok()).map(|a| a.rows);
     let (Some(Rows::Ranges(ranges)), Some(Rows::Stores(stores))) = (ask(&Query::Ranges), ask(&Query::Stores))
     else {
         return usize::MAX;
     };
+
     let node: BTreeMap<StoreId, NodeId> = stores.iter().map(|s| (s.store_id, s.node_id)).collect();
     let lost = |r: &&kwdb_scale_core::rows::RangeRow| {
         let live = r.replicas.iter().filter(|s| node.get(s).is_some_and(|n| up.contains(n))).count();
         live * 2 <= r.replicas.len()
     };
     ranges.iter().filter(lost).count()
+}
+
+/// The certificates that a new host has before the operation.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum OldCertificates {
+    None,
+    RootOnly,
 }
 
 /// A cluster, hosts, and an operation that was planned on it.
@@ -395,11 +433,11 @@ pub(crate) struct Scene {
 }
 
 /// One run of a scene, on its own copy of the cluster.
-pub(crate) struct Stage {
+pub(crate) struct Trial {
     pub(crate) world: World,
     pub(crate) plan: Plan,
     hosts: Vec<SimHost>,
-    wrong: Arc<Mutex<Vec<String>>>,
+    violations: Arc<Mutex<Vec<String>>>,
     pub(crate) calls: BTreeMap<Call, u32>,
     pub(crate) stop_hangs: bool,
     /// The machines that the operator states to be gone.
@@ -451,7 +489,7 @@ pub(crate) fn moved_aside() -> Options {
     Options { old_data: OldData::MoveAside, ..Options::default() }
 }
 
-pub(crate) async fn planned(world: &World, operation: Goal, options: Options) -> Result<Plan, Refusal> {
+pub(crate) async fn try_plan(world: &World, operation: Goal, options: Options) -> Result<Plan, Refusal> {
     let ports = world.ports();
     let request = Request { operation, inventory: world.inventory(), options };
     let observation = ports.observe(&request).await.unwrap();
@@ -464,47 +502,48 @@ impl Scene {
     pub(crate) async fn new(world: &World, operation: Goal, options: Options) -> Self {
         let pace = if options.pace == Pace::Full { Pace::Full } else { Pace::Server };
         let options = Options { pace, ..options };
-        let plan = match planned(world, operation, options).await {
+        let plan = match try_plan(world, operation, options).await {
             Ok(plan) => plan,
             Err(refusal) => panic!("{refusal}"),
         };
         Self { cluster: world.cluster().clone(), hosts: world.hosts(), plan, outage: None }
     }
 
-    pub(crate) async fn out() -> Self {
+    pub(crate) async fn scale_out_by_one() -> Self {
         let world = cluster_of(4);
         world.add_host(SimHost::numbered(5));
         Self::new(&world, scale_out(&[5]), Options::default()).await
     }
 
     /// A host without certificates joins a secure cluster.
-    pub(crate) async fn out_with_certificates(old: bool) -> Self {
+    pub(crate) async fn scale_out_issuing_certificates(old: OldCertificates) -> Self {
         let security = Security::Ca("lab".to_owned());
         let config = Config { security: security.clone(), ..Config::default() };
         let world = World::started_with(config, StartMode::MultiReplica, 4);
         world.advance(Duration::from_secs(60));
-        let host =
-            SimHost { security, root_certificate: old, node_certificate: false, ..SimHost::numbered(5) };
+
+        let root_certificate = old == OldCertificates::RootOnly;
+        let host = SimHost { security, root_certificate, node_certificate: false, ..SimHost::numbered(5) };
         world.add_host(host);
         let options = Options { certificates: Certificates::Issue, ..Options::default() };
         Self::new(&world, scale_out(&[5]), options).await
     }
 
-    pub(crate) async fn leave_one() -> Self {
+    pub(crate) async fn remove_one_of_five() -> Self {
         Self::new(&cluster_of(5), scale_in(&[5]), Options::default()).await
     }
 
     /// Five members become four, and one of those is down for a while, so that the guard acts.
-    pub(crate) async fn guarded(outage: Duration) -> Self {
-        Self { outage: Some(outage), ..Self::leave_one().await }
+    pub(crate) async fn scale_in_during_outage(outage: Duration) -> Self {
+        Self { outage: Some(outage), ..Self::remove_one_of_five().await }
     }
 
-    pub(crate) async fn leave_two() -> Self {
+    pub(crate) async fn remove_two_of_six() -> Self {
         let options = Options { pace: Pace::Full, ..Options::default() };
         Self::new(&cluster_of(6), scale_in(&[5, 6]), options).await
     }
 
-    pub(crate) async fn replace_with_everything() -> Self {
+    pub(crate) async fn replace_with_setting_and_drain() -> Self {
         let world = cluster_of(4);
         world.add_host(SimHost::numbered(5));
         let options =
@@ -513,12 +552,11 @@ impl Scene {
     }
 
     /// Plans to add a machine again that still has the data of its removed node.
-    pub(crate) async fn come_back() -> Self {
-        let left = Self::leave_one().await;
-        let mut stage = left.stage();
-        let end = stage.run(&Book::default(), &[]).await.unwrap();
-        stage.prove_done(&end, "the scale-in before");
-        Self::new(&stage.world, scale_out(&[5]), moved_aside()).await
+    pub(crate) async fn rejoin_over_old_data() -> Self {
+        let left = Self::remove_one_of_five().await;
+        let mut trial = left.new_trial();
+        trial.assert_runs_to_done("the scale-in before").await;
+        Self::new(&trial.world, scale_out(&[5]), moved_aside()).await
     }
 
     pub(crate) async fn leave_drained() -> Self {
@@ -526,23 +564,25 @@ impl Scene {
         Self::new(&cluster_of(4), scale_in(&[4]), options).await
     }
 
-    pub(crate) fn stage(&self) -> Stage {
+    pub(crate) fn new_trial(&self) -> Trial {
         let world = World::over(Arc::new(Mutex::new(self.cluster.clone())));
-        self.hosts.iter().for_each(|h| world.add_host(h.clone()));
-        let stage = Stage {
+        for host in &self.hosts {
+            world.add_host(host.clone());
+        }
+        let trial = Trial {
             world,
             plan: self.plan.clone(),
             hosts: self.hosts.clone(),
-            wrong: Arc::default(),
+            violations: Arc::default(),
             calls: BTreeMap::new(),
             stop_hangs: false,
             gone: Vec::new(),
         };
 
         if let Some(outage) = self.outage {
-            stage.kill_member_at_mark(outage);
+            trial.kill_member_at_mark(outage);
         }
-        stage
+        trial
     }
 }
 
@@ -564,7 +604,7 @@ pub(crate) const CALLS: [Call; 10] = [
 pub(crate) const CERTIFICATE_CALLS: [Call; 3] =
     [Call::Authority, Call::LookAtCertificates, Call::InstallCertificates];
 
-impl Stage {
+impl Trial {
     fn kill_member_at_mark(&self, outage: Duration) {
         let back_at = Arc::new(OnceLock::new());
         let due = back_at.clone();
@@ -575,39 +615,51 @@ impl Stage {
                 back_at.set(cluster.now() + outage).unwrap();
             },
         );
-        self.world.when(move |cluster| due.get().is_some_and(|due| *due <= cluster.now()), self.restart(3));
+        self.world
+            .when(move |cluster| due.get().is_some_and(|due| *due <= cluster.now()), self.restart_event(3));
     }
 
-    fn guard(&self) -> Arc<Guard> {
+    fn monitor(&self) -> Arc<SafetyMonitor> {
         let ports = self.world.ports();
-        Arc::new(Guard {
+        Arc::new(SafetyMonitor {
             world: self.world.clone(),
             plan: self.plan.clone(),
             leaving: self.plan.leaving.iter().map(|l| l.node).collect(),
             lifecycle: ports.lifecycle,
             control: ports.control,
             certificates: ports.certificates.unwrap(),
-            wrong: self.wrong.clone(),
+            violations: self.violations.clone(),
             stop_hangs: self.stop_hangs,
         })
     }
 
     /// Starts the operation, or resumes it if the journal has records, and runs it to its end.
-    pub(crate) async fn run(
+    pub(crate) async fn run(&mut self, journal: &TestJournal) -> Result<End, ExecuteError> {
+        self.run_with_faults(journal, &[]).await
+    }
+
+    /// Runs the operation on a new journal, and asserts that it reaches its goal safely.
+    pub(crate) async fn assert_runs_to_done(&mut self, case: &str) {
+        let end = self.run(&TestJournal::default()).await.unwrap();
+        self.assert_done(&end, case);
+    }
+
+    /// Runs like `run`, with these faults injected into the ports.
+    pub(crate) async fn run_with_faults(
         &mut self,
-        book: &Book,
+        journal: &TestJournal,
         faults: &[(Call, Which, Fault)],
     ) -> Result<End, ExecuteError> {
         let plain = self.world.ports();
-        let guard = self.guard();
-        let guard_certificates = guard.clone() as Arc<dyn CertificateControl>;
+        let monitor = self.monitor();
+        let monitor_certificates = monitor.clone() as Arc<dyn CertificateControl>;
         let mut facts = Faulty::new(&self.world, plain.facts);
         let mut settings = Faulty::new(&self.world, plain.settings);
         let mut control: Faulty<dyn DecommissionControl> =
-            Faulty::new(&self.world, guard.clone() as Arc<dyn DecommissionControl>);
+            Faulty::new(&self.world, monitor.clone() as Arc<dyn DecommissionControl>);
         let mut lifecycle: Faulty<dyn NodeLifecycle> =
-            Faulty::new(&self.world, guard as Arc<dyn NodeLifecycle>);
-        let mut certificates: Faulty<dyn CertificateControl> = Faulty::new(&self.world, guard_certificates);
+            Faulty::new(&self.world, monitor as Arc<dyn NodeLifecycle>);
+        let mut certificates: Faulty<dyn CertificateControl> = Faulty::new(&self.world, monitor_certificates);
         for (call, which, fault) in faults {
             certificates = certificates.with(*call, *which, fault.clone());
             facts = facts.with(*call, *which, fault.clone());
@@ -615,8 +667,11 @@ impl Stage {
             control = control.with(*call, *which, fault.clone());
             lifecycle = lifecycle.with(*call, *which, fault.clone());
         }
-        let (facts, settings) = (Arc::new(facts), Arc::new(settings));
-        let (control, lifecycle) = (Arc::new(control), Arc::new(lifecycle));
+
+        let facts = Arc::new(facts);
+        let settings = Arc::new(settings);
+        let control = Arc::new(control);
+        let lifecycle = Arc::new(lifecycle);
         let certificates = Arc::new(certificates);
         let ports = Ports {
             facts: facts.clone(),
@@ -624,20 +679,22 @@ impl Stage {
             control: control.clone(),
             lifecycle: lifecycle.clone(),
             certificates: Some(certificates.clone()),
-            journal: Arc::new(book.clone()),
-            clock: Arc::new(Watch { inner: plain.clock, trigger: book.trigger.clone() }),
+            journal: Arc::new(journal.clone()),
+            clock: Arc::new(CountingClock { inner: plain.clock, trigger: journal.trigger.clone() }),
             ..plain
         };
+
         let begun = self.world.now();
-        let mut operation = if book.all().await.is_empty() {
+        let mut operation = if journal.all_records().await.is_empty() {
             let consent = self.plan.consent();
             Operation::begin_with_consent(self.plan.clone(), ports, consent.as_deref()).await?
         } else {
             Operation::resume(ports).await?
         };
         operation.state_gone(self.gone.clone());
-        book.trigger.lock().unwrap().canceller = Some(operation.canceller());
+        journal.trigger.lock().unwrap().canceller = Some(operation.canceller());
         let end = operation.run().await;
+
         for call in CALLS.into_iter().chain(CERTIFICATE_CALLS) {
             let count = facts.count(call)
                 + settings.count(call)
@@ -646,20 +703,23 @@ impl Stage {
                 + certificates.count(call);
             self.calls.insert(call, count);
         }
+
         let took = self.world.now().duration_since(begun);
         assert!(took < SignedDuration::from_hours(1), "it took {took:#} to come to {end:?}");
         Ok(end)
     }
 
     /// Resumes without faults, up to three times, until the operation is done or undone.
-    pub(crate) async fn resume(&mut self, book: &Book) -> End {
+    pub(crate) async fn resume(&mut self, journal: &TestJournal) -> End {
         let mut last = None;
         for _ in 0..3 {
-            match self.run(&book.reopened(), &[]).await {
+            match self.run(&journal.reopened()).await {
                 Ok(end @ (End::Done(_) | End::Undone(_))) => return end,
                 Ok(end) => last = Some(end),
                 Err(ExecuteError::Ended(_)) => {
-                    let Some(Record::Ended { end }) = book.all().await.pop() else { panic!("no end") };
+                    let Some(Record::Ended { end }) = journal.all_records().await.pop() else {
+                        panic!("no end")
+                    };
                     return end;
                 }
                 Err(e) => panic!("{e}"),
@@ -669,8 +729,8 @@ impl Stage {
     }
 
     /// Asserts that the journal and the ending list each leaving node that the model has marked.
-    pub(crate) async fn prove_marks_listed(&self, book: &Book, stopped: &Stopped, which: &str) {
-        let listed = Ledger::replay(&book.all().await).unwrap().left_marked();
+    pub(crate) async fn assert_marks_listed(&self, journal: &TestJournal, stopped: &Stopped, which: &str) {
+        let listed = Ledger::replay(&journal.all_records().await).unwrap().left_marked();
         for node in &self.plan.change.remove {
             let claim = format!("({node}) was recommissioned");
             let is_denied =
@@ -680,9 +740,9 @@ impl Stage {
     }
 
     /// Asserts that no action broke a safety rule.
-    pub(crate) fn nothing_wrong(&self, what: &str) {
-        let wrong = self.wrong.lock().unwrap();
-        assert!(wrong.is_empty(), "{what}: {wrong:#?}");
+    pub(crate) fn assert_no_rule_broken(&self, what: &str) {
+        let violations = self.violations.lock().unwrap();
+        assert!(violations.is_empty(), "{what}: {violations:#?}");
     }
 
     fn expect(&self, ok: bool, what: &str, which: &str) {
@@ -690,10 +750,11 @@ impl Stage {
     }
 
     /// Asserts that the operation is done, and that the model itself shows the expected end state.
-    pub(crate) fn prove_done(&self, end: &End, which: &str) {
-        self.nothing_wrong(which);
+    pub(crate) fn assert_done(&self, end: &End, which: &str) {
+        self.assert_no_rule_broken(which);
         assert!(matches!(end, End::Done(_)), "{which}: {end:?}");
         self.expect(!self.world.certificates_unfinished(), "something temporary is left", which);
+
         let cluster = self.world.cluster();
         let stop = self.plan.request.options.finish == Finish::Stop;
         for leaving in &self.plan.leaving {
@@ -705,39 +766,46 @@ impl Stage {
                 .is_some_and(|p| p.node == Some(id) && !matches!(p.phase, Phase::Exited { .. }));
             self.expect(up != stop, &format!("node {} runs: {up}", id.0), which);
         }
+
         for host in &self.plan.change.add {
             let address = self.world.host(host).unwrap().address;
             let node = cluster.process(&address).and_then(|p| p.node);
             let live = node.and_then(|n| cluster.membership_status(n)) == Some(MembershipStatus::Live);
             self.expect(live, &format!("host {host} has no live member"), which);
         }
+
         for gateway in self.plan.gateways.iter().filter(|g| self.plan.leaving(g.node).is_none()) {
             let live = cluster.membership_status(gateway.node) == Some(MembershipStatus::Live);
             self.expect(live, &format!("node {} is no live member", gateway.node.0), which);
         }
+
         self.expect(cluster.under_replicated() == 0, "ranges are under-replicated", which);
         let setting = cluster.setting(TS_REBALANCE);
         self.expect(setting == Some("true"), &format!("the setting is {setting:?}"), which);
     }
 
     /// Asserts that the operation is undone, and that the model itself shows no trace of it.
-    pub(crate) fn prove_undone(&self, end: &End, which: &str) {
-        self.nothing_wrong(which);
+    pub(crate) fn assert_undone(&self, end: &End, which: &str) {
+        self.assert_no_rule_broken(which);
         let End::Undone(told) = end else { panic!("{which}: {end:?}") };
         self.expect(!self.world.certificates_unfinished(), "something temporary is left", which);
+
         for host in &self.hosts {
             let there = self.world.host(&host.name).unwrap();
             let started = self.world.cluster().process(&there.address).is_some();
             let same = (there.node_certificate, there.root_certificate)
                 == (host.node_certificate, host.root_certificate);
-            let stays = |line: &String| line.contains("stay there") || line.contains("stays a member");
-            let of_it = |line: &&String| line.contains(&format!("host {} ", host.name)) && stays(line);
-            let said = told.iter().any(|l| of_it(&l));
+            let said = told
+                .iter()
+                .filter(|line| line.contains(&format!("host {} ", host.name)))
+                .any(|line| line.contains("stay there") || line.contains("stays a member"));
             let what = format!("{} has not its old certificates, and nobody says so", host.name);
             self.expect(same || said, &what, which);
+
             let empty = self.world.certificates_left_empty(&there);
             self.expect(started || !empty, &format!("a directory was left on {}", host.name), which);
         }
+
         let cluster = self.world.cluster();
         for leaving in &self.plan.leaving {
             let live = cluster.membership_status(leaving.node) == Some(MembershipStatus::Live);
@@ -747,13 +815,14 @@ impl Stage {
         self.expect(setting == Some("true"), &format!("the setting is {setting:?}"), which);
     }
 
-    pub(crate) fn was_stopped(&self, records: &[Record]) -> bool {
-        use kwdb_scale_core::execute::Act;
-        records.iter().any(|r| matches!(r, Record::Intent { act: Act::Stop { .. }, .. }))
+    /// Restarts host `n`'s node on its old store.
+    pub(crate) fn restart_now(&self, n: u16) {
+        let restart = self.restart_event(n);
+        restart(&mut self.world.cluster());
     }
 
     /// Returns an event that restarts host `n`'s node on its old store.
-    pub(crate) fn restart(&self, n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
+    pub(crate) fn restart_event(&self, n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
         let hosts = self.world.hosts();
         let join = hosts.iter().map(|h| h.address.clone()).collect();
         let start = SimHost::numbered(n).node_start(StartMode::MultiReplica, join);
