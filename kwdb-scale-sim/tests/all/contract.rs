@@ -47,7 +47,7 @@ fn kwbase(world: &World) -> Kwbase<SimTransport> {
 }
 
 /// Adds a fresh host, and a host that is misconfigured with the first node's port.
-fn fresh_and_broken(world: &World) -> [SimHost; 2] {
+fn add_fresh_and_broken_hosts(world: &World) -> [SimHost; 2] {
     let fresh = SimHost::numbered(9);
     let broken = SimHost { address: SimHost::numbered(1).address, ..SimHost::numbered(10) };
     world.add_host(fresh.clone());
@@ -55,8 +55,9 @@ fn fresh_and_broken(world: &World) -> [SimHost; 2] {
     [fresh, broken]
 }
 
-async fn control(world: &World, control: &dyn DecommissionControl) {
-    let (facts, clock) = (world.facts(), world.clock());
+async fn check_control_contract(world: &World, control: &dyn DecommissionControl) {
+    let facts = world.facts();
+    let clock = world.clock();
     contract::decommission_control(&ControlFixture {
         control,
         facts: &facts,
@@ -68,8 +69,9 @@ async fn control(world: &World, control: &dyn DecommissionControl) {
     .await;
 }
 
-async fn single_replica(world: &World, control: &dyn DecommissionControl) {
-    let (facts, clock) = (world.facts(), world.clock());
+async fn check_single_replica_contract(world: &World, control: &dyn DecommissionControl) {
+    let facts = world.facts();
+    let clock = world.clock();
     contract::decommission_control_single_replica(&ControlFixture {
         control,
         facts: &facts,
@@ -81,13 +83,14 @@ async fn single_replica(world: &World, control: &dyn DecommissionControl) {
     .await;
 }
 
-async fn lifecycle(
+async fn check_lifecycle_contract(
     world: &World,
     lifecycle: &dyn NodeLifecycle,
     control: Option<&dyn DecommissionControl>,
     [fresh, broken]: [SimHost; 2],
 ) {
-    let (facts, clock) = (world.facts(), world.clock());
+    let facts = world.facts();
+    let clock = world.clock();
     contract::node_lifecycle(&LifecycleFixture {
         lifecycle,
         facts: &facts,
@@ -104,7 +107,8 @@ async fn lifecycle(
 #[tokio::test]
 async fn in_memory_facts_and_settings_meet_their_contracts() {
     let world = World::started(4);
-    let (facts, clock) = (world.facts(), world.clock());
+    let facts = world.facts();
+    let clock = world.clock();
     let kill = |gateway: &Address| assert!(world.cluster().kill_node(gateway));
     let fixture = FactsFixture {
         source: &facts,
@@ -114,6 +118,7 @@ async fn in_memory_facts_and_settings_meet_their_contracts() {
         kill: Mutex::new(Some(Box::new(kill))),
     };
     let settings = world.ports().settings;
+
     contract::settings_control(&*settings, &fixture).await;
     contract::fact_source(&fixture).await;
 }
@@ -121,36 +126,39 @@ async fn in_memory_facts_and_settings_meet_their_contracts() {
 #[tokio::test]
 async fn in_memory_decommission_control_meets_its_contract() {
     let world = World::started(5);
-    control(&world, &*world.ports().control).await;
+    check_control_contract(&world, &*world.ports().control).await;
+
     let world = World::started(5);
     let without = world.control().without_status();
     assert_eq!(without.status(&gateway(&world, 1), &leaving(&world), DEADLINE).await.unwrap(), None);
-    control(&world, &without).await;
+    check_control_contract(&world, &without).await;
+
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
-    single_replica(&world, &*world.ports().control).await;
+    check_single_replica_contract(&world, &*world.ports().control).await;
 }
 
 #[tokio::test]
 async fn kwbase_decommission_control_meets_its_contract() {
     let world = World::started(5);
-    control(&world, &kwbase(&world)).await;
+    check_control_contract(&world, &kwbase(&world)).await;
+
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
-    single_replica(&world, &kwbase(&world)).await;
+    check_single_replica_contract(&world, &kwbase(&world)).await;
 }
 
 #[tokio::test]
 async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
-    let more = fresh_and_broken(&world);
-    lifecycle(&world, &*world.ports().lifecycle, None, more).await;
+    let more = add_fresh_and_broken_hosts(&world);
+    check_lifecycle_contract(&world, &*world.ports().lifecycle, None, more).await;
 }
 
 #[tokio::test]
 async fn kwbase_lifecycle_meets_its_contract() {
     let world = World::started(4);
-    let more = fresh_and_broken(&world);
+    let more = add_fresh_and_broken_hosts(&world);
     let kwbase = kwbase(&world);
-    lifecycle(&world, &kwbase, Some(&kwbase), more).await;
+    check_lifecycle_contract(&world, &kwbase, Some(&kwbase), more).await;
 }
 
 #[tokio::test]
@@ -158,10 +166,13 @@ async fn journal_lock_and_clocks_meet_their_contracts() {
     let journal = MemJournal::default();
     contract::journal(&journal).await;
     contract::journal_reopened(&journal.clone()).await;
+
     let lock = MemLock::default();
     contract::operation_lock(&lock, &lock.clone()).await;
+
     let store = MemStore::new(&World::started(1));
     contract::shared_store(&store, &store.connect()).await;
+
     contract::clock(&World::started(1).clock()).await;
     contract::clock(&contract::WallClock::default()).await;
 }

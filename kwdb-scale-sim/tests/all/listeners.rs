@@ -14,18 +14,24 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-struct Twin {
+struct ListeningNodes {
     cluster: Shared,
     addresses: Vec<Address>,
     listeners: Listeners,
 }
 
+impl ListeningNodes {
+    fn model(&self) -> std::sync::MutexGuard<'_, Cluster> {
+        self.cluster.lock().unwrap()
+    }
+}
+
 /// Three nodes that have replicated their ranges.
-async fn three_nodes(security: Security, pace: Pace, certs: Option<&std::path::Path>) -> Twin {
+async fn three_nodes(security: Security, pace: Pace, certs: Option<&std::path::Path>) -> ListeningNodes {
     three_nodes_with(Config { security, ..Config::default() }, pace, certs).await
 }
 
-async fn three_nodes_with(config: Config, pace: Pace, certs: Option<&std::path::Path>) -> Twin {
+async fn three_nodes_with(config: Config, pace: Pace, certs: Option<&std::path::Path>) -> ListeningNodes {
     let security = config.security.clone();
     let addresses = free_addresses(3).unwrap();
     let mut cluster = Cluster::new(config);
@@ -45,7 +51,7 @@ async fn three_nodes_with(config: Config, pace: Pace, certs: Option<&std::path::
     for address in &addresses {
         listeners.open(address).await.unwrap();
     }
-    Twin { cluster, addresses, listeners }
+    ListeningNodes { cluster, addresses, listeners }
 }
 
 async fn connect(address: &Address) -> Result<Client, tokio_postgres::Error> {
@@ -63,22 +69,33 @@ fn cells(messages: &[SimpleQueryMessage]) -> Vec<Vec<Option<String>>> {
     rows.map(|row| (0..row.len()).map(|i| row.get(i).map(str::to_owned)).collect()).collect()
 }
 
-fn db_error(error: &tokio_postgres::Error) -> (String, String) {
+async fn select(client: &Client, sql: &str) -> Vec<Vec<Option<String>>> {
+    cells(&client.simple_query(sql).await.unwrap())
+}
+
+async fn wait_until_closed(client: &Client) {
+    while !client.is_closed() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+fn code_and_message(error: &tokio_postgres::Error) -> (String, String) {
     let error = error.as_db_error().unwrap_or_else(|| panic!("{error}"));
     (error.code().code().to_owned(), error.message().to_owned())
 }
 
 #[tokio::test]
 async fn core_queries_over_sql_return_the_models_rows() {
-    let twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    let client = connect(&twin.addresses[1]).await.unwrap();
+    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let client = connect(&nodes.addresses[1]).await.unwrap();
     let stores = {
-        let cluster = twin.cluster.lock().unwrap();
-        let Rows::Stores(stores) = cluster.rows(&twin.addresses[1], &Query::Stores).unwrap().rows else {
+        let cluster = nodes.model();
+        let Rows::Stores(stores) = cluster.rows(&nodes.addresses[1], &Query::Stores).unwrap().rows else {
             panic!()
         };
         stores.iter().map(|s| s.store_id).collect::<Vec<_>>()
     };
+
     for query in [
         Query::Cluster,
         Query::Liveness,
@@ -91,177 +108,183 @@ async fn core_queries_over_sql_return_the_models_rows() {
         Query::Jobs,
         Query::Settings(vec!["server.time_until_store_dead".to_owned()]),
     ] {
-        let rows = cells(&client.simple_query(&statement::sql(&query)).await.unwrap());
-        let answer = statement::parse(&query, &twin.addresses[1], statement::columns(&query), &rows).unwrap();
-        let expected = twin.cluster.lock().unwrap().rows(&twin.addresses[1], &query).unwrap();
+        let rows = select(&client, &statement::sql(&query)).await;
+        let answer =
+            statement::parse(&query, &nodes.addresses[1], statement::columns(&query), &rows).unwrap();
+
+        let expected = nodes.model().rows(&nodes.addresses[1], &query).unwrap();
         assert_eq!(answer.rows, expected.rows, "{query:?}");
     }
 }
 
 #[tokio::test]
 async fn answers_simple_statements_and_rejects_unsupported_ones() {
-    let twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    let client = connect(&twin.addresses[0]).await.unwrap();
-    let rows = cells(
-        &client.simple_query("SET statement_timeout = '5s'; SELECT 1; SELECT version()").await.unwrap(),
-    );
+    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let client = connect(&nodes.addresses[0]).await.unwrap();
+
+    let rows = select(&client, "SET statement_timeout = '5s'; SELECT 1; SELECT version()").await;
     assert_eq!(rows[0], [Some("1".to_owned())]);
     assert!(rows[1][0].as_deref().unwrap().starts_with("KaiwuDB V3.2.1 "));
+
+    // The query from KWDB's page on scaling.
     let page = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,
        sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated
     FROM kwdb_internal.kv_store_status;";
-    assert_eq!(
-        cells(&client.simple_query(page).await.unwrap()),
-        [[Some("0".to_owned()), Some("0".to_owned())]]
-    );
+    assert_eq!(select(&client, page).await, [[Some("0".to_owned()), Some("0".to_owned())]]);
+
     client.simple_query("SET CLUSTER SETTING server.time_until_store_dead = '75s'").await.unwrap();
     let shown = client.simple_query("SHOW CLUSTER SETTING server.time_until_store_dead").await.unwrap();
     assert_eq!(cells(&shown), [[Some("1m15s".to_owned())]]);
+
     let error = client.simple_query("SELECT * FROM nosuch").await.unwrap_err();
     assert_eq!(
-        db_error(&error),
+        code_and_message(&error),
         ("42601".into(), "the simulator does not know this statement: SELECT * FROM nosuch".into())
     );
+    // `query` uses the extended protocol, which is not supported.
     let error = client.query("SELECT 1", &[]).await.unwrap_err();
-    assert_eq!(db_error(&error).0, "0A000");
+    assert_eq!(code_and_message(&error).0, "0A000");
     // The session is still usable after both errors.
     client.simple_query("SELECT 1").await.unwrap();
-    let config = format!("host=127.0.0.1 port={} user=nosuchuser", twin.addresses[0].port().unwrap());
+
+    let config = format!("host=127.0.0.1 port={} user=nosuchuser", nodes.addresses[0].port().unwrap());
     let Err(error) = tokio_postgres::connect(&config, NoTls).await else { panic!() };
     assert_eq!(
-        db_error(&error),
+        code_and_message(&error),
         ("XXUUU".into(), "password authentication failed for user nosuchuser".into())
     );
 }
 
 #[tokio::test]
 async fn old_release_rejects_newer_queries_as_recorded() {
-    let twin = three_nodes_with(Config::release("V2.2.2"), Pace::Manual, None).await;
-    let client = connect(&twin.addresses[0]).await.unwrap();
+    let nodes = three_nodes_with(Config::release("V2.2.2"), Pace::Manual, None).await;
+    let client = connect(&nodes.addresses[0]).await.unwrap();
     let recordings = concat!(env!("CARGO_MANIFEST_DIR"), "/../kwdb-scale-core/tests/data/releases/V2.2.2");
 
     for (query, file) in [(Query::Streams, "streams"), (Query::Blocks("plant".into()), "time-series-blocks")]
     {
         let recorded = std::fs::read_to_string(format!("{recordings}/{file}.err")).unwrap();
-        let (code, _) = db_error(&client.simple_query(&statement::sql(&query)).await.unwrap_err());
+        let (code, _) = code_and_message(&client.simple_query(&statement::sql(&query)).await.unwrap_err());
         assert!(recorded.contains(&format!("SQLSTATE: {code}")), "{file}: {code}");
     }
 }
 
 #[tokio::test]
 async fn non_admin_user_cannot_read_the_topology() {
-    let twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    twin.listeners.set_user("bob", "Bob_123456", false);
-    let config = format!("host=127.0.0.1 port={} user=bob", twin.addresses[0].port().unwrap());
+    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    nodes.listeners.set_user("bob", "Bob_123456", false);
+    let config = format!("host=127.0.0.1 port={} user=bob", nodes.addresses[0].port().unwrap());
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
     tokio::spawn(connection);
+
     let error = client.simple_query(&statement::sql(&Query::Nodes)).await.unwrap_err();
     assert_eq!(
-        db_error(&error),
+        code_and_message(&error),
         (
             "42501".into(),
             "only users with the admin role are allowed to read kwdb_internal.gossip_nodes".into()
         )
     );
+
     let query = Query::Cluster;
-    let rows = cells(&client.simple_query(&statement::sql(&query)).await.unwrap());
-    let answer = statement::parse(&query, &twin.addresses[0], statement::columns(&query), &rows).unwrap();
+    let rows = select(&client, &statement::sql(&query)).await;
+    let answer = statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows).unwrap();
     let Rows::Cluster(row) = answer.rows else { panic!() };
     assert_eq!(row.is_admin, Some(false));
-    let rows = cells(&client.simple_query(&statement::sql(&Query::Zones)).await.unwrap());
-    assert!(
-        statement::parse(&Query::Zones, &twin.addresses[0], statement::columns(&Query::Zones), &rows)
-            .is_err()
-    );
+
+    let rows = select(&client, &statement::sql(&Query::Zones)).await;
+    let zones =
+        statement::parse(&Query::Zones, &nodes.addresses[0], statement::columns(&Query::Zones), &rows);
+    assert!(zones.is_err());
 }
 
 #[tokio::test]
 async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
-    let mut twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    let idle = connect(&twin.addresses[2]).await.unwrap();
-    let transaction = connect(&twin.addresses[2]).await.unwrap();
+    let mut nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let idle = connect(&nodes.addresses[2]).await.unwrap();
+    let transaction = connect(&nodes.addresses[2]).await.unwrap();
     transaction.simple_query("BEGIN; SELECT 1").await.unwrap();
-    let waits = |twin: &Twin| twin.cluster.lock().unwrap().drain_waits_until(&twin.addresses[2]);
-    twin.cluster.lock().unwrap().refuse_clients(&twin.addresses[2]).unwrap();
-    assert!(waits(&twin).is_some());
-    while !idle.is_closed() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    transaction.simple_query("SELECT 1; ROLLBACK; BEGIN").await.unwrap();
-    let error = connect(&twin.addresses[2]).await.unwrap_err();
-    assert_eq!(db_error(&error), ("57P01".into(), "server is not accepting clients".into()));
 
-    twin.cluster.lock().unwrap().drain(&twin.addresses[2]).unwrap();
-    while !transaction.is_closed() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let error = connect(&twin.addresses[2]).await.unwrap_err();
-    assert_eq!(db_error(&error).0, "57P01");
-    twin.cluster.lock().unwrap().kill_node(&twin.addresses[2]);
+    // The first phase of a drain closes idle sessions, and waits for the open transaction.
+    nodes.model().refuse_clients(&nodes.addresses[2]).unwrap();
+    assert!(nodes.model().drain_waits_until(&nodes.addresses[2]).is_some());
+    wait_until_closed(&idle).await;
+    transaction.simple_query("SELECT 1; ROLLBACK; BEGIN").await.unwrap();
+    let error = connect(&nodes.addresses[2]).await.unwrap_err();
+    assert_eq!(code_and_message(&error), ("57P01".into(), "server is not accepting clients".into()));
+
+    nodes.model().drain(&nodes.addresses[2]).unwrap();
+    wait_until_closed(&transaction).await;
+    let error = connect(&nodes.addresses[2]).await.unwrap_err();
+    assert_eq!(code_and_message(&error).0, "57P01");
+
+    nodes.model().kill_node(&nodes.addresses[2]);
     // The port is closed a moment after the connections.
-    while tokio::net::TcpStream::connect(twin.addresses[2].as_str()).await.is_ok() {
+    while tokio::net::TcpStream::connect(nodes.addresses[2].as_str()).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let again = NodeStart::new(twin.addresses[2].clone(), twin.addresses.clone());
-    twin.cluster.lock().unwrap().start_node(again).unwrap();
-    twin.listeners.open(&twin.addresses[2]).await.unwrap();
-    twin.cluster.lock().unwrap().advance(Duration::from_secs(5));
-    connect(&twin.addresses[2]).await.unwrap();
+
+    let again = NodeStart::new(nodes.addresses[2].clone(), nodes.addresses.clone());
+    nodes.model().start_node(again).unwrap();
+    nodes.listeners.open(&nodes.addresses[2]).await.unwrap();
+    nodes.model().advance(Duration::from_secs(5));
+    connect(&nodes.addresses[2]).await.unwrap();
 }
 
 #[tokio::test]
 async fn clients_stall_until_the_quorum_is_restored() {
-    let mut twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    let client = connect(&twin.addresses[0]).await.unwrap();
-    for address in &twin.addresses[1..] {
-        assert!(twin.cluster.lock().unwrap().kill_node(address));
+    let mut nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let client = connect(&nodes.addresses[0]).await.unwrap();
+
+    for address in &nodes.addresses[1..] {
+        assert!(nodes.model().kill_node(address));
     }
-    let late = connect(&twin.addresses[0]);
+    let late = connect(&nodes.addresses[0]);
     let query = client.simple_query("SELECT 1");
     tokio::pin!(late, query);
     let stalled = tokio::time::timeout(Duration::from_millis(200), async {
         tokio::select! { _ = &mut late => "connected", _ = &mut query => "answered" }
     });
     assert!(stalled.await.is_err());
-    for address in &twin.addresses[1..] {
-        let again = NodeStart::new(address.clone(), twin.addresses.clone());
-        twin.cluster.lock().unwrap().start_node(again).unwrap();
-        twin.listeners.open(address).await.unwrap();
+
+    for address in &nodes.addresses[1..] {
+        let again = NodeStart::new(address.clone(), nodes.addresses.clone());
+        nodes.model().start_node(again).unwrap();
+        nodes.listeners.open(address).await.unwrap();
     }
-    twin.cluster.lock().unwrap().advance(Duration::from_secs(30));
+    nodes.model().advance(Duration::from_secs(30));
     query.await.unwrap();
     late.await.unwrap();
+}
+
+/// Returns a connector that trusts the CA in `ca_dir`, and presents root's certificate from `client_dir`.
+fn connector(ca_dir: &std::path::Path, client_dir: Option<&std::path::Path>) -> MakeRustlsConnect {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca_dir.join("ca.crt")).unwrap()).unwrap();
+    let builder = rustls::ClientConfig::builder_with_provider(kwdb_scale_tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
+
+    let Some(dir) = client_dir else {
+        return MakeRustlsConnect::new(builder.with_no_client_auth());
+    };
+    let certificate = CertificateDer::from_pem_file(dir.join("client.root.crt")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(dir.join("client.root.key")).unwrap();
+    MakeRustlsConnect::new(builder.with_client_auth_cert(vec![certificate], key).unwrap())
 }
 
 #[tokio::test]
 async fn secure_node_requires_a_certificate_or_a_password() {
     let tmp = tempfile::tempdir().unwrap();
-    let (ours, theirs) = (tmp.path().join("ours"), tmp.path().join("theirs"));
+    let ours = tmp.path().join("ours");
+    let theirs = tmp.path().join("theirs");
     certs::create(&ours, &["127.0.0.1"], &["root"]).unwrap();
     certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
     let security = Security::Ca(std::fs::read_to_string(ours.join("ca.crt")).unwrap());
-    let twin = three_nodes(security, Pace::Manual, Some(&ours)).await;
-    twin.listeners.set_user("alice", "Alice_12345", true);
-    let port = twin.addresses[0].port().unwrap();
-
-    let connector = |ca: &std::path::Path, client: Option<&std::path::Path>| {
-        let provider = kwdb_scale_tls::provider();
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(ca.join("ca.crt")).unwrap()).unwrap();
-        let builder = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots);
-        MakeRustlsConnect::new(match client {
-            None => builder.with_no_client_auth(),
-            Some(dir) => builder
-                .with_client_auth_cert(
-                    vec![CertificateDer::from_pem_file(dir.join("client.root.crt")).unwrap()],
-                    PrivateKeyDer::from_pem_file(dir.join("client.root.key")).unwrap(),
-                )
-                .unwrap(),
-        })
-    };
+    let nodes = three_nodes(security, Pace::Manual, Some(&ours)).await;
+    nodes.listeners.set_user("alice", "Alice_12345", true);
+    let port = nodes.addresses[0].port().unwrap();
     let as_user = |user: &str, password: &str| {
         format!("host=127.0.0.1 port={port} sslmode=require user={user} {password}")
     };
@@ -275,7 +298,8 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     else {
         panic!()
     };
-    assert_eq!(db_error(&error).0, "XXUUU");
+    assert_eq!(code_and_message(&error).0, "XXUUU");
+
     // Passwords.
     let alice = as_user("alice", "password=Alice_12345");
     assert!(tokio_postgres::connect(&alice, connector(&ours, None)).await.is_ok());
@@ -283,10 +307,12 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     else {
         panic!()
     };
-    assert_eq!(db_error(&error).1, "password authentication failed for user alice");
+    assert_eq!(code_and_message(&error).1, "password authentication failed for user alice");
+
     // Reject a client that trusts another CA, and one whose certificate is from another CA.
     assert!(tokio_postgres::connect(&alice, connector(&theirs, None)).await.is_err());
     assert!(tokio_postgres::connect(&as_user("root", ""), connector(&ours, Some(&theirs))).await.is_err());
+
     // A plaintext connection is accepted, but needs a password.
     let plain = format!("host=127.0.0.1 port={port} sslmode=disable user=alice password=Alice_12345");
     assert!(tokio_postgres::connect(&plain, NoTls).await.is_ok());

@@ -11,7 +11,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Pace, Request};
-use kwdb_scale_core::rows::{Query, RangeKind, Rows};
+use kwdb_scale_core::rows::{Query, RangeKind, Rows, StoreRow};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, TableSpec};
@@ -21,21 +21,26 @@ use crate::planning::plan;
 const MIB: u64 = 1 << 20;
 
 /// A settled cluster with a table.
-fn world(config: Config, nodes: u16, ranges: u32, bytes_per_range: u64) -> World {
+fn settled_world(config: Config, nodes: u16, ranges: u32, bytes_per_range: u64) -> World {
     let config = Config { store_capacity: 1 << 42, ..config };
     let world = World::started_with(config, StartMode::MultiReplica, nodes);
     if ranges > 0 {
         let table = TableSpec { bytes_per_range, ..TableSpec::new("app", "kv", ranges) };
         world.cluster().create_table(table).unwrap();
     }
-    let mut moved = u64::MAX;
-    while std::mem::replace(&mut moved, world.cluster().replicas_added()) != moved {
+
+    // The cluster is settled once no replica has moved for an hour.
+    loop {
+        let moved = world.cluster().replicas_added();
         world.advance(Duration::from_secs(3600));
+        if world.cluster().replicas_added() == moved {
+            break;
+        }
     }
     world
 }
 
-async fn planned(world: &World, leaving: &[u32], pace: Pace) -> (Observation, Plan) {
+async fn plan_scale_in(world: &World, leaving: &[u32], pace: Pace) -> (Observation, Plan) {
     let nodes = leaving.iter().map(|node| NodeRef::Id(NodeId(*node))).collect();
     let request = Request {
         operation: Goal::ScaleIn { nodes },
@@ -48,21 +53,22 @@ async fn planned(world: &World, leaving: &[u32], pace: Pace) -> (Observation, Pl
 }
 
 /// Runs the plan. Returns its duration in seconds, and the measurements from its journal.
-async fn carried_out(world: &World, plan: Plan) -> (f64, Former) {
+async fn run_and_measure(world: &World, plan: Plan) -> (f64, Former) {
     let ports = world.ports();
-    let (journal, began) = (ports.journal.clone(), world.now());
+    let journal = ports.journal.clone();
+    let began = world.now();
     let end = Operation::begin(plan, ports).await.unwrap().run().await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
     let took = world.now().duration_since(began).as_secs_f64();
     (took, Former::of(&journal.records().await.unwrap()).unwrap())
 }
 
-fn seconds(forecast: &Forecast) -> f64 {
+fn forecast_seconds(forecast: &Forecast) -> f64 {
     forecast.duration.known().unwrap().as_secs_f64()
 }
 
 #[track_caller]
-fn fits(foretold: f64, took: f64, what: &str) {
+fn assert_within_factor_of_two(foretold: f64, took: f64, what: &str) {
     assert!((0.5..=2.0).contains(&(foretold / took)), "{what}: {foretold} s foretold, {took} s taken");
 }
 
@@ -78,20 +84,29 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
         (6, 200, 64, Pace::Tail),
         (4, 200, 512, Pace::Tail),
     ] {
-        let world = world(Config::default(), nodes, ranges, mib * MIB);
-        let (observation, plan) = planned(&world, &[u32::from(nodes)], pace).await;
+        let world = settled_world(Config::default(), nodes, ranges, mib * MIB);
+        let (observation, plan) = plan_scale_in(&world, &[u32::from(nodes)], pace).await;
+
         let forecast = forecast(&observation, &plan, None);
-        let (took, _) = carried_out(&world, plan).await;
-        fits(seconds(&forecast), took, &format!("{nodes} nodes, {ranges} ranges of {mib} MiB, {pace:?}"));
+        let (took, _) = run_and_measure(&world, plan).await;
+
+        assert_within_factor_of_two(
+            forecast_seconds(&forecast),
+            took,
+            &format!("{nodes} nodes, {ranges} ranges of {mib} MiB, {pace:?}"),
+        );
     }
 }
 
 #[tokio::test]
 async fn forecast_fits_two_nodes_removed_together() {
-    let world = world(Config::default(), 6, 600, MIB);
-    let (observation, plan) = planned(&world, &[5, 6], Pace::Tail).await;
+    let world = settled_world(Config::default(), 6, 600, MIB);
+    let (observation, plan) = plan_scale_in(&world, &[5, 6], Pace::Tail).await;
+
     let forecast = forecast(&observation, &plan, None);
-    fits(seconds(&forecast), carried_out(&world, plan).await.0, "two of six");
+    let (took, _) = run_and_measure(&world, plan).await;
+
+    assert_within_factor_of_two(forecast_seconds(&forecast), took, "two of six");
 }
 
 /// This cluster copies data eight times slower than its settings allow.
@@ -100,27 +115,31 @@ async fn forecast_fits_two_nodes_removed_together() {
 async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 2 * MIB;
-    let world = world(config, 6, 200, 64 * MIB);
-    let (observation, plan) = planned(&world, &[6], Pace::Tail).await;
-    let first = seconds(&forecast(&observation, &plan, None));
-    let (took, former) = carried_out(&world, plan).await;
+    let world = settled_world(config, 6, 200, 64 * MIB);
+
+    let (observation, plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
+    let first = forecast_seconds(&forecast(&observation, &plan, None));
+    let (took, former) = run_and_measure(&world, plan).await;
     assert!(first * 2.0 < took, "{first} s foretold, {took} s taken: the settings say nothing of slow disks");
     assert_eq!(Some(&former.replicas), observation.nodes[&NodeId(6)].replicas.known());
 
     world.advance(Duration::from_secs(4 * 3600));
-    let (observation, plan) = planned(&world, &[5], Pace::Tail).await;
+    let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
     let second = forecast(&observation, &plan, Some(&Measured::by(vec![former.clone()])));
     assert!(second.basis.starts_with("the removal of 20"), "{}", second.basis);
+
     // An earlier removal is ignored if it moved far fewer replicas or used another pace.
-    let other = |edit: &dyn Fn(&mut Former)| {
+    let forecast_with_edited = |edit: &dyn Fn(&mut Former)| {
         let mut other = former.clone();
         edit(&mut other);
         forecast(&observation, &plan, Some(&Measured::by(vec![other])))
     };
     let settings = forecast(&observation, &plan, None);
-    assert_eq!(other(&|former| former.replicas = 3), settings);
-    assert_eq!(other(&|former| former.pace = Pace::Full), settings);
-    fits(seconds(&second), carried_out(&world, plan).await.0, "the second removal");
+    assert_eq!(forecast_with_edited(&|former| former.replicas = 3), settings);
+    assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), settings);
+
+    let (took, _) = run_and_measure(&world, plan).await;
+    assert_within_factor_of_two(forecast_seconds(&second), took, "the second removal");
 }
 
 /// Durations measured on a real V3.2.1 with small rows: `kwbase node decommission` at the servers' pace, and
@@ -139,10 +158,14 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
         (5, &[5], 357, Pace::Tail, 43.9),
         (4, &[4], 357, Pace::Tail, 86.5),
     ] {
-        let world = world(Config::default(), nodes, ranges - 57, 1000);
-        let (observation, plan) = planned(&world, leaving, pace).await;
+        let world = settled_world(Config::default(), nodes, ranges - 57, 1000);
+        let (observation, plan) = plan_scale_in(&world, leaving, pace).await;
         let forecast = forecast(&observation, &plan, None);
-        fits(seconds(&forecast), took, &format!("{leaving:?} of {nodes} nodes, {ranges} ranges, {pace:?}"));
+        assert_within_factor_of_two(
+            forecast_seconds(&forecast),
+            took,
+            &format!("{leaving:?} of {nodes} nodes, {ranges} ranges, {pace:?}"),
+        );
     }
 }
 
@@ -150,14 +173,18 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
 /// without copying, took 28 s in total.
 #[tokio::test]
 async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
-    let world = world(Config::default(), 6, 40, 1000);
-    let (_, mut former) = carried_out(&world, planned(&world, &[6], Pace::Tail).await.1).await;
-    (former.took, former.samples) = (SignedDuration::from_secs(34), SignedDuration::from_secs(4));
+    let world = settled_world(Config::default(), 6, 40, 1000);
+    let (_, first_plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
+    let (_, mut former) = run_and_measure(&world, first_plan).await;
+    former.took = SignedDuration::from_secs(34);
+    former.samples = SignedDuration::from_secs(4);
     world.advance(Duration::from_secs(3600));
-    let (observation, plan) = planned(&world, &[5], Pace::Tail).await;
+
+    let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
     let forecast = forecast(&observation, &plan, Some(&Measured::by(vec![former])));
+
     assert!(forecast.basis.starts_with("the removal of"), "{forecast}");
-    fits(seconds(&forecast), 28.0, "the fifth node");
+    assert_within_factor_of_two(forecast_seconds(&forecast), 28.0, "the fifth node");
 }
 
 /// Durations measured on labs with `--speed`, which speeds up the servers' clocks but not the waits of
@@ -173,24 +200,37 @@ async fn forecast_matches_recorded_runs_of_sped_up_labs() {
         (5, 400, 20.0, Pace::Server, 23.8),
         (5, 200, 5.0, Pace::Full, 7.6),
     ] {
-        let world = world(Config::default(), nodes, ranges, 1000);
-        let (observation, mut plan) = planned(&world, &[u32::from(nodes)], pace).await;
+        let world = settled_world(Config::default(), nodes, ranges, 1000);
+        let (observation, mut plan) = plan_scale_in(&world, &[u32::from(nodes)], pace).await;
         // Use the policy of a lab's configuration file.
         plan.policy.stays_down = SignedDuration::from_millis(500);
         plan.policy.sample_spacing = SignedDuration::from_secs(2);
+
         let forecast = forecast(&observation, &plan, Some(&Measured::default().with_clock(speed)));
-        fits(seconds(&forecast), took, &format!("{nodes} nodes, {ranges} ranges, speed {speed}, {pace:?}"));
+        assert_within_factor_of_two(
+            forecast_seconds(&forecast),
+            took,
+            &format!("{nodes} nodes, {ranges} ranges, speed {speed}, {pace:?}"),
+        );
+    }
+}
+
+fn edit_stores(observation: &mut Observation, node: u32, edit: impl Fn(&mut StoreRow)) {
+    for store in observation.nodes.get_mut(&NodeId(node)).unwrap().stores.values_mut() {
+        edit(&mut store.status);
     }
 }
 
 #[tokio::test]
 async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
-    let world = world(Config::default(), 4, 200, 64 * MIB);
-    let (mut observation, plan) = planned(&world, &[4], Pace::Tail).await;
+    let world = settled_world(Config::default(), 4, 200, 64 * MIB);
+    let (mut observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
+
     let whole = forecast(&observation, &plan, None);
     let moved = observation.nodes[&NodeId(4)].stores.values().next().unwrap().status.used.unwrap();
     assert_eq!((&whole.bytes, &whole.relational_bytes), (&Fact::Known(moved), &Fact::Known(moved)));
     assert_eq!(whole.time_series_bytes, Fact::Known(0));
+
     let text = whole.to_string();
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines.len() == 2 && lines.iter().all(|line| line.len() <= 100), "{text}");
@@ -199,30 +239,28 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
         "{text}"
     );
     assert!(lines[0].ends_with(" % full") && lines[1].starts_with("takes about "), "{text}");
+
     let json = serde_json::to_string(&whole).unwrap();
     assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), whole);
 
     // A member whose disk is nearly full of other files.
-    let store =
-        |observation: &mut Observation, node: u32, edit: &dyn Fn(&mut kwdb_scale_core::rows::StoreRow)| {
-            let stores = &mut observation.nodes.get_mut(&NodeId(node)).unwrap().stores;
-            stores.values_mut().for_each(|store| edit(&mut store.status));
-        };
-    store(&mut observation, 2, &|row| {
-        (row.capacity, row.available) = (Some(1000 * moved), Some(205 * moved))
+    edit_stores(&mut observation, 2, |row| {
+        row.capacity = Some(1000 * moved);
+        row.available = Some(205 * moved);
     });
     let full = forecast(&observation, &plan, None);
     let fullest = full.fullest.known().unwrap();
     assert_eq!((fullest.node, fullest.percent), (NodeId(2), 80), "{full}");
 
     // A value that the servers do not report is unknown, never zero.
-    store(&mut observation, 4, &|row| row.used = Some(0));
+    edit_stores(&mut observation, 4, |row| row.used = Some(0));
     let linked = forecast(&observation, &plan, None);
     assert_eq!(
         linked.bytes.why_unknown(),
         Some("n4 reports 0 bytes, as it does if its store is a symbolic link")
     );
-    store(&mut observation, 4, &|row| row.started_at = row.updated_at);
+
+    edit_stores(&mut observation, 4, |row| row.started_at = row.updated_at);
     let young = forecast(&observation, &plan, None);
     for why in [young.bytes.why_unknown(), young.duration.why_unknown(), young.fullest.why_unknown()] {
         assert_eq!(why, Some("n4 started less than a minute ago"));
@@ -234,39 +272,43 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
 
 #[tokio::test]
 async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
-    let world = world(Config::default(), 4, 0, 0);
+    let world = settled_world(Config::default(), 4, 0, 0);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 40) };
     world.cluster().create_table(table).unwrap();
     world.advance(Duration::from_secs(4 * 3600));
-    let (observation, plan) = planned(&world, &[4], Pace::Tail).await;
-    let told = forecast(&observation, &plan, None);
-    assert!(told.bytes.known().is_some() && told.relational_bytes.known().is_none(), "{told:?}");
+
+    let (observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
+    let estimate = forecast(&observation, &plan, None);
+    assert!(estimate.bytes.known().is_some() && estimate.relational_bytes.known().is_none(), "{estimate:?}");
     assert!(
-        told.to_string().contains("time-series: unknown, because the disks of host n4 were not"),
-        "{told}"
+        estimate.to_string().contains("time-series: unknown, because the disks of host n4 were not"),
+        "{estimate}"
     );
+
     // The operation does not request moves of time-series ranges, and the forecast must allow for that.
-    fits(seconds(&told), carried_out(&world, plan).await.0, "time-series ranges");
+    let (took, _) = run_and_measure(&world, plan).await;
+    assert_within_factor_of_two(forecast_seconds(&estimate), took, "time-series ranges");
 }
 
 /// When one of five nodes leaves, ranges with five replicas drop its replica instead of moving it.
 #[tokio::test]
 async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
-    let world = world(Config::default(), 5, 0, 0);
-    let (mut observation, plan) = planned(&world, &[5], Pace::Tail).await;
+    let world = settled_world(Config::default(), 5, 0, 0);
+    let (mut observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
     let stores: Vec<StoreId> =
         observation.nodes.values().flat_map(|node| node.stores.keys().copied()).collect();
     if let Fact::Known(ranges) = &mut observation.ranges {
         ranges.retain(|range| range.replicas.len() == stores.len());
         assert!(!ranges.is_empty());
     }
-    let told = forecast(&observation, &plan, None);
-    assert_eq!((told.replicas, told.bytes), (Fact::Known(0), Fact::Known(0)));
+
+    let estimate = forecast(&observation, &plan, None);
+    assert_eq!((estimate.replicas, estimate.bytes), (Fact::Known(0), Fact::Known(0)));
 }
 
 #[tokio::test]
 async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
-    let world = world(Config::default(), 4, 0, 0);
+    let world = settled_world(Config::default(), 4, 0, 0);
     let table = TableSpec {
         kind: RangeKind::TimeSeries,
         bytes_per_range: 8 * MIB,
@@ -275,6 +317,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     world.cluster().create_table(table).unwrap();
     world.add_host(SimHost::numbered(5));
     world.advance(Duration::from_secs(4 * 3600));
+
     let mut measured = Measured::default();
     let Rows::Sizes(sizes) = world.cluster().rows(&SimHost::numbered(1).address, &Query::Sizes).unwrap().rows
     else {
@@ -282,6 +325,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     };
     let logical = sizes[3].logical_bytes.unwrap();
     measured.sizes = sizes;
+
     let nodes = vec![NodeRef::Id(NodeId(4))];
     for operation in
         [Goal::ScaleIn { nodes: nodes.clone() }, Goal::Replace { nodes, hosts: vec!["n5".into()] }]
@@ -292,6 +336,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
         for store in observation.nodes.values_mut().flat_map(|node| node.stores.values_mut()) {
             store.status.used = Some(3 * logical);
         }
+
         let plan = plan(&world.ports(), &observation, &request, &Policy::default()).await.unwrap();
         let bytes = *forecast(&observation, &plan, Some(&measured)).bytes.known().unwrap();
         assert!((logical..=logical * 3 / 2).contains(&bytes), "{bytes} of {logical}");

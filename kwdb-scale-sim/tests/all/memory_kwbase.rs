@@ -33,7 +33,7 @@ fn gateway(world: &World, n: u16) -> Gateway {
     Gateway { node, sql_address: host.address.clone(), address: host.address, host: Some(host.name) }
 }
 
-fn stop_of(world: &World, n: u16) -> StopNode {
+fn stop_request(world: &World, n: u16) -> StopNode {
     let g = gateway(world, n);
     StopNode { node: g.node, address: g.address, host: g.host, via: gateway(world, 1), deadline: MINUTE }
 }
@@ -45,23 +45,25 @@ async fn apply(world: &World, ports: Ports, operation: Goal) -> End {
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
-fn with_kwbase(world: &World) -> Ports {
+fn kwbase_ports(world: &World) -> Ports {
     let kwbase = Arc::new(kwbase(world));
     Ports { control: kwbase.clone(), lifecycle: kwbase, ..world.ports() }
 }
 
-async fn out_and_in(config: Config) {
+async fn assert_scales_out_and_in(config: Config) {
     let security = config.security.clone();
     let world = World::started_with(config, StartMode::MultiReplica, 4);
     world.cluster().create_table(TableSpec::new("app", "kv", 21)).unwrap();
     world.advance(MINUTE * 5);
     world.add_host(SimHost { security, ..SimHost::numbered(5) });
+
     let out = Goal::ScaleOut { hosts: vec![HostName::new("n5")] };
-    let end = apply(&world, with_kwbase(&world), out).await;
+    let end = apply(&world, kwbase_ports(&world), out).await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_eq!(world.node_on("n5"), Some(NodeId(5)));
-    let r#in = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] };
-    let end = apply(&world, with_kwbase(&world), r#in).await;
+
+    let scale_in = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] };
+    let end = apply(&world, kwbase_ports(&world), scale_in).await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert!(!world.cluster().listening(&SimHost::numbered(5).address));
     assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
@@ -69,16 +71,16 @@ async fn out_and_in(config: Config) {
 
 #[tokio::test]
 async fn scales_an_insecure_cluster_out_and_in() {
-    out_and_in(Config::default()).await;
+    assert_scales_out_and_in(Config::default()).await;
 }
 
 #[tokio::test]
 async fn scales_a_secure_cluster_out_and_in() {
-    out_and_in(Config { security: Security::Ca("lab".to_owned()), ..Config::default() }).await;
+    assert_scales_out_and_in(Config { security: Security::Ca("lab".to_owned()), ..Config::default() }).await;
 }
 
 /// Removes the last of four nodes with the command line.
-async fn scale_in_by_commands(world: &World, kwbase: Kwbase<SimTransport>) {
+async fn assert_removes_node_4(world: &World, kwbase: Kwbase<SimTransport>) {
     let kwbase = Arc::new(kwbase);
     let ports = Ports { control: kwbase.clone(), lifecycle: kwbase, ..world.ports() };
     let end = apply(world, ports, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] }).await;
@@ -95,7 +97,8 @@ async fn removes_a_node_that_has_a_separate_sql_port() {
     };
     world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
     world.advance(MINUTE * 5);
-    scale_in_by_commands(&world, kwbase(&world)).await;
+
+    assert_removes_node_4(&world, kwbase(&world)).await;
 }
 
 #[tokio::test]
@@ -103,16 +106,22 @@ async fn commands_pass_the_configured_or_discovered_cluster_name() {
     for is_configured in [true, false] {
         let world = World::new(Config::default());
         let flags = SharedFlags::parse(&["kwbase", "start", "--cluster-name=prod"]).known().cloned().unwrap();
-        (1..=4).for_each(|n| world.cluster().set_start_flags(&SimHost::numbered(n).address, flags.clone()));
+        for n in 1..=4 {
+            world.cluster().set_start_flags(&SimHost::numbered(n).address, flags.clone());
+        }
         world.start_all(&StartMode::MultiReplica, (1..=4).map(SimHost::numbered).collect());
         world.advance(MINUTE * 5);
+
+        // An adapter that does not know the name is rejected.
         let via = gateway(&world, 1);
         let error = kwbase(&world).mark(&via, &[NodeId(4)], MINUTE).await.unwrap_err();
         assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
 
-        let mut hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
         let kwbase = if is_configured {
-            hosts.iter_mut().for_each(|host| host.extra_flags.push("--cluster-name=prod".to_owned()));
+            let mut hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
+            for host in &mut hosts {
+                host.extra_flags.push("--cluster-name=prod".to_owned());
+            }
             Kwbase::new(Arc::new(world.transport()), hosts).unwrap()
         } else {
             kwbase(&world).with_facts(world.ports().facts)
@@ -120,7 +129,7 @@ async fn commands_pass_the_configured_or_discovered_cluster_name() {
         assert!(kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
         assert!(!kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
         world.advance(MINUTE * 5);
-        scale_in_by_commands(&world, kwbase).await;
+        assert_removes_node_4(&world, kwbase).await;
     }
 }
 
@@ -129,10 +138,12 @@ async fn inspection_reports_build_store_content_and_open_ports() {
     let world = World::started(3);
     world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(4) });
     let kwbase = kwbase(&world);
+
     let facts = kwbase.inspect(&HostName::new("n4")).await.unwrap();
     assert_eq!(facts.build, Fact::Known("V3.1.0".to_owned()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.listening, Fact::Known(Vec::new()));
+
     let used = kwbase.inspect(&HostName::new("n1")).await.unwrap();
     let Fact::Known(StoreContent::InUse(names)) = &used.stores[0].content else { panic!("{used:?}") };
     assert!(names.iter().any(|n| n == "kwbase.start_mode"), "{names:?}");
@@ -149,6 +160,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let back = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
     assert!(!back[0].decommissioning, "it had been marked all the same");
 
+    // A start in the wrong mode fails.
     let mode = StartMode::SingleReplica;
     world.add_host(SimHost::numbered(5));
     let kwbase = self::kwbase(&world);
@@ -157,7 +169,8 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let StartOutcome::Failed(text) = kwbase.start(&start).await.unwrap() else { panic!() };
     assert!(text.contains("start-single-replica"), "{text}");
 
-    let stop = stop_of(&world, 4);
+    // A stop is denied until the node is marked and empty.
+    let stop = stop_request(&world, 4);
     let refused = kwbase.stop(&stop).await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::Denied, "{}", refused.chain());
     while kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].replicas > 0 {
@@ -180,8 +193,10 @@ async fn a_command_that_hangs_ends_at_its_deadline() {
     for n in [2, 3] {
         world.cluster().kill_node(&SimHost::numbered(n).address);
     }
+
     let began = world.now();
     let late = kwbase(&world).mark(&gateway(&world, 1), &[NodeId(3)], MINUTE).await.unwrap_err();
+
     assert_eq!(late.kind(), PortErrorKind::Deadline, "{}", late.chain());
     assert_eq!(world.now().duration_since(began).as_secs(), 60);
 }
@@ -196,7 +211,9 @@ async fn lost_answer_is_reported_as_connection_lost() {
     );
     let hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
     let kwbase = Kwbase::new(Arc::new(lossy), hosts).unwrap();
+
     let lost = kwbase.mark(&gateway(&world, 1), &[NodeId(4)], MINUTE).await.unwrap_err();
+
     assert_eq!(lost.kind(), PortErrorKind::ConnectionLost);
     let via = gateway(&world, 1).address;
     let status = world.cluster().decommission_status(&via, &[NodeId(4)]).unwrap();
@@ -258,7 +275,8 @@ impl NodeLifecycle for Firewall {
 async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> End {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
-    let (host, mut inventory) = (HostName::new("n5"), world.inventory());
+    let host = HostName::new("n5");
+    let mut inventory = world.inventory();
     inventory.hosts.get_mut(&host).unwrap().brpc_address = Some(Address::new(BRPC));
     let request =
         Request { operation: Goal::ScaleOut { hosts: vec![host] }, inventory, options: Options::default() };

@@ -27,11 +27,11 @@ use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
 
 use crate::planning::plan;
 
-async fn planned(world: &World, ports: &Ports, operation: Goal) -> Result<Plan, Refusal> {
-    planned_with(world, ports, operation, Options::default()).await
+async fn try_plan(world: &World, ports: &Ports, operation: Goal) -> Result<Plan, Refusal> {
+    try_plan_with(world, ports, operation, Options::default()).await
 }
 
-async fn planned_with(
+async fn try_plan_with(
     world: &World,
     ports: &Ports,
     operation: Goal,
@@ -44,22 +44,22 @@ async fn planned_with(
     plan(&world.ports(), &observation, &request, &policy).await
 }
 
-async fn run(world: &World, ports: Ports, operation: Goal) -> End {
-    let plan = match planned(world, &ports, operation).await {
+async fn plan_and_run(world: &World, ports: Ports, operation: Goal) -> End {
+    let plan = match try_plan(world, &ports, operation).await {
         Ok(plan) => plan,
         Err(refusal) => panic!("{refusal}"),
     };
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
-async fn applied(world: &World, operation: Goal) -> Vec<String> {
-    match run(world, world.ports(), operation).await {
+async fn run_to_done(world: &World, operation: Goal) -> Vec<String> {
+    match plan_and_run(world, world.ports(), operation).await {
         End::Done(proof) => proof,
         other => panic!("{other:?}"),
     }
 }
 
-fn stopped(end: End) -> Stopped {
+fn expect_stopped(end: End) -> Stopped {
     match end {
         End::Stopped(stopped) => stopped,
         other => panic!("{other:?}"),
@@ -67,7 +67,7 @@ fn stopped(end: End) -> Stopped {
 }
 
 /// Creates a settled cluster of `nodes` nodes with a table of 40 ranges.
-fn settled(nodes: u16) -> World {
+fn settled_cluster(nodes: u16) -> World {
     let world = World::started(nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
     world.advance(Duration::from_secs(600));
@@ -91,36 +91,42 @@ fn scale_out(hosts: &[&str]) -> Goal {
 /// after half an hour, long after the new node has joined.
 #[tokio::test]
 async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
-    let world = settled(4);
+    let world = settled_cluster(4);
     world.add_host(SimHost::numbered(5));
     world.cluster().kill_node(&address(4));
     world.advance(Duration::from_secs(30));
+
     let began = world.now();
-    let proof = applied(&world, scale_out(&["n5"])).await.join("\n");
+    let proof = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
+
     assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{proof}");
     assert!(proof.contains("node 4") && proof.contains("is down; repair its network"), "{proof}");
     assert!(world.cluster().under_replicated() > 0, "repaired already: this shows nothing");
+
     // Once the ranges are repaired, the report no longer mentions the dead node.
     world.add_host(SimHost::numbered(6));
     world.advance(Duration::from_secs(3600));
-    let proof = applied(&world, scale_out(&["n6"])).await.join("\n");
+    let proof = run_to_done(&world, scale_out(&["n6"])).await.join("\n");
     assert!(!proof.contains("is down"), "{proof}");
 }
 
 #[tokio::test]
 async fn adds_and_removes_the_same_host_twice() {
-    let world = settled(4);
+    let world = settled_cluster(4);
     let began = world.now();
     world.add_host(SimHost::numbered(5));
+
     for id in [5, 6] {
-        applied(&world, scale_out(&["n5"])).await;
+        run_to_done(&world, scale_out(&["n5"])).await;
         assert_eq!(world.node_on("n5"), Some(NodeId(id)));
-        applied(&world, scale_in(&[id])).await;
+        run_to_done(&world, scale_in(&[id])).await;
         assert_eq!(world.cluster().replica_count(NodeId(id)), 0);
+
         // The machine comes back with an empty store, at the same address.
         let key = SimHost::numbered(5).store_key("/data/n5");
         assert!(world.cluster().wipe_store(&key));
     }
+
     let took = world.now().duration_since(began);
     assert!(took.as_secs() < 3600, "{took:?}");
 }
@@ -129,9 +135,10 @@ async fn adds_and_removes_the_same_host_twice() {
 /// data can still be attributed, and the machine can rejoin.
 #[tokio::test]
 async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
-    let world = settled(4);
-    applied(&world, scale_in(&[4])).await;
+    let world = settled_cluster(4);
+    run_to_done(&world, scale_in(&[4])).await;
     world.advance(Duration::from_secs(3 * 3600));
+
     let ports = world.ports();
     let options = ObserveOptions::default();
     let observation = observe(&*ports.facts, None, &options).await.unwrap();
@@ -141,19 +148,19 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     assert!(safe_to_wipe_with(&observation, &Details::default(), &[NodeId(4)]).is_yes());
 
     let options = Options { old_data: OldData::MoveAside, ..Options::default() };
-    let plan = planned_with(&world, &ports, scale_out(&["n4"]), options).await.unwrap();
+    let plan = try_plan_with(&world, &ports, scale_out(&["n4"]), options).await.unwrap();
     assert!(plan.to_string().contains("move /data/n4 to /data/n4.node-4"), "{plan}");
     let consent = plan.consent();
-    match Operation::begin_with_consent(plan, ports, consent.as_deref()).await.unwrap().run().await {
-        End::Done(_) => assert_eq!(world.node_on("n4"), Some(NodeId(5))),
-        other => panic!("{other:?}"),
-    }
+
+    let end = Operation::begin_with_consent(plan, ports, consent.as_deref()).await.unwrap().run().await;
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert_eq!(world.node_on("n4"), Some(NodeId(5)));
 }
 
 #[tokio::test]
 async fn removes_two_of_six_nodes_together() {
-    let world = settled(6);
-    let proof = applied(&world, scale_in(&[5, 6])).await;
+    let world = settled_cluster(6);
+    let proof = run_to_done(&world, scale_in(&[5, 6])).await;
     assert!(!proof.is_empty());
     for node in [5, 6] {
         assert_eq!(world.cluster().replica_count(NodeId(node)), 0);
@@ -162,18 +169,20 @@ async fn removes_two_of_six_nodes_together() {
 
 /// Returns the seconds from when node 4 became empty until the operation noticed it, and until it had
 /// confirmed it.
-async fn noticed(seed: u64, pace: Pace) -> (f64, f64) {
+async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64) {
     let config = Config { seed, ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, 4);
     world.advance(Duration::from_secs(300));
     world.cluster().create_table(TableSpec::new("app", "kv", 60)).unwrap();
     world.advance(Duration::from_secs(1200));
+
     let ports = world.ports();
     let options = Options { pace, ..Options::default() };
-    let plan = planned_with(&world, &ports, scale_in(&[4]), options).await.unwrap();
+    let plan = try_plan_with(&world, &ports, scale_in(&[4]), options).await.unwrap();
     let empty_step = plan.steps.iter().position(|s| matches!(s, Step::AwaitEmpty { .. })).unwrap() + 1;
     let journal = Arc::clone(&ports.journal);
     let mut operation = Operation::begin(plan, ports).await.unwrap();
+
     let mut events = operation.events();
     let mut seen = None;
     loop {
@@ -204,7 +213,7 @@ async fn noticed(seed: u64, pace: Pace) -> (f64, f64) {
 async fn empty_node_is_noticed_within_a_second() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         for seed in 1..=4 {
-            let (seen, proven) = noticed(seed, pace).await;
+            let (seen, proven) = seconds_until_noticed_and_confirmed(seed, pace).await;
             println!("{pace:?}, seed {seed}: seen after {seen:.2} s, proven after {proven:.2} s");
             assert!(seen <= 1.0, "{pace:?}, seed {seed}: seen after {seen:.2} s");
             assert!((10.0..=13.0).contains(&proven), "{pace:?}, seed {seed}: proven after {proven:.2} s");
@@ -229,8 +238,9 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
 async fn long_running_copy_is_not_a_stall() {
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
         let world = with_large_ranges(kind, 5, 1300);
+
         let began = world.now();
-        applied(&world, scale_in(&[5])).await;
+        run_to_done(&world, scale_in(&[5])).await;
         assert!(
             world.now().duration_since(began) > SignedDuration::from_mins(30),
             "nothing took long: this shows nothing"
@@ -247,15 +257,17 @@ async fn repeatedly_failing_copy_is_a_stall() {
     for node in 1..=4 {
         world.cluster().refuse_series(NodeId(node), true);
     }
+
     let began = world.now();
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
     let request = scale_in(&[5]);
-    let plan = planned(&world, &ports, request).await.unwrap_or_else(|refusal| panic!("{refusal}"));
+    let plan = try_plan(&world, &ports, request).await.unwrap_or_else(|refusal| panic!("{refusal}"));
     // Use the default deadline of a day, so that only the stall detection can end the operation.
     let plan = Plan { policy: Policy::default(), ..plan };
-    let stopped = stopped(Operation::begin(plan, ports).await.unwrap().run().await);
+    let stopped = expect_stopped(Operation::begin(plan, ports).await.unwrap().run().await);
     let took = world.now().duration_since(began);
+
     assert_eq!(stopped.reason, StopReason::Stalled, "{stopped:?}");
     assert!(took < SignedDuration::from_hours(3), "{took:#}");
     assert!(
@@ -263,37 +275,36 @@ async fn repeatedly_failing_copy_is_a_stall() {
         "{stopped:?}"
     );
     assert!(stopped.next[0].contains("time-series directories"), "{stopped:?}");
+
     // Once the disks have space again, a resume finishes.
     for node in 1..=4 {
         world.cluster().refuse_series(NodeId(node), false);
     }
     let ports = Ports { journal, ..world.ports() };
-    match Operation::resume(ports).await.unwrap().run().await {
-        End::Done(_) => assert_eq!(world.cluster().replica_count(NodeId(5)), 0),
-        other => panic!("{other:?}"),
-    }
+    let end = Operation::resume(ports).await.unwrap().run().await;
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
 }
 
 /// The count is reported separately because relational ranges alone can even out the totals.
 #[tokio::test]
 async fn scale_out_reports_the_new_nodes_time_series_ranges() {
     for moves in [true, false] {
-        let world = settled(4);
+        let world = settled_cluster(4);
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", 20) };
         world.cluster().create_table(table).unwrap();
         world.advance(Duration::from_secs(3600));
         world.cluster().set_setting(TS_REBALANCE, &moves.to_string()).unwrap();
         world.add_host(SimHost::numbered(5));
-        let proof = applied(&world, scale_out(&["n5"])).await.join("\n");
+
+        let proof = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
+
         let (_, rest) = proof
             .split_once("of 20 time-series ranges n5 (node 5) has ")
             .unwrap_or_else(|| panic!("{proof}"));
         let count: u32 = rest.split([',', '\n']).next().unwrap().parse().unwrap();
-        assert_eq!(
-            (count > 0, proof.contains("time-series data is not balanced")),
-            (moves, !moves),
-            "{proof}"
-        );
+        assert_eq!(count > 0, moves, "{proof}");
+        assert_eq!(proof.contains("time-series data is not balanced"), !moves, "{proof}");
     }
 }
 
@@ -308,8 +319,10 @@ async fn join_waits_as_long_as_ranges_are_being_copied() {
     world.cluster().configure_zone(ZoneTarget::Database("app".into()), Some(5), None).unwrap();
     world.advance(Duration::from_secs(4 * 3600));
     world.add_host(SimHost::numbered(5));
+
     let began = world.now();
-    applied(&world, scale_out(&["n5"])).await;
+    run_to_done(&world, scale_out(&["n5"])).await;
+
     assert!(
         world.now().duration_since(began) > SignedDuration::from_mins(17),
         "nothing took long: this shows nothing"
@@ -321,19 +334,21 @@ async fn join_waits_as_long_as_ranges_are_being_copied() {
 async fn scale_in_of_a_three_node_cluster_is_refused() {
     let world = World::started(3);
     let ports = world.ports();
-    let refusal = planned(&world, &ports, scale_in(&[3])).await.unwrap_err();
+    let refusal = try_plan(&world, &ports, scale_in(&[3])).await.unwrap_err();
     assert!(refusal.reasons().count() > 0);
 }
 
 #[tokio::test]
 async fn removes_a_two_store_node_while_ranges_shrink_from_five_replicas() {
-    let world = settled(4);
+    let world = settled_cluster(4);
     let host = SimHost { stores: vec!["/data/a".into(), "/data/b".into()], ..SimHost::numbered(5) };
     world.add_host(host);
-    applied(&world, scale_out(&["n5"])).await;
+    run_to_done(&world, scale_out(&["n5"])).await;
+
     // With five nodes, system ranges grow to five replicas. They shrink again when one node leaves.
     world.advance(Duration::from_secs(600));
-    applied(&world, scale_in(&[5])).await;
+    run_to_done(&world, scale_in(&[5])).await;
+
     assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
     assert_eq!(world.cluster().under_replicated(), 0);
 }
@@ -341,35 +356,40 @@ async fn removes_a_two_store_node_while_ranges_shrink_from_five_replicas() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
-    let world = settled(5);
+    let world = settled_cluster(5);
     world.when(
-        |c| c.replica_count(NodeId(5)) < 20,
-        |c| {
-            c.kill_node(&address(2));
+        |cluster| cluster.replica_count(NodeId(5)) < 20,
+        |cluster| {
+            cluster.kill_node(&address(2));
         },
     );
+
     let ports = world.ports();
     let journal = ports.journal.clone();
-    let stopped = stopped(run(&world, ports, scale_in(&[5])).await);
+    let stopped = expect_stopped(plan_and_run(&world, ports, scale_in(&[5])).await);
     assert!(world.cluster().listening(&address(5)), "it was not stopped: {stopped:?}");
+
     // Restart the remaining node, and resume the operation from its journal.
     let start = SimHost::numbered(2).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
     world.advance(Duration::from_secs(120));
     let ports = Ports { journal, ..world.ports() };
-    match Operation::resume(ports).await.unwrap().run().await {
-        End::Done(_) => {}
-        other => panic!("{other:?}"),
-    }
+    let end = Operation::resume(ports).await.unwrap().run().await;
+    assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
     assert!(!world.cluster().listening(&address(5)));
 }
 
 #[tokio::test]
 async fn leaving_node_is_not_stopped_if_another_user_recommissions_it() {
-    let world = settled(4);
-    world.when(|c| c.replica_count(NodeId(4)) < 20, |c| drop(c.recommission(&address(2), &[NodeId(4)])));
-    let stopped = stopped(run(&world, world.ports(), scale_in(&[4])).await);
+    let world = settled_cluster(4);
+    world.when(
+        |cluster| cluster.replica_count(NodeId(4)) < 20,
+        |cluster| drop(cluster.recommission(&address(2), &[NodeId(4)])),
+    );
+
+    let stopped = expect_stopped(plan_and_run(&world, world.ports(), scale_in(&[4])).await);
+
     assert!(stopped.message.contains("recommission"), "{stopped:?}");
     assert!(world.cluster().listening(&address(4)));
     assert!(world.cluster().replica_count(NodeId(4)) > 0);
@@ -378,28 +398,22 @@ async fn leaving_node_is_not_stopped_if_another_user_recommissions_it() {
 #[tokio::test]
 async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
     for call in [Call::Mark, Call::Stop] {
-        let world = settled(4);
+        let world = settled_cluster(4);
         let ports = world.ports();
-        let lose = |kind| Fault::LoseAnswer(kind);
-        let control = Faulty::new(&world, ports.control.clone()).with(
-            call,
-            Which::Nth(1),
-            lose(PortErrorKind::ConnectionLost),
-        );
-        let lifecycle = Faulty::new(&world, ports.lifecycle.clone()).with(
-            call,
-            Which::Nth(1),
-            lose(PortErrorKind::ConnectionLost),
-        );
+        let lost = Fault::LoseAnswer(PortErrorKind::ConnectionLost);
+        let control = Faulty::new(&world, ports.control.clone()).with(call, Which::Nth(1), lost.clone());
+        let lifecycle = Faulty::new(&world, ports.lifecycle.clone()).with(call, Which::Nth(1), lost);
         let ports = Ports { control: Arc::new(control), lifecycle: Arc::new(lifecycle), ..ports };
+
         let journal = ports.journal.clone();
-        let end = match run(&world, ports, scale_in(&[4])).await {
+        let end = match plan_and_run(&world, ports, scale_in(&[4])).await {
             End::Stopped(_) => {
                 let ports = Ports { journal, ..world.ports() };
                 Operation::resume(ports).await.unwrap().run().await
             }
             end => end,
         };
+
         assert!(matches!(end, End::Done(_)), "{call:?}: {end:?}");
         assert!(!world.cluster().listening(&address(4)), "{call:?}");
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
@@ -409,7 +423,7 @@ async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
-    let world = settled(4);
+    let world = settled_cluster(4);
     let ports = world.ports();
     // One gateway answers every count with zero.
     let lie: kwdb_scale_sim::memory::Edit = Arc::new(|_, answer| {
@@ -420,29 +434,32 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
         }
     });
     let facts = Faulty::new(&world, ports.facts.clone()).with(Call::Fetch, Which::All, Fault::Falsify(lie));
+
     // Freeze one of the three remaining nodes, so that the leaving node cannot be emptied.
     world.when(
-        |c| c.replica_count(NodeId(4)) < 30,
-        |c| {
-            c.freeze_node(&address(3), true);
+        |cluster| cluster.replica_count(NodeId(4)) < 30,
+        |cluster| {
+            cluster.freeze_node(&address(3), true);
         },
     );
+
     let ports = Ports { facts: Arc::new(facts), ..ports };
-    let end = run(&world, ports, scale_in(&[4])).await;
+    let end = plan_and_run(&world, ports, scale_in(&[4])).await;
+
     let held = world.cluster().replica_count(NodeId(4));
     assert!(held > 0 && world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
 }
 
 /// A source whose first gateway stops answering after `from` queries, as if its process were frozen.
 #[derive(Debug)]
-struct Hangs {
+struct HangingGateway {
     inner: Arc<dyn FactSource>,
     from: usize,
     asked: AtomicUsize,
 }
 
 #[async_trait]
-impl FactSource for Hangs {
+impl FactSource for HangingGateway {
     fn seeds(&self) -> Vec<Address> {
         self.inner.seeds()
     }
@@ -460,27 +477,29 @@ impl FactSource for Hangs {
 #[tokio::test(start_paused = true)]
 async fn scale_in_finishes_although_one_gateway_hangs() {
     for from in [20, 60] {
-        let world = settled(5);
+        let world = settled_cluster(5);
         let ports = world.ports();
-        let facts = Arc::new(Hangs { inner: ports.facts.clone(), from, asked: AtomicUsize::new(0) });
-        let end = run(&world, Ports { facts: facts.clone(), ..ports }, scale_in(&[5])).await;
+        let facts = Arc::new(HangingGateway { inner: ports.facts.clone(), from, asked: AtomicUsize::new(0) });
+
+        let end = plan_and_run(&world, Ports { facts: facts.clone(), ..ports }, scale_in(&[5])).await;
+
         assert!(matches!(end, End::Done(_)), "{end:?}");
         assert!(facts.asked.load(Ordering::SeqCst) > from, "it never hung");
         assert!(!world.cluster().listening(&address(5)));
     }
 }
 
-/// Records the gateways of status calls and counts the marks. `more` makes one gateway report extra replicas.
+/// Records the gateways of status calls and counts the marks. `miscount` makes one gateway report extra replicas.
 #[derive(Debug)]
-struct Statuses {
+struct RecordingControl {
     inner: Arc<dyn DecommissionControl>,
-    more: Option<(NodeId, u64)>,
+    miscount: Option<(NodeId, u64)>,
     marks: AtomicUsize,
     asked: Mutex<BTreeSet<NodeId>>,
 }
 
 #[async_trait]
-impl DecommissionControl for Statuses {
+impl DecommissionControl for RecordingControl {
     async fn mark(
         &self,
         via: &Gateway,
@@ -508,8 +527,8 @@ impl DecommissionControl for Statuses {
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
         self.asked.lock().unwrap().insert(via.node);
         let mut said = self.inner.status(via, nodes, deadline).await?;
-        if let Some((_, more)) = self.more.filter(|(node, _)| *node == via.node) {
-            said.iter_mut().flatten().for_each(|status| status.replicas += more);
+        if let Some((_, miscount)) = self.miscount.filter(|(node, _)| *node == via.node) {
+            said.iter_mut().flatten().for_each(|status| status.replicas += miscount);
         }
         Ok(said)
     }
@@ -518,27 +537,29 @@ impl DecommissionControl for Statuses {
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
-    for more in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
-        let world = settled(4);
+    for miscount in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
+        let world = settled_cluster(4);
         let ports = world.ports();
-        let control = Arc::new(Statuses {
+        let control = Arc::new(RecordingControl {
             inner: ports.control.clone(),
-            more,
+            miscount,
             marks: AtomicUsize::new(0),
             asked: Mutex::default(),
         });
-        let end = run(&world, Ports { control: control.clone(), ..ports }, scale_in(&[4])).await;
+
+        let end = plan_and_run(&world, Ports { control: control.clone(), ..ports }, scale_in(&[4])).await;
+
         assert_eq!(control.marks.load(Ordering::SeqCst), 1);
         assert_eq!(*control.asked.lock().unwrap(), BTreeSet::from([NodeId(1), NodeId(2)]));
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
-        assert_eq!(world.cluster().listening(&address(4)), more.is_some(), "{end:?}");
-        match (end, more) {
+        assert_eq!(world.cluster().listening(&address(4)), miscount.is_some(), "{end:?}");
+        match (end, miscount) {
             (End::Done(_), None) => {}
             (End::Stopped(stopped), Some((node, _))) => {
                 let words = format!("{} reports 1", address(u16::try_from(node.0).unwrap()));
                 assert!(stopped.message.contains(&words), "{stopped:?}");
             }
-            (end, more) => panic!("{more:?}: {end:?}"),
+            (end, miscount) => panic!("{miscount:?}: {end:?}"),
         }
     }
 }
@@ -546,21 +567,25 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
 /// After a crash at any journal record, a resume finishes the operation.
 #[tokio::test]
 async fn resume_after_a_crash_at_any_record() {
-    let before = settled(4);
+    let before = settled_cluster(4);
+
+    // A run without a crash counts the records.
     let world = before.fork();
     let journal = MemJournal::default();
     let ports = Ports { journal: Arc::new(journal.clone()), ..world.ports() };
-    assert!(matches!(run(&world, ports, scale_in(&[4])).await, End::Done(_)));
+    assert!(matches!(plan_and_run(&world, ports, scale_in(&[4])).await, End::Done(_)));
     let records = journal.records().await.unwrap().len();
+
     for crash in 1..records {
         let world = before.fork();
         let journal = MemJournal::default();
-        let limited = Arc::new(Limited { inner: journal.clone(), after: crash });
+        let limited = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
         let ports = Ports { journal: limited, lock: Arc::new(MemLock::default()), ..world.ports() };
-        let plan = planned(&world, &ports, scale_in(&[4])).await.unwrap();
+        let plan = try_plan(&world, &ports, scale_in(&[4])).await.unwrap();
         if let Ok(mut operation) = Operation::begin(plan, ports).await {
             let _ = operation.run().await;
         }
+
         let ports = Ports { journal: Arc::new(journal.cut(crash)), ..world.ports() };
         let end = Operation::resume(ports).await.unwrap().run().await;
         assert!(matches!(end, End::Done(_)), "after record {crash} of {records}: {end:?}");
@@ -571,13 +596,13 @@ async fn resume_after_a_crash_at_any_record() {
 
 /// A journal that fails after a number of records, as if its disk had gone.
 #[derive(Debug)]
-struct Limited {
+struct FailingJournal {
     inner: MemJournal,
     after: usize,
 }
 
 #[async_trait::async_trait]
-impl kwdb_scale_core::ports::Journal for Limited {
+impl kwdb_scale_core::ports::Journal for FailingJournal {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         if self.inner.records().await?.len() >= self.after {
             return Err(PortError::new(PortErrorKind::Other, "the disk is gone"));
@@ -606,17 +631,21 @@ async fn next_count(operation: &mut Operation) -> (u64, u64) {
 
 #[tokio::test]
 async fn progress_keeps_its_total_after_a_resume() {
-    let world = settled(5);
+    let world = settled_cluster(5);
     let ports = world.ports();
     let journal = ports.journal.clone();
-    let plan = planned(&world, &ports, scale_in(&[5])).await.unwrap_or_else(|refusal| panic!("{refusal}"));
+    let plan = try_plan(&world, &ports, scale_in(&[5])).await.unwrap_or_else(|refusal| panic!("{refusal}"));
     let mut operation = Operation::begin(plan, ports).await.unwrap();
+
+    // Interrupt the operation when half of the replicas have moved.
     let (mut left, whole) = next_count(&mut operation).await;
     while left * 2 > whole {
         (left, _) = next_count(&mut operation).await;
     }
+
     drop(operation);
     let mut operation = Operation::resume(Ports { journal, ..world.ports() }).await.unwrap();
+
     let (now, of) = next_count(&mut operation).await;
     assert!(now <= left && of == whole, "{now} of {of} after {left} of {whole}");
 }

@@ -21,21 +21,28 @@ struct Timeline {
 
 impl Timeline {
     /// Returns the seconds from when the nodes became empty to the end of the operation.
-    fn rest(&self) -> f64 {
+    fn seconds_after_empty(&self) -> f64 {
         self.events.last().unwrap().0.duration_since(self.empty).as_secs_f64()
+    }
+
+    /// Returns the index of the first event that is wanted.
+    fn position(&self, is_wanted: impl Fn(&Progress) -> bool) -> usize {
+        self.events.iter().position(|(_, event)| is_wanted(event)).unwrap()
     }
 }
 
-async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
+async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
     let world = World::started_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
     world.advance(Duration::from_secs(1200));
+
     let ports = world.ports();
     let goal = Goal::ScaleIn { nodes: leaving.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() };
     let request = Request { operation: goal, inventory: world.inventory(), options: Options::default() };
     let observation = ports.observe(&request).await.unwrap();
     let plan = plan(&ports, &observation, &request, &Policy::default()).await.unwrap();
     let mut operation = Operation::begin(plan, ports).await.unwrap();
+
     let mut stream = operation.events();
     let mut events = Vec::new();
     loop {
@@ -62,9 +69,9 @@ async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
 #[tokio::test]
 async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     for seed in 1..=6 {
-        let rest = scaled_in(seed, 5, &[5]).await.rest();
-        println!("seed {seed}: {rest:.1} s");
-        assert!((23.5..=29.0).contains(&rest), "seed {seed}: {rest:.1} s");
+        let took = timeline_of_scale_in(seed, 5, &[5]).await.seconds_after_empty();
+        println!("seed {seed}: {took:.1} s");
+        assert!((23.5..=29.0).contains(&took), "seed {seed}: {took:.1} s");
     }
 }
 
@@ -73,22 +80,24 @@ async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
 #[tokio::test]
 async fn nodes_that_leave_together_are_stopped_concurrently() {
     for seed in 1..=3 {
-        let told = scaled_in(seed, 6, &[5, 6]).await;
-        println!("seed {seed}: {:.1} s", told.rest());
-        assert!(told.rest() <= 32.0, "seed {seed}: {:.1} s", told.rest());
-        let position =
-            |wanted: &dyn Fn(&Progress) -> bool| told.events.iter().position(|(_, e)| wanted(e)).unwrap();
-        let last_stop = position(&|e| matches!(e, Progress::Acting { act: Act::Stop { node: NodeId(6) } }));
-        let first_proof = position(&|e| matches!(e, Progress::StepDone { step: 3, .. }));
-        assert!(last_stop < first_proof, "seed {seed}: {:?}", told.events);
+        let timeline = timeline_of_scale_in(seed, 6, &[5, 6]).await;
+
+        let took = timeline.seconds_after_empty();
+        println!("seed {seed}: {took:.1} s");
+        assert!(took <= 32.0, "seed {seed}: {took:.1} s");
+
+        let last_stop =
+            timeline.position(|e| matches!(e, Progress::Acting { act: Act::Stop { node: NodeId(6) } }));
+        let first_proof = timeline.position(|e| matches!(e, Progress::StepDone { step: 3, .. }));
+        assert!(last_stop < first_proof, "seed {seed}: {:?}", timeline.events);
     }
 }
 
-/// An unchanged replica count is not reported again.
 #[tokio::test]
 async fn unchanged_replica_count_is_not_reported_again() {
-    let told = scaled_in(1, 5, &[5]).await;
-    let counts = told.events.iter().filter_map(|(_, event)| match event {
+    let timeline = timeline_of_scale_in(1, 5, &[5]).await;
+
+    let counts = timeline.events.iter().filter_map(|(_, event)| match event {
         Progress::Replicas { left, .. } => Some(*left),
         _ => None,
     });

@@ -3,7 +3,7 @@
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_sim::model::{Cluster, Link, QueryError};
 
-use crate::model_support::{address, cluster, seconds};
+use crate::model_support::{address, seconds, settled_cluster};
 
 /// Returns the reply of the model in the words of the recording.
 fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
@@ -24,12 +24,12 @@ fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
 /// Causes a failure, and compares the replies with a recording. Returns the number of replies that were compared.
 ///
 /// `is_modelled` takes the seconds since the failure, the gateway and the query.
-fn compare(
+fn assert_replies_as_recorded(
     recording: &str,
     fail: impl FnOnce(&mut Cluster),
     is_modelled: fn(u64, u32, &Query) -> bool,
 ) -> usize {
-    let mut cluster = cluster(5);
+    let mut cluster = settled_cluster(5);
     cluster.advance(seconds(600));
     let failed_at = cluster.now();
     fail(&mut cluster);
@@ -37,7 +37,8 @@ fn compare(
     let mut compared = 0;
     for line in recording.lines().filter(|line| !line.starts_with('#')) {
         let [after, gateway, query, recorded] = Vec::from_iter(line.split(','))[..] else { panic!("{line}") };
-        let (after, gateway) = (after.parse().unwrap(), gateway.parse().unwrap());
+        let after = after.parse().unwrap();
+        let gateway = gateway.parse().unwrap();
         let query = match query {
             "cluster" => Query::Cluster,
             "liveness" => Query::Liveness,
@@ -65,7 +66,9 @@ fn node_that_is_cut_off_answers_like_a_real_one() {
     let is_settled =
         |after, gateway, query: &Query| after != 6 && (after, gateway, query) != (1, 2, &Query::Ranges);
     let cut = |cluster: &mut Cluster| cluster.cut(Link::Peers(address(1)));
-    assert_eq!(compare(include_str!("../data/cut-off.csv"), cut, is_settled), 35);
+
+    let replies_compared = assert_replies_as_recorded(include_str!("../data/cut-off.csv"), cut, is_settled);
+    assert_eq!(replies_compared, 35);
 }
 
 #[test]
@@ -73,15 +76,21 @@ fn both_sides_of_a_split_answer_like_real_ones() {
     // The larger side needs half a minute to find other gossip peers, and to take the leases over.
     let is_settled = |after, gateway, _: &Query| after >= 30 || (after, gateway) == (20, 1);
     let split = |cluster: &mut Cluster| cluster.cut(Link::Split(vec![address(1), address(2)]));
-    assert_eq!(compare(include_str!("../data/split.csv"), split, is_settled), 25);
+
+    let replies_compared = assert_replies_as_recorded(include_str!("../data/split.csv"), split, is_settled);
+    assert_eq!(replies_compared, 25);
 }
 
 #[test]
 fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
     let is_gossip_of_n2 = |_, gateway, query: &Query| (gateway, query) == (2, &Query::Nodes);
     let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
-    assert_eq!(compare(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2), 3);
+    let replies_compared =
+        assert_replies_as_recorded(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2);
+    assert_eq!(replies_compared, 3);
 
     let freeze = |cluster: &mut Cluster| assert!(cluster.freeze_node(&address(3), true));
-    assert_eq!(compare(include_str!("../data/stalled-disk-silent.csv"), freeze, |_, _, _| true), 20);
+    let replies_compared =
+        assert_replies_as_recorded(include_str!("../data/stalled-disk-silent.csv"), freeze, |_, _, _| true);
+    assert_eq!(replies_compared, 20);
 }

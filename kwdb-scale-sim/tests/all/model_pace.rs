@@ -9,51 +9,53 @@ fn address(n: u32) -> Address {
     Address::new(format!("127.0.0.1:{}", 26256 + n))
 }
 
-fn cluster(nodes: u32) -> Cluster {
-    let mut c = Cluster::new(Config::default());
+fn settled_cluster(nodes: u32) -> Cluster {
+    let mut cluster = Cluster::new(Config::default());
     let seeds: Vec<Address> = (1..=nodes).map(address).collect();
     for n in 1..=nodes {
-        c.start_node(NodeStart::new(address(n), seeds.clone())).unwrap();
-        c.advance(Duration::from_millis(1));
+        cluster.start_node(NodeStart::new(address(n), seeds.clone())).unwrap();
+        cluster.advance(Duration::from_millis(1));
     }
-    c.advance(Duration::from_secs(2));
-    c.init(&address(1)).unwrap();
-    c.advance(Duration::from_secs(120));
-    c
+    cluster.advance(Duration::from_secs(2));
+    cluster.init(&address(1)).unwrap();
+    cluster.advance(Duration::from_secs(120));
+    cluster
 }
 
-fn replicas(c: &Cluster, node: u32) -> u64 {
-    c.decommission_status(&address(1), &[NodeId(node)]).unwrap()[0].replicas
+fn replicas_on(cluster: &Cluster, node: u32) -> u64 {
+    cluster.decommission_status(&address(1), &[NodeId(node)]).unwrap()[0].replicas
 }
 
-fn seconds_until(c: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> bool) -> Option<u64> {
+fn seconds_until(cluster: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> bool) -> Option<u64> {
     (1..=limit).find(|_| {
-        c.advance(Duration::from_secs(1));
-        done(c)
+        cluster.advance(Duration::from_secs(1));
+        done(cluster)
     })
 }
 
 /// Observed: from 0 to 40 replicas in 48 s and to 49 in 60 s on the fourth node of a cluster of 78 ranges.
 #[test]
 fn fourth_node_gets_its_replicas_in_about_a_minute() {
-    let mut c = cluster(3);
-    c.create_table(TableSpec::new("app", "kv", 21)).unwrap();
-    c.advance(Duration::from_secs(12));
-    c.start_node(NodeStart::new(address(4), vec![address(1)])).unwrap();
-    c.advance(Duration::from_secs(3));
-    let took = seconds_until(&mut c, 300, |c| replicas(c, 4) >= 45).unwrap() + 3;
+    let mut cluster = settled_cluster(3);
+    cluster.create_table(TableSpec::new("app", "kv", 21)).unwrap();
+    cluster.advance(Duration::from_secs(12));
+
+    cluster.start_node(NodeStart::new(address(4), vec![address(1)])).unwrap();
+    cluster.advance(Duration::from_secs(3));
+    let took = seconds_until(&mut cluster, 300, |cluster| replicas_on(cluster, 4) >= 45).unwrap() + 3;
     assert!((20..=120).contains(&took), "{took} s");
 }
 
 /// Observed: 40 to 55 small replicas leave in 60 to 140 s.
 #[test]
 fn decommission_of_a_small_node_takes_one_or_two_minutes() {
-    let mut c = cluster(4);
-    c.create_table(TableSpec::new("app", "kv", 21)).unwrap();
-    c.advance(Duration::from_secs(300));
-    let held = replicas(&c, 4);
+    let mut cluster = settled_cluster(4);
+    cluster.create_table(TableSpec::new("app", "kv", 21)).unwrap();
+    cluster.advance(Duration::from_secs(300));
+    let held = replicas_on(&cluster, 4);
     assert!((40..=65).contains(&held), "{held}");
-    c.decommission(&address(1), &[NodeId(4)]).unwrap();
-    let took = seconds_until(&mut c, 600, |c| replicas(c, 4) == 0).unwrap();
+
+    cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
+    let took = seconds_until(&mut cluster, 600, |cluster| replicas_on(cluster, 4) == 0).unwrap();
     assert!((40..=200).contains(&took), "{took} s");
 }

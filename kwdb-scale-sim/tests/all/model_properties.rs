@@ -43,32 +43,32 @@ fn op(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
 }
 
 /// Applies an operation. An advance of time is split into `pieces` steps.
-fn perform(c: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
+fn perform(cluster: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
     match op {
         Op::Advance(ms) => {
-            let until = c.now() + Duration::from_millis(*ms);
+            let until = cluster.now() + Duration::from_millis(*ms);
             for i in 1..pieces {
-                c.advance_to(until - Duration::from_millis(ms - ms * i / pieces));
+                cluster.advance_to(until - Duration::from_millis(ms - ms * i / pieces));
             }
-            c.advance_to(until);
+            cluster.advance_to(until);
         }
-        Op::Start(n) => drop(c.start_node(start(*n, &[1, 2, 3]))),
+        Op::Start(n) => drop(cluster.start_node(node_start(*n, &[1, 2, 3]))),
         Op::Fresh(n) => {
             let stores = vec![format!("fresh-{turn}")];
-            drop(c.start_node(NodeStart { stores, ..start(*n, &[1, 2, 3]) }));
+            drop(cluster.start_node(NodeStart { stores, ..node_start(*n, &[1, 2, 3]) }));
         }
-        Op::Kill(n) => drop(c.kill_node(&address(*n))),
-        Op::Stop(n) => drop(c.stop_node(&address(*n))),
-        Op::Freeze(n, frozen) => drop(c.freeze_node(&address(*n), *frozen)),
-        Op::Mark(n) => drop(c.decommission(&address(1), &[NodeId(*n)])),
-        Op::Unmark(n) => drop(c.recommission(&address(1), &[NodeId(*n)])),
-        Op::Drain(n) => drop(c.drain(&address(*n))),
-        Op::Split(n) => drop(c.split("app", "kv", *n)),
+        Op::Kill(n) => drop(cluster.kill_node(&address(*n))),
+        Op::Stop(n) => drop(cluster.stop_node(&address(*n))),
+        Op::Freeze(n, frozen) => drop(cluster.freeze_node(&address(*n), *frozen)),
+        Op::Mark(n) => drop(cluster.decommission(&address(1), &[NodeId(*n)])),
+        Op::Unmark(n) => drop(cluster.recommission(&address(1), &[NodeId(*n)])),
+        Op::Drain(n) => drop(cluster.drain(&address(*n))),
+        Op::Split(n) => drop(cluster.split("app", "kv", *n)),
     }
 }
 
 /// Returns the results of all queries through every node, as text.
-fn everything(c: &Cluster) -> String {
+fn all_query_results(cluster: &Cluster) -> String {
     let queries = [
         Query::Cluster,
         Query::Liveness,
@@ -81,7 +81,7 @@ fn everything(c: &Cluster) -> String {
     let mut text = String::new();
     for n in 1..=8 {
         for query in &queries {
-            match c.rows(&address(n), query) {
+            match cluster.rows(&address(n), query) {
                 Ok(answer) => text += &serde_json::to_string(&answer).unwrap(),
                 Err(error) => text += &format!("{error:?}"),
             }
@@ -92,26 +92,28 @@ fn everything(c: &Cluster) -> String {
 }
 
 /// Asserts the invariants of the range descriptors. Returns `None` if no node can answer queries.
-fn consistent(c: &Cluster) -> Option<()> {
-    let via = (1..=8).find(|n| c.gateway(&address(*n)).is_ok())?;
-    let rows = ranges(c, via);
+fn check_descriptors(cluster: &Cluster) -> Option<()> {
+    let via = (1..=8).find(|n| cluster.gateway(&address(*n)).is_ok())?;
+    let rows = ranges_via(cluster, via);
     let owners: BTreeMap<StoreId, NodeId> =
-        stores(c, via).into_iter().map(|s| (s.store_id, s.node_id)).collect();
+        stores_via(cluster, via).into_iter().map(|s| (s.store_id, s.node_id)).collect();
+
     let mut counted: BTreeMap<StoreId, u64> = BTreeMap::new();
-    for r in &rows {
-        assert!(!r.replicas.is_empty(), "{r:?}");
-        let all: Vec<StoreId> = r.replicas.iter().chain(&r.learners).copied().collect();
+    for range in &rows {
+        assert!(!range.replicas.is_empty(), "{range:?}");
+        let all: Vec<StoreId> = range.replicas.iter().chain(&range.learners).copied().collect();
         let distinct: BTreeSet<StoreId> = all.iter().copied().collect();
-        assert_eq!(distinct.len(), all.len(), "a store twice in {r:?}");
+        assert_eq!(distinct.len(), all.len(), "a store twice in {range:?}");
         let nodes: BTreeSet<_> = all.iter().filter_map(|s| owners.get(s)).collect();
         let known = all.iter().filter(|s| owners.contains_key(s)).count();
-        assert_eq!(nodes.len(), known, "a node twice in {r:?}");
+        assert_eq!(nodes.len(), known, "a node twice in {range:?}");
         for store in all {
             *counted.entry(store).or_default() += 1;
         }
     }
+
     let query = Query::ReplicaCounts(counted.keys().copied().collect());
-    let Rows::ReplicaCounts(counts) = c.rows(&address(via), &query).unwrap().rows else { panic!() };
+    let Rows::ReplicaCounts(counts) = cluster.rows(&address(via), &query).unwrap().rows else { panic!() };
     for row in counts {
         assert_eq!(row.replicas, counted[&row.store_id], "{row:?}");
     }
@@ -127,16 +129,18 @@ proptest! {
         ops in proptest::collection::vec(op(1..7), 1..25),
     ) {
         let config = Config { seed, ..Config::default() };
-        let mut one = cluster_with(config.clone(), StartMode::MultiReplica, 4);
-        let mut other = cluster_with(config, StartMode::MultiReplica, 4);
-        for c in [&mut one, &mut other] {
-            c.create_table(TableSpec::new("app", "kv", 5)).unwrap();
+        let mut in_one_step = settled_cluster_with(config.clone(), StartMode::MultiReplica, 4);
+        let mut in_seven_steps = settled_cluster_with(config, StartMode::MultiReplica, 4);
+        for cluster in [&mut in_one_step, &mut in_seven_steps] {
+            cluster.create_table(TableSpec::new("app", "kv", 5)).unwrap();
         }
+
         for (turn, op) in ops.iter().enumerate() {
-            perform(&mut one, op, 1, turn);
-            perform(&mut other, op, 7, turn);
+            perform(&mut in_one_step, op, 1, turn);
+            perform(&mut in_seven_steps, op, 7, turn);
         }
-        prop_assert_eq!(everything(&one), everything(&other));
+
+        prop_assert_eq!(all_query_results(&in_one_step), all_query_results(&in_seven_steps));
     }
 
     #[test]
@@ -144,11 +148,13 @@ proptest! {
         seed in any::<u64>(),
         ops in proptest::collection::vec(op(1..8), 1..40),
     ) {
-        let mut c = cluster_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, 5);
-        c.create_table(TableSpec::new("app", "kv", 5)).unwrap();
+        let config = Config { seed, ..Config::default() };
+        let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, 5);
+        cluster.create_table(TableSpec::new("app", "kv", 5)).unwrap();
+
         for (turn, op) in ops.iter().enumerate() {
-            perform(&mut c, op, 1, turn);
-            let _ = consistent(&c);
+            perform(&mut cluster, op, 1, turn);
+            let _ = check_descriptors(&cluster);
         }
     }
 
@@ -161,21 +167,25 @@ proptest! {
     ) {
         let leaving: Vec<NodeId> = leaving.into_iter().filter(|n| *n <= nodes).map(NodeId).collect();
         prop_assume!(!leaving.is_empty() && nodes as usize - leaving.len() >= 3);
-        let mut c = cluster_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
-        c.create_table(TableSpec::new("app", "kv", tables)).unwrap();
-        c.advance(seconds(30));
-        c.decommission(&address(1), &leaving).unwrap();
+        let config = Config { seed, ..Config::default() };
+        let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, nodes);
+        cluster.create_table(TableSpec::new("app", "kv", tables)).unwrap();
+        cluster.advance(seconds(30));
+
+        cluster.decommission(&address(1), &leaving).unwrap();
         let mut took = 0;
-        while leaving.iter().any(|n| c.replica_count(*n) > 0) {
+        while leaving.iter().any(|n| cluster.replica_count(*n) > 0) {
             took += 1;
-            prop_assert!(took < 1200, "{} left", leaving.iter().map(|n| c.replica_count(*n)).sum::<u64>());
-            c.advance(seconds(1));
-            for r in ranges(&c, 1) {
-                prop_assert!(r.replicas.len() >= 3, "{:?}", r);
+            let left: u64 = leaving.iter().map(|n| cluster.replica_count(*n)).sum();
+            prop_assert!(took < 1200, "{} left", left);
+            cluster.advance(seconds(1));
+            for range in ranges_via(&cluster, 1) {
+                prop_assert!(range.replicas.len() >= 3, "{:?}", range);
             }
-            prop_assert_eq!(c.under_replicated(), 0);
+            prop_assert_eq!(cluster.under_replicated(), 0);
         }
-        c.advance(seconds(600));
-        prop_assert!(consistent(&c).is_some());
+
+        cluster.advance(seconds(600));
+        prop_assert!(check_descriptors(&cluster).is_some());
     }
 }

@@ -11,71 +11,92 @@ use kwdb_scale_core::topology::{NodeId, StoreId};
 use kwdb_scale_sim::model::{Cluster, TableSpec};
 use model_support::*;
 
-fn store(c: &Cluster, node: u32) -> StoreId {
-    stores(c, 1).iter().find(|s| s.node_id == NodeId(node)).unwrap().store_id
+fn store_of(cluster: &Cluster, node: u32) -> StoreId {
+    stores_via(cluster, 1).iter().find(|s| s.node_id == NodeId(node)).unwrap().store_id
 }
 
 /// Returns the ranges with exactly this many voters.
-fn with(c: &Cluster, voters: usize) -> Vec<RangeRow> {
-    ranges(c, 1).into_iter().filter(|r| r.replicas.len() == voters).collect()
+fn ranges_with_voters(cluster: &Cluster, voters: usize) -> Vec<RangeRow> {
+    ranges_via(cluster, 1).into_iter().filter(|r| r.replicas.len() == voters).collect()
 }
 
-/// Counts the ranges in `five` that have fewer than three replicas outside the stores in `down`.
-fn thin(c: &Cluster, five: &BTreeSet<u64>, down: &[StoreId]) -> usize {
+/// Counts the ranges in `with_five` that have fewer than three replicas outside the stores in `down`.
+fn count_below_three_live(cluster: &Cluster, with_five: &BTreeSet<u64>, down: &[StoreId]) -> usize {
     let live = |r: &RangeRow| r.replicas.iter().filter(|s| !down.contains(s)).count();
-    ranges(c, 1).iter().filter(|r| five.contains(&r.range_id.0) && live(r) < 3).count()
+    ranges_via(cluster, 1).iter().filter(|r| with_five.contains(&r.range_id.0) && live(r) < 3).count()
 }
 
+fn time_series_replicas_on(cluster: &Cluster, node: u32) -> u64 {
+    let own = store_of(cluster, node);
+    let ranges = ranges_via(cluster, 1);
+    ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries && range.replicas.contains(&own)).count()
+        as u64
+}
+
+/// Returns a cluster of five nodes, and the ids of its ranges that have five replicas.
 fn five_nodes() -> (Cluster, BTreeSet<u64>) {
-    let mut c = cluster(5);
-    c.advance(seconds(600));
-    let five: BTreeSet<u64> = with(&c, 5).iter().map(|r| r.range_id.0).collect();
-    assert!(five.len() >= 39, "{}", five.len());
-    (c, five)
+    let mut cluster = settled_cluster(5);
+    cluster.advance(seconds(600));
+    let with_five: BTreeSet<u64> = ranges_with_voters(&cluster, 5).iter().map(|r| r.range_id.0).collect();
+    assert!(with_five.len() >= 39, "{}", with_five.len());
+    (cluster, with_five)
 }
 
 /// Node 5 is marked by hand, and the remaining node 4 dies a second later. Observed: two minutes later, 46 to
 /// 51 of 57 ranges had two live replicas and the dead one.
 #[test]
 fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
-    let (mut c, five) = five_nodes();
-    c.decommission(&address(1), &[NodeId(5)]).unwrap();
-    c.advance(seconds(1));
-    c.kill_node(&address(4));
-    c.advance(seconds(119));
-    let dead = store(&c, 4);
-    let thin = thin(&c, &five, &[dead]);
-    println!("{thin} of {} ranges have two live replicas", five.len());
-    assert!(thin * 100 >= five.len() * 80, "{thin} of {}: KWDB does worse", five.len());
-    assert!(ranges(&c, 1).iter().filter(|r| r.replicas.len() == 3).any(|r| r.replicas.contains(&dead)));
+    let (mut cluster, with_five) = five_nodes();
+
+    cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
+    cluster.advance(seconds(1));
+    cluster.kill_node(&address(4));
+    cluster.advance(seconds(119));
+
+    let dead = store_of(&cluster, 4);
+    let weakened = count_below_three_live(&cluster, &with_five, &[dead]);
+    println!("{weakened} of {} ranges have two live replicas", with_five.len());
+    assert!(weakened * 100 >= with_five.len() * 80, "{weakened} of {}: KWDB does worse", with_five.len());
+    assert!(
+        ranges_via(&cluster, 1).iter().filter(|r| r.replicas.len() == 3).any(|r| r.replicas.contains(&dead))
+    );
 }
 
 /// Observed: after a recommission ten seconds after the death, the ranges grew again at the scanner's pace.
 #[test]
 fn recommission_restores_the_removed_replicas() {
-    let (mut c, five) = five_nodes();
-    c.decommission(&address(1), &[NodeId(5)]).unwrap();
-    c.advance(seconds(1));
-    c.kill_node(&address(4));
-    c.advance(seconds(10));
-    c.recommission(&address(1), &[NodeId(5)]).unwrap();
-    c.advance(seconds(300));
-    let dead = store(&c, 4);
-    assert_eq!(thin(&c, &five, &[dead]), 0);
+    let (mut cluster, with_five) = five_nodes();
+    cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
+    cluster.advance(seconds(1));
+    cluster.kill_node(&address(4));
+    cluster.advance(seconds(10));
+
+    cluster.recommission(&address(1), &[NodeId(5)]).unwrap();
+    cluster.advance(seconds(300));
+
+    let dead = store_of(&cluster, 4);
+    assert_eq!(count_below_three_live(&cluster, &with_five, &[dead]), 0);
     // A range that already dropped the dead replica stays at three: a fourth alone would not help, and no
     // store can take a fifth.
-    assert!(with(&c, 3).iter().filter(|r| five.contains(&r.range_id.0)).all(|r| !r.replicas.contains(&dead)));
+    assert!(
+        ranges_with_voters(&cluster, 3)
+            .iter()
+            .filter(|r| with_five.contains(&r.range_id.0))
+            .all(|r| !r.replicas.contains(&dead))
+    );
 }
 
 /// With two members down, KWDB still removes the live replica on the leaving node, and the range loses its
 /// quorum.
 #[test]
 fn decommission_with_two_members_down_loses_the_quorum() {
-    let (mut c, _) = five_nodes();
-    c.decommission(&address(1), &[NodeId(5)]).unwrap();
-    c.kill_node(&address(3));
-    c.kill_node(&address(4));
-    let lost = until(&mut c, 300, |c| c.gateway(&address(1)).is_err());
+    let (mut cluster, _) = five_nodes();
+
+    cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
+    cluster.kill_node(&address(3));
+    cluster.kill_node(&address(4));
+
+    let lost = advance_until(&mut cluster, 300, |cluster| cluster.gateway(&address(1)).is_err());
     assert!(lost.is_some(), "the ranges of the system kept their quorum");
 }
 
@@ -83,53 +104,59 @@ fn decommission_with_two_members_down_loses_the_quorum() {
 /// its own start.
 #[test]
 fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
-    let (mut c, five) = five_nodes();
-    c.kill_node(&address(4));
-    c.advance(seconds(2400));
-    let dead = store(&c, 4);
-    let mut knowing = c.clone();
+    let (mut cluster, with_five) = five_nodes();
+    cluster.kill_node(&address(4));
+    cluster.advance(seconds(2400));
+    let dead = store_of(&cluster, 4);
+    let mut not_restarted = cluster.clone();
+
     for n in [1, 2, 3, 5] {
-        c.kill_node(&address(n));
+        cluster.kill_node(&address(n));
     }
-    c.advance(seconds(1));
+    cluster.advance(seconds(1));
     for n in [1, 2, 3, 5] {
-        c.start_node(start(n, &[1, 2, 3])).unwrap();
+        cluster.start_node(node_start(n, &[1, 2, 3])).unwrap();
     }
-    c.advance(seconds(60));
-    for cluster in [&mut knowing, &mut c] {
+    cluster.advance(seconds(60));
+
+    for cluster in [&mut not_restarted, &mut cluster] {
         cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
         cluster.advance(seconds(240));
     }
-    assert_eq!(thin(&knowing, &five, &[dead]), 0, "the dead replica goes first where it is known for dead");
-    assert!(thin(&c, &five, &[dead]) > five.len() / 2, "{} of {}", thin(&c, &five, &[dead]), five.len());
-    c.advance(seconds(1800));
-    assert_eq!(replicas(&c, 4), 0, "half an hour after their start they know");
+
+    let weakened = count_below_three_live(&not_restarted, &with_five, &[dead]);
+    assert_eq!(weakened, 0, "the dead replica goes first where it is known for dead");
+    let weakened = count_below_three_live(&cluster, &with_five, &[dead]);
+    assert!(weakened > with_five.len() / 2, "{weakened} of {}", with_five.len());
+
+    cluster.advance(seconds(1800));
+    assert_eq!(replicas_on(&cluster, 4), 0, "half an hour after their start they know");
 }
 
 /// Observed: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay on a dead
 /// node, even if it is marked. They do leave a marked node that is running or not yet considered dead.
 #[test]
 fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
-    let mut c = cluster(4);
-    c.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "false").unwrap();
-    c.set_setting("server.time_until_store_dead", "75s").unwrap();
-    c.create_table(TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 12) }).unwrap();
-    c.advance(seconds(600));
-    let series = |c: &Cluster| {
-        let own = store(c, 4);
-        let on_it = |r: &&RangeRow| r.kind == RangeKind::TimeSeries && r.replicas.contains(&own);
-        ranges(c, 1).iter().filter(on_it).count() as u64
-    };
-    assert!(series(&c) > 0);
-    let mut alive = c.clone();
+    let mut cluster = settled_cluster(4);
+    cluster.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "false").unwrap();
+    cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
+    cluster
+        .create_table(TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 12) })
+        .unwrap();
+    cluster.advance(seconds(600));
+    assert!(time_series_replicas_on(&cluster, 4) > 0);
+
+    let mut alive = cluster.clone();
     alive.decommission(&address(1), &[NodeId(4)]).unwrap();
-    assert!(until(&mut alive, 600, |c| replicas(c, 4) == 0).is_some());
-    c.kill_node(&address(4));
-    c.advance(seconds(120));
-    c.decommission(&address(1), &[NodeId(4)]).unwrap();
-    c.advance(seconds(1200));
-    assert!(series(&c) > 0);
-    assert_eq!(replicas(&c, 4), series(&c), "only those are left");
-    c.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "true").unwrap();
-    assert!(until(&mut c, 1200, |c| replicas(c, 4) == 0).is_some());
+    assert!(empties_within(&mut alive, NodeId(4), 600));
+
+    cluster.kill_node(&address(4));
+    cluster.advance(seconds(120));
+    cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
+    cluster.advance(seconds(1200));
+    assert!(time_series_replicas_on(&cluster, 4) > 0);
+    assert_eq!(replicas_on(&cluster, 4), time_series_replicas_on(&cluster, 4), "only those are left");
+
+    cluster.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "true").unwrap();
+    assert!(empties_within(&mut cluster, NodeId(4), 1200));
 }

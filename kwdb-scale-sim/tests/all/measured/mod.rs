@@ -26,102 +26,120 @@ fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-fn held(c: &Cluster, nodes: &[u32]) -> u64 {
-    nodes.iter().map(|n| c.replica_count(NodeId(*n))).sum()
+fn replicas_on(cluster: &Cluster, nodes: &[u32]) -> u64 {
+    nodes.iter().map(|n| cluster.replica_count(NodeId(*n))).sum()
 }
 
 /// Advances time until `done` holds, and returns the seconds that passed.
-fn until(c: &mut Cluster, done: impl Fn(&Cluster) -> bool) -> f64 {
-    let began = c.now();
-    while !done(c) {
-        assert!(c.now().duration_since(began).as_secs() < 7200, "it never comes about");
-        c.advance(Duration::from_millis(200));
+fn advance_until(cluster: &mut Cluster, done: impl Fn(&Cluster) -> bool) -> f64 {
+    let began = cluster.now();
+    while !done(cluster) {
+        assert!(cluster.now().duration_since(began).as_secs() < 7200, "it never comes about");
+        cluster.advance(Duration::from_millis(200));
     }
-    c.now().duration_since(began).as_secs_f64()
+    cluster.now().duration_since(began).as_secs_f64()
 }
 
 /// Creates a settled cluster of nodes 1 to `nodes`. An extra node is removed first, which makes the stores as
 /// even as the measured ones. With rebalancing alone they differ by a tenth.
-fn settled(seed: u64, timings: Timings, nodes: u32, table: u32) -> Cluster {
-    let mut c = Cluster::new(Config { seed, timings, ..Config::default() });
+fn settled_cluster(seed: u64, timings: Timings, nodes: u32, table: u32) -> Cluster {
+    let mut cluster = Cluster::new(Config { seed, timings, ..Config::default() });
     let spare = nodes + 1;
     for n in 1..=spare {
-        c.start_node(start(n)).unwrap();
-        c.advance(seconds(3));
+        cluster.start_node(start(n)).unwrap();
+        cluster.advance(seconds(3));
         if n == 1 {
-            c.init(&address(1)).unwrap();
-            c.advance(seconds(3));
+            cluster.init(&address(1)).unwrap();
+            cluster.advance(seconds(3));
         }
     }
-    c.advance(seconds(120));
-    c.create_table(TableSpec::new("app", "kv", table)).unwrap();
-    assert_eq!(c.range_count() as u32, 57 + table);
-    c.advance(seconds(2400));
-    mark(&mut c, &[spare]);
-    until(&mut c, |c| held(c, &[spare]) == 0);
-    c.stop_node(&address(spare));
-    c.advance(seconds(300));
-    c
+    cluster.advance(seconds(120));
+
+    cluster.create_table(TableSpec::new("app", "kv", table)).unwrap();
+    assert_eq!(cluster.range_count() as u32, 57 + table);
+    cluster.advance(seconds(2400));
+
+    mark(&mut cluster, &[spare]);
+    advance_until(&mut cluster, |cluster| replicas_on(cluster, &[spare]) == 0);
+    cluster.stop_node(&address(spare));
+    cluster.advance(seconds(300));
+    cluster
 }
 
 /// Returns a copy of the cluster with all nodes restarted, as at the beginning of a measured run.
-fn started_again(c: &Cluster, nodes: u32) -> Cluster {
-    let mut c = c.clone();
+fn restarted_copy(cluster: &Cluster, nodes: u32) -> Cluster {
+    let mut cluster = cluster.clone();
     for n in 1..=nodes {
-        c.kill_node(&address(n));
+        cluster.kill_node(&address(n));
     }
-    c.advance(seconds(5));
+    cluster.advance(seconds(5));
     for n in 1..=nodes {
-        c.start_node(start(n)).unwrap();
+        cluster.start_node(start(n)).unwrap();
     }
-    c.advance(seconds(UP_SECONDS));
-    c
+    cluster.advance(seconds(UP_SECONDS));
+    cluster
 }
 
-fn mark(c: &mut Cluster, nodes: &[u32]) {
+fn mark(cluster: &mut Cluster, nodes: &[u32]) {
     let ids: Vec<NodeId> = nodes.iter().map(|n| NodeId(*n)).collect();
-    c.decommission(&address(1), &ids).unwrap();
+    cluster.decommission(&address(1), &ids).unwrap();
 }
 
-/// Follows the documented steps: mark, wait until the nodes are empty, stop them. Returns moves and seconds.
-fn removed(c: &mut Cluster, run: &Removal) -> (f64, f64) {
-    let (began, before) = (c.now(), c.replicas_added());
+#[derive(Clone, Copy, Default)]
+struct Cost {
+    moves: f64,
+    seconds: f64,
+}
+
+/// Follows the documented steps: mark, wait until the nodes are empty, stop them.
+fn remove_nodes(cluster: &mut Cluster, run: &Removal) -> Cost {
+    let began = cluster.now();
+    let before = cluster.replicas_added();
+
     for nodes in run.steps {
-        mark(c, nodes);
-        until(c, |c| held(c, nodes) == 0);
+        mark(cluster, nodes);
+        advance_until(cluster, |cluster| replicas_on(cluster, nodes) == 0);
         for node in *nodes {
-            c.stop_node(&address(*node));
-            until(c, |c| !c.listening(&address(*node)));
+            cluster.stop_node(&address(*node));
+            advance_until(cluster, |cluster| !cluster.listening(&address(*node)));
         }
     }
-    assert_eq!(c.under_replicated(), 0);
-    ((c.replicas_added() - before) as f64, c.now().duration_since(began).as_secs_f64())
+
+    assert_eq!(cluster.under_replicated(), 0);
+    Cost {
+        moves: (cluster.replicas_added() - before) as f64,
+        seconds: cluster.now().duration_since(began).as_secs_f64(),
+    }
 }
 
 /// Performs both removals from the same state, once for each seed. Returns the mean moves and seconds of
 /// each.
-fn beside(in_turn: &Removal, together: &Removal, timings: &Timings) -> [(f64, f64); 2] {
-    let mut means = [(0.0, 0.0); 2];
+fn mean_costs(in_turn: &Removal, together: &Removal, timings: &Timings) -> [Cost; 2] {
+    let mut means = [Cost::default(); 2];
     for seed in SEEDS {
-        let c = settled(seed, timings.clone(), in_turn.nodes, in_turn.table);
+        let cluster = settled_cluster(seed, timings.clone(), in_turn.nodes, in_turn.table);
         for (run, mean) in [in_turn, together].into_iter().zip(&mut means) {
-            let (moves, time) = removed(&mut started_again(&c, run.nodes), run);
-            *mean = (mean.0 + moves / RUNS, mean.1 + time / RUNS);
+            let cost = remove_nodes(&mut restarted_copy(&cluster, run.nodes), run);
+            mean.moves += cost.moves / RUNS;
+            mean.seconds += cost.seconds / RUNS;
         }
     }
     means
 }
 
 #[track_caller]
-fn near(what: &str, twin: f64, measured: f64) {
-    println!("{what}: {twin:.1}, measured {measured:.1}");
-    assert!(twin <= measured * 1.5 && measured <= twin * 1.5, "{what}: {twin:.1}, measured {measured:.1}");
+fn assert_near(what: &str, simulated: f64, measured: f64) {
+    println!("{what}: {simulated:.1}, measured {measured:.1}");
+    assert!(
+        simulated <= measured * 1.5 && measured <= simulated * 1.5,
+        "{what}: {simulated:.1}, measured {measured:.1}"
+    );
 }
 
 #[track_caller]
-fn near_in_moves_and_time(what: &str, (moves, time): (f64, f64), run: &Removal) {
-    near(&format!("{what}, moves"), moves, run.moves as f64);
-    near(&format!("{what}, seconds"), time, run.seconds);
+fn assert_cost_near(what: &str, cost: Cost, run: &Removal) {
+    assert_near(&format!("{what}, moves"), cost.moves, run.moves as f64);
+    assert_near(&format!("{what}, seconds"), cost.seconds, run.seconds);
 }
 
 /// Returns the fraction of moves saved by removing the nodes together instead of in sequence.
@@ -132,14 +150,16 @@ fn saved(together: f64, in_turn: f64) -> f64 {
 #[test]
 #[ignore = "slow"]
 fn removing_two_of_six_nodes_matches_measurements() {
-    let [in_turn, together] = beside(&TWO_IN_TURN, &TWO_TOGETHER, &Timings::default());
-    near_in_moves_and_time("one after the other", in_turn, &TWO_IN_TURN);
-    near_in_moves_and_time("both in one mark", together, &TWO_TOGETHER);
+    let [in_turn, together] = mean_costs(&TWO_IN_TURN, &TWO_TOGETHER, &Timings::default());
+
+    assert_cost_near("one after the other", in_turn, &TWO_IN_TURN);
+    assert_cost_near("both in one mark", together, &TWO_TOGETHER);
+
     let measured = saved(TWO_TOGETHER.moves as f64, TWO_IN_TURN.moves as f64);
-    near("moves saved, %", saved(together.0, in_turn.0) * 100.0, measured * 100.0);
-    near(
+    assert_near("moves saved, %", saved(together.moves, in_turn.moves) * 100.0, measured * 100.0);
+    assert_near(
         "part of the time, %",
-        together.1 / in_turn.1 * 100.0,
+        together.seconds / in_turn.seconds * 100.0,
         TWO_TOGETHER.seconds / TWO_IN_TURN.seconds * 100.0,
     );
 }
@@ -152,11 +172,13 @@ fn removing_three_of_six_nodes_matches_measurements() {
     let change = Duration::from_secs_f64(7.0 / MACHINE_MOVES_PER_SECOND);
     let timings =
         Timings { scan_idle: Duration::from_millis(50), change: (change, change), ..Timings::default() };
-    let [in_turn, together] = beside(&THREE_IN_TURN, &THREE_TOGETHER, &timings);
-    near_in_moves_and_time("one after the other", in_turn, &THREE_IN_TURN);
-    near_in_moves_and_time("all in one mark", together, &THREE_TOGETHER);
+
+    let [in_turn, together] = mean_costs(&THREE_IN_TURN, &THREE_TOGETHER, &timings);
+
+    assert_cost_near("one after the other", in_turn, &THREE_IN_TURN);
+    assert_cost_near("all in one mark", together, &THREE_TOGETHER);
     let measured = saved(THREE_TOGETHER.moves as f64, THREE_IN_TURN.moves as f64);
-    near("moves saved, %", saved(together.0, in_turn.0) * 100.0, measured * 100.0);
+    assert_near("moves saved, %", saved(together.moves, in_turn.moves) * 100.0, measured * 100.0);
 }
 
 #[test]
@@ -165,33 +187,62 @@ fn removal_at_the_scanners_pace_matches_measurements() {
     let run = &ONE_OF_FOUR;
     let leaving = run.steps[0];
     let mut left = [0.0; ONE_OF_FOUR_LEFT.len()];
-    let (mut moves, mut time) = (0.0, 0.0);
+    let mut mean = Cost::default();
+
     for seed in SEEDS {
-        let mut c = started_again(&settled(seed, Timings::default(), run.nodes, run.table), run.nodes);
-        let (began, before) = (c.now(), c.replicas_added());
-        mark(&mut c, leaving);
+        let mut cluster =
+            restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes);
+        let began = cluster.now();
+        let before = cluster.replicas_added();
+
+        mark(&mut cluster, leaving);
         for ((at, _), left) in ONE_OF_FOUR_LEFT.iter().zip(&mut left) {
-            c.advance_to(began + seconds(*at));
-            *left += held(&c, leaving) as f64 / RUNS;
+            cluster.advance_to(began + seconds(*at));
+            *left += replicas_on(&cluster, leaving) as f64 / RUNS;
         }
-        until(&mut c, |c| held(c, leaving) == 0);
-        moves += (c.replicas_added() - before) as f64 / RUNS;
-        time += c.now().duration_since(began).as_secs_f64() / RUNS;
+
+        advance_until(&mut cluster, |cluster| replicas_on(cluster, leaving) == 0);
+        mean.moves += (cluster.replicas_added() - before) as f64 / RUNS;
+        mean.seconds += cluster.now().duration_since(began).as_secs_f64() / RUNS;
     }
-    near_in_moves_and_time("one of four", (moves, time), run);
+
+    assert_cost_near("one of four", mean, run);
     for ((at, measured), left) in ONE_OF_FOUR_LEFT.iter().zip(left) {
-        near(&format!("left after {at} s"), left, *measured as f64);
+        assert_near(&format!("left after {at} s"), left, *measured as f64);
     }
 }
 
 /// The ranges of leaving stores, each with the node that holds its lease.
-fn to_send(c: &Cluster, stores: &[StoreId]) -> Vec<(u64, NodeId)> {
-    let answer = c.rows(&address(1), &Query::LeasesOn { stores: stores.to_vec(), limit: 10_000 }).unwrap();
+fn ranges_to_enqueue(cluster: &Cluster, stores: &[StoreId]) -> Vec<(u64, NodeId)> {
+    let answer =
+        cluster.rows(&address(1), &Query::LeasesOn { stores: stores.to_vec(), limit: 10_000 }).unwrap();
     let Rows::Leases(leases) = answer.rows else { panic!("{answer:?}") };
-    let answer = c.rows(&address(1), &Query::Stores).unwrap();
+    let answer = cluster.rows(&address(1), &Query::Stores).unwrap();
     let Rows::Stores(owners) = answer.rows else { panic!("{answer:?}") };
     let node = |store| owners.iter().find(|s| s.store_id == store).map(|s| s.node_id);
     leases.into_iter().filter_map(|l| Some((l.range_id.0, node(l.lease_store?)?))).collect()
+}
+
+/// Sends each range of these stores through the replicate queue, and asserts that none is under-replicated.
+fn enqueue_three_at_a_time(cluster: &mut Cluster, stores: &[StoreId]) {
+    let mut ahead = ranges_to_enqueue(cluster, stores);
+    let mut runs: Vec<EnqueueRun> = Vec::new();
+    while !ahead.is_empty() || !runs.is_empty() {
+        while runs.len() < 3
+            && let Some((range, node)) = ahead.pop()
+        {
+            let queue = "replicate".to_owned();
+            let job = Enqueue { node: Some(node), queue, range, skip_should_queue: true };
+            runs.extend(cluster.enqueue_range(&address(1), &job).unwrap());
+        }
+
+        cluster.advance(Duration::from_millis(10));
+        for run in &mut runs {
+            cluster.enqueue_goes_on(run);
+        }
+        runs.retain(|run| run.ended.is_none());
+        assert_eq!(cluster.under_replicated(), 0);
+    }
 }
 
 #[test]
@@ -201,34 +252,29 @@ fn removal_with_enqueued_ranges_matches_measurements() {
     let leaving = run.steps[0];
     let mut time = 0.0;
     for seed in SEEDS {
-        let mut c = started_again(&settled(seed, Timings::default(), run.nodes, run.table), run.nodes);
-        let Rows::Stores(stores) = c.rows(&address(1), &Query::Stores).unwrap().rows else { panic!() };
+        let mut cluster =
+            restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes);
+        let Rows::Stores(stores) = cluster.rows(&address(1), &Query::Stores).unwrap().rows else { panic!() };
         let gone = |node: NodeId| leaving.contains(&node.0);
         let stores: Vec<StoreId> = stores.iter().filter(|s| gone(s.node_id)).map(|s| s.store_id).collect();
-        let began = c.now();
-        mark(&mut c, leaving);
-        c.advance(Duration::from_secs_f64(ONE_OF_FOUR_LISTED));
-        while held(&c, leaving) > 0 {
-            let mut ahead = to_send(&c, &stores);
-            let mut runs: Vec<EnqueueRun> = Vec::new();
-            while !ahead.is_empty() || !runs.is_empty() {
-                while runs.len() < 3
-                    && let Some((range, node)) = ahead.pop()
-                {
-                    let queue = "replicate".to_owned();
-                    let job = Enqueue { node: Some(node), queue, range, skip_should_queue: true };
-                    runs.extend(c.enqueue_range(&address(1), &job).unwrap());
-                }
-                c.advance(Duration::from_millis(10));
-                runs.iter_mut().for_each(|run| c.enqueue_goes_on(run));
-                runs.retain(|run| run.ended.is_none());
-                assert_eq!(c.under_replicated(), 0);
-            }
-            c.advance(Duration::from_millis(10));
+
+        let began = cluster.now();
+        mark(&mut cluster, leaving);
+        cluster.advance(Duration::from_secs_f64(ONE_OF_FOUR_LISTED));
+        while replicas_on(&cluster, leaving) > 0 {
+            enqueue_three_at_a_time(&mut cluster, &stores);
+            cluster.advance(Duration::from_millis(10));
         }
-        time += c.now().duration_since(began).as_secs_f64() / RUNS;
+        time += cluster.now().duration_since(began).as_secs_f64() / RUNS;
     }
-    near("all ranges sent, seconds", time, ONE_OF_FOUR_SENT);
+
+    assert_near("all ranges sent, seconds", time, ONE_OF_FOUR_SENT);
+}
+
+/// Returns `true` if no node's replica count differs from the mean by more than the fraction `tolerance`.
+fn is_balanced(cluster: &Cluster, nodes: &[u32], tolerance: f64) -> bool {
+    let mean = replicas_on(cluster, nodes) as f64 / nodes.len() as f64;
+    nodes.iter().all(|node| (replicas_on(cluster, &[*node]) as f64 - mean).abs() <= mean * tolerance)
 }
 
 #[test]
@@ -236,19 +282,18 @@ fn removal_with_enqueued_ranges_matches_measurements() {
 fn rebalancing_onto_a_new_node_matches_measurements() {
     let mut times = [0.0; FURTHER_NODE.len()];
     for seed in SEEDS {
-        let mut c = settled(seed, Timings::default(), 4, 600);
-        let began = c.now();
-        c.start_node(start(6)).unwrap();
-        until(&mut c, |c| held(c, &[6]) > 0);
-        for ((_, off), time) in FURTHER_NODE.iter().zip(&mut times) {
-            until(&mut c, |c| {
-                let mean = held(c, &[1, 2, 3, 4, 6]) as f64 / 5.0;
-                [1, 2, 3, 4, 6].iter().all(|n| (held(c, &[*n]) as f64 - mean).abs() <= mean * off)
-            });
-            *time += c.now().duration_since(began).as_secs_f64() / RUNS;
+        let mut cluster = settled_cluster(seed, Timings::default(), 4, 600);
+        let began = cluster.now();
+        cluster.start_node(start(6)).unwrap();
+        advance_until(&mut cluster, |cluster| replicas_on(cluster, &[6]) > 0);
+
+        for ((_, tolerance), time) in FURTHER_NODE.iter().zip(&mut times) {
+            advance_until(&mut cluster, |cluster| is_balanced(cluster, &[1, 2, 3, 4, 6], *tolerance));
+            *time += cluster.now().duration_since(began).as_secs_f64() / RUNS;
         }
     }
-    for ((measured, off), time) in FURTHER_NODE.iter().zip(times) {
-        near(&format!("within {off} of the mean, seconds"), time, *measured);
+
+    for ((measured, tolerance), time) in FURTHER_NODE.iter().zip(times) {
+        assert_near(&format!("within {tolerance} of the mean, seconds"), time, *measured);
     }
 }

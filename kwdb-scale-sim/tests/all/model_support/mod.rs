@@ -16,67 +16,80 @@ pub(crate) fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-pub(crate) fn start(n: u32, join: &[u32]) -> NodeStart {
+/// Returns the start command of the n-th node, with these nodes in its `--join` list.
+pub(crate) fn node_start(n: u32, join: &[u32]) -> NodeStart {
     NodeStart::new(address(n), join.iter().map(|n| address(*n)).collect())
 }
 
 /// Starts a node and lets it join.
-pub(crate) fn add(c: &mut Cluster, start: NodeStart) -> NodeId {
+pub(crate) fn join_node(cluster: &mut Cluster, start: NodeStart) -> NodeId {
     let at = start.address.clone();
-    c.start_node(start).unwrap();
-    c.advance(seconds(3));
-    c.process(&at).unwrap().node.unwrap()
+    cluster.start_node(start).unwrap();
+    cluster.advance(seconds(3));
+    cluster.process(&at).unwrap().node.unwrap()
 }
 
 /// A fully replicated cluster whose n-th node has the n-th address.
-pub(crate) fn cluster_with(config: Config, mode: StartMode, nodes: u32) -> Cluster {
-    let mut c = Cluster::new(config);
+pub(crate) fn settled_cluster_with(config: Config, mode: StartMode, nodes: u32) -> Cluster {
+    let mut cluster = Cluster::new(config);
     for n in 1..=nodes {
-        c.start_node(NodeStart { mode: mode.clone(), ..start(n, &[1, 2, 3]) }).unwrap();
-        c.advance(seconds(3));
+        cluster.start_node(NodeStart { mode: mode.clone(), ..node_start(n, &[1, 2, 3]) }).unwrap();
+        cluster.advance(seconds(3));
         if n == 1 {
-            c.init(&address(1)).unwrap();
-            c.advance(seconds(3));
+            cluster.init(&address(1)).unwrap();
+            cluster.advance(seconds(3));
         }
     }
-    c.advance(seconds(120));
-    c
+    cluster.advance(seconds(120));
+    cluster
 }
 
-pub(crate) fn cluster(nodes: u32) -> Cluster {
-    cluster_with(Config::default(), StartMode::MultiReplica, nodes)
+pub(crate) fn settled_cluster(nodes: u32) -> Cluster {
+    settled_cluster_with(Config::default(), StartMode::MultiReplica, nodes)
 }
 
-pub(crate) fn replicas(c: &Cluster, node: u32) -> u64 {
-    c.replica_count(NodeId(node))
+pub(crate) fn replicas_on(cluster: &Cluster, node: u32) -> u64 {
+    cluster.replica_count(NodeId(node))
 }
 
 /// Advances time until `done` holds. Returns the seconds that passed, or `None` after `limit`.
-pub(crate) fn until(c: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> bool) -> Option<u64> {
-    (0..=limit).find(|n| {
-        if *n > 0 {
-            c.advance(seconds(1));
+pub(crate) fn advance_until(
+    cluster: &mut Cluster,
+    limit: u64,
+    done: impl Fn(&Cluster) -> bool,
+) -> Option<u64> {
+    for elapsed in 0..=limit {
+        if elapsed > 0 {
+            cluster.advance(seconds(1));
         }
-        done(c)
-    })
+        if done(cluster) {
+            return Some(elapsed);
+        }
+    }
+    None
 }
 
-pub(crate) fn ranges(c: &Cluster, via: u32) -> Vec<RangeRow> {
-    let Rows::Ranges(rows) = c.rows(&address(via), &Query::Ranges).unwrap().rows else { panic!() };
+/// Advances time until the node has no replicas. Returns `false` if it still has some after `limit` seconds.
+pub(crate) fn empties_within(cluster: &mut Cluster, node: NodeId, limit: u64) -> bool {
+    advance_until(cluster, limit, |cluster| cluster.replica_count(node) == 0).is_some()
+}
+
+pub(crate) fn ranges_via(cluster: &Cluster, via: u32) -> Vec<RangeRow> {
+    let Rows::Ranges(rows) = cluster.rows(&address(via), &Query::Ranges).unwrap().rows else { panic!() };
     rows
 }
 
-pub(crate) fn nodes(c: &Cluster, via: u32) -> Vec<NodeRow> {
-    let Rows::Nodes(rows) = c.rows(&address(via), &Query::Nodes).unwrap().rows else { panic!() };
+pub(crate) fn nodes_via(cluster: &Cluster, via: u32) -> Vec<NodeRow> {
+    let Rows::Nodes(rows) = cluster.rows(&address(via), &Query::Nodes).unwrap().rows else { panic!() };
     rows
 }
 
-pub(crate) fn liveness(c: &Cluster, via: u32) -> Vec<LivenessRow> {
-    let Rows::Liveness(rows) = c.rows(&address(via), &Query::Liveness).unwrap().rows else { panic!() };
+pub(crate) fn liveness_via(cluster: &Cluster, via: u32) -> Vec<LivenessRow> {
+    let Rows::Liveness(rows) = cluster.rows(&address(via), &Query::Liveness).unwrap().rows else { panic!() };
     rows
 }
 
-pub(crate) fn stores(c: &Cluster, via: u32) -> Vec<StoreRow> {
-    let Rows::Stores(rows) = c.rows(&address(via), &Query::Stores).unwrap().rows else { panic!() };
+pub(crate) fn stores_via(cluster: &Cluster, via: u32) -> Vec<StoreRow> {
+    let Rows::Stores(rows) = cluster.rows(&address(via), &Query::Stores).unwrap().rows else { panic!() };
     rows
 }

@@ -122,6 +122,7 @@ impl Replay {
         let parse = |t: &str| t.parse::<Timestamp>().unwrap();
         self.advance_to(parse(time) + self.late);
         let wanted = parse(time).duration_since(parse(heartbeat)).as_millis();
+
         let Rows::Liveness(rows) = self.cluster().rows(&gateway.into(), &Query::Liveness).unwrap().rows
         else {
             panic!("no liveness rows");
@@ -153,7 +154,9 @@ impl Replay {
     fn run(&mut self, argv: &[String], env: &ClientEnv, limit: Duration) -> (String, String, Option<i32>) {
         let end = self.world.now() + limit;
         let mut session = Session::new(&mut self.world.cluster(), argv, env);
-        let (mut stdout, mut stderr) = (String::new(), String::new());
+        let mut stdout = String::new();
+        let mut stderr = String::new();
+
         loop {
             let poll = session.poll(&mut self.world.cluster());
             stdout += &poll.stdout;
@@ -199,12 +202,13 @@ impl Replay {
 
     /// Runs a recorded command at its time and compares.
     pub(crate) fn check(&mut self, name: &str) {
-        let rec = read(name);
-        self.advance_to(rec.began + self.late);
-        let (argv, env) = self.without_env(&rec.argv);
-        let (stdout, stderr, exit) = self.run(&argv, &env, rec.limit);
-        self.compare(name, &rec, &stdout, &stderr, exit);
-        let ended = rec.began + rec.took;
+        let recording = read(name);
+        self.advance_to(recording.began + self.late);
+        let (argv, env) = self.without_env(&recording.argv);
+        let (stdout, stderr, exit) = self.run(&argv, &env, recording.limit);
+        self.compare(name, &recording, &stdout, &stderr, exit);
+
+        let ended = recording.began + recording.took;
         if self.world.now() > ended + self.late {
             self.late = Duration::try_from(self.world.now().duration_since(ended)).unwrap();
         }
@@ -230,6 +234,7 @@ impl Replay {
         let said: Vec<&str> = said.lines().collect();
         // The recording does not include the time that `--background` took to return, so add it to the lag.
         self.late += Duration::from_secs(3);
+
         if said != wanted || exit != Some(0) {
             self.wrong.push(format!(
                 "{name}: {exit:?}\n{}\n--- wanted\n{}",
@@ -240,22 +245,27 @@ impl Replay {
         self.answered.insert(name.to_owned());
     }
 
-    fn compare(&mut self, name: &str, rec: &Recording, stdout: &str, stderr: &str, exit: Option<i32>) {
-        let waits = rec.argv.iter().any(|w| w == "decommission") && rec.stdout.lines().count() > 2;
+    fn compare(&mut self, name: &str, recording: &Recording, stdout: &str, stderr: &str, exit: Option<i32>) {
+        let waits =
+            recording.argv.iter().any(|w| w == "decommission") && recording.stdout.lines().count() > 2;
         let mask = |text: &str| {
             let lines = masked(text);
             if waits { once_each(&lines) } else { lines }
         };
-        for (stream, ours, theirs) in [("stdout", stdout, &rec.stdout), ("stderr", stderr, &rec.stderr)] {
-            let (ours, theirs) = (mask(ours), mask(theirs));
+
+        for (stream, ours, theirs) in
+            [("stdout", stdout, &recording.stdout), ("stderr", stderr, &recording.stderr)]
+        {
+            let ours = mask(ours);
+            let theirs = mask(theirs);
             if ours != theirs {
                 let text =
                     format!("{name}: {stream}\n{}\n--- wanted\n{}", ours.join("\n"), theirs.join("\n"));
                 self.wrong.push(text);
             }
         }
-        if exit != rec.exit {
-            self.wrong.push(format!("{name}: exit {exit:?}, wanted {:?}\n{stdout}{stderr}", rec.exit));
+        if exit != recording.exit {
+            self.wrong.push(format!("{name}: exit {exit:?}, wanted {:?}\n{stdout}{stderr}", recording.exit));
         }
         self.answered.insert(name.to_owned());
     }
@@ -276,33 +286,44 @@ fn masked(text: &str) -> Vec<String> {
         .collect()
 }
 
+fn mask_word(word: &str, is_first: bool) -> &str {
+    let bytes = word.as_bytes();
+    let is_count = !is_first && bytes.iter().all(u8::is_ascii_digit);
+    let is_date = word.len() == 10 && bytes[4] == b'-' && word.starts_with("20");
+    let is_time = word.len() >= 8 && bytes[2] == b':' && bytes[5] == b':';
+    let is_log_date = word.len() == 7 && word.starts_with('E') && bytes[1..].iter().all(u8::is_ascii_digit);
+
+    if is_count {
+        "#"
+    } else if is_date {
+        "<date>"
+    } else if is_time {
+        "<time>"
+    } else if is_log_date {
+        "E<date>"
+    } else {
+        word
+    }
+}
+
 fn mask_line(line: &str) -> String {
     for stamp in ["Build Time:", "Build SHA-1:"] {
         if line.starts_with(stamp) {
             return stamp.to_owned();
         }
     }
+
     let mut out = String::new();
     let mut word = String::new();
     let mut first = true;
     let flush = |word: &mut String, out: &mut String, first: &mut bool| {
         if !word.is_empty() {
-            let digits = word.bytes().all(|b| b.is_ascii_digit());
-            let date = word.len() == 10 && word.as_bytes()[4] == b'-' && word.starts_with("20");
-            let clock = word.len() >= 8 && word.as_bytes()[2] == b':' && word.as_bytes()[5] == b':';
-            let logged =
-                word.len() == 7 && word.starts_with('E') && word[1..].bytes().all(|b| b.is_ascii_digit());
-            *out += match (digits && !*first, date, clock, logged) {
-                (true, ..) => "#",
-                (_, true, ..) => "<date>",
-                (_, _, true, _) => "<time>",
-                (.., true) => "E<date>",
-                _ => word,
-            };
+            *out += mask_word(word, *first);
             *first = false;
             word.clear();
         }
     };
+
     for c in line.chars() {
         if c.is_whitespace() || ",|<>'\"()+".contains(c) {
             flush(&mut word, &mut out, &mut first);
