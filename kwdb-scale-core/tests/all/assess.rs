@@ -12,9 +12,10 @@ use kwdb_scale_core::topology::{Address, NodeId, StartMode, StoreId};
 use support::*;
 
 /// Asserts which checks refuse and warn, and compares the text of their findings with the snapshot `name`.
-fn expect(name: &str, assessment: &Assessment, refuse: &[&str], warn: &[&str]) {
+fn assert_findings(name: &str, assessment: &Assessment, refuse: &[&str], warn: &[&str]) {
     assert_eq!(checks(assessment, Severity::Refuse), refuse, "{name}: refusals\n{:#?}", assessment.findings);
     assert_eq!(checks(assessment, Severity::Warn), warn, "{name}: warnings\n{:#?}", assessment.findings);
+
     let lines: Vec<String> = assessment
         .findings
         .iter()
@@ -32,19 +33,31 @@ fn expect(name: &str, assessment: &Assessment, refuse: &[&str], warn: &[&str]) {
     });
 }
 
+/// Defines a test that changes a healthy cluster as `given` says, assesses the request, and expects exactly
+/// these checks to refuse and to warn. The text of the findings must match the snapshot with the test's name.
 macro_rules! case {
-    ($name:ident, $nodes:literal, |$c:ident| $change:block, refuse $refuse:expr, warn $warn:expr) => {
+    (
+        $name:ident,
+        nodes: $nodes:literal,
+        $(given: |$changed:ident| $change:block,)?
+        request: $request:expr,
+        refused_by: $refuse:expr,
+        warned_by: $warn:expr,
+    ) => {
         #[test]
         fn $name() {
-            #[allow(unused_mut)]
-            let mut $c = Cluster::new($nodes);
-            let operation: Goal = $change;
-            expect(stringify!($name), &$c.assess(operation), &$refuse, &$warn);
+            let cluster = Cluster::new($nodes);
+            $(let cluster = {
+                let mut $changed = cluster;
+                $change;
+                $changed
+            };)?
+            assert_findings(stringify!($name), &cluster.assess($request), &$refuse, &$warn);
         }
     };
 }
 
-fn gone(nodes: &[u32]) -> Goal {
+fn scale_in_gone(nodes: &[u32]) -> Goal {
     Goal::ScaleInGone { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
@@ -54,35 +67,88 @@ fn one_by_one(nodes: &[u32], hosts: &[u32]) -> Goal {
 }
 
 /// Kills a node and makes its host unreachable.
-fn lose(cluster: &mut Cluster, node: u32) {
+fn lose_machine(cluster: &mut Cluster, node: u32) {
     cluster.kill(node);
     cluster.hosts.insert(host(node), Fact::unknown("no route to host"));
 }
 
-case!(accepts_removing_a_dead_node_as_gone_with_warnings, 5, |c| { lose(&mut c, 5); c.set("ts.raft_log.sync_period", "10s"); gone(&[5]) }, refuse [], warn ["gone-last-copy"]);
-case!(
-    refuses_a_repair_that_must_change_a_setting_of_a_read_only_cluster,
-    5,
-    |c| {
-        lose(&mut c, 5);
-        c.set("default_transaction_read_only.enabled", "true");
-        c.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
-        gone(&[5])
+case! {
+    accepts_removing_a_dead_node_as_gone_with_warnings,
+    nodes: 5,
+    given: |cluster| {
+        lose_machine(&mut cluster, 5);
+        cluster.set("ts.raft_log.sync_period", "10s");
     },
-    refuse["settings-writable"],
-    warn[]
-);
-case!(accepts_a_read_only_cluster_if_no_setting_changes, 5, |c| { c.set("default_transaction_read_only.enabled", "true"); scale_in(&[5]) }, refuse [], warn []);
-case!(warns_about_a_build_after_the_newest_release, 5, |c| { c.all_nodes(|n| n.build = Some("V3.2.1-28-ga5c90efc1".into())); scale_in(&[5]) }, refuse [], warn ["version-known"]);
-case!(
+    request: scale_in_gone(&[5]),
+    refused_by: [],
+    warned_by: ["gone-last-copy"],
+}
+
+case! {
+    refuses_a_repair_that_must_change_a_setting_of_a_read_only_cluster,
+    nodes: 5,
+    given: |cluster| {
+        lose_machine(&mut cluster, 5);
+        cluster.set("default_transaction_read_only.enabled", "true");
+        cluster.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
+    },
+    request: scale_in_gone(&[5]),
+    refused_by: ["settings-writable"],
+    warned_by: [],
+}
+
+case! {
+    accepts_a_read_only_cluster_if_no_setting_changes,
+    nodes: 5,
+    given: |cluster| {
+        cluster.set("default_transaction_read_only.enabled", "true");
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_build_after_the_newest_release,
+    nodes: 5,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.build = Some("V3.2.1-28-ga5c90efc1".into()));
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["version-known"],
+}
+
+case! {
     refuses_to_remove_a_live_node_as_gone,
-    5,
-    |c| { gone(&[5]) },
-    refuse["gone-down"],
-    warn[]
-);
-case!(refuses_to_remove_only_one_of_two_dead_nodes, 6, |c| { lose(&mut c, 5); lose(&mut c, 6); gone(&[6]) }, refuse ["members-alive", "zone-need", "ranges-available"], warn ["hosts-of-members"]);
-case!(refuses_to_remove_a_dead_node_from_three_members, 3, |c| { lose(&mut c, 3); gone(&[3]) }, refuse ["members-remain", "zone-need"], warn []);
+    nodes: 5,
+    request: scale_in_gone(&[5]),
+    refused_by: ["gone-down"],
+    warned_by: [],
+}
+
+case! {
+    refuses_to_remove_only_one_of_two_dead_nodes,
+    nodes: 6,
+    given: |cluster| {
+        lose_machine(&mut cluster, 5);
+        lose_machine(&mut cluster, 6);
+    },
+    request: scale_in_gone(&[6]),
+    refused_by: ["members-alive", "zone-need", "ranges-available"],
+    warned_by: ["hosts-of-members"],
+}
+
+case! {
+    refuses_to_remove_a_dead_node_from_three_members,
+    nodes: 3,
+    given: |cluster| {
+        lose_machine(&mut cluster, 3);
+    },
+    request: scale_in_gone(&[3]),
+    refused_by: ["members-remain", "zone-need"],
+    warned_by: [],
+}
 
 #[test]
 fn accepts_every_kind_of_change_on_a_healthy_cluster() {
@@ -120,12 +186,14 @@ fn a_fulfilled_request_resolves_to_no_change() {
         assert!(!assessment.refused(), "{operation:?}: {:#?}", assessment.findings);
         assert!(checks(&assessment, Severity::Warn).is_empty(), "{operation:?}: {:#?}", assessment.findings);
     }
+
     // A request with nothing to do is not refused for a problem that would block a change.
     cluster.kill(2);
     let assessment = cluster.assess(scale_out(&[4]));
     assert_eq!(assessment.change.kind, OperationKind::Nothing);
     assert!(!assessment.refused());
     assert_eq!(checks(&assessment, Severity::Warn), ["members-alive"]);
+
     // A member list is not fulfilled while a listed member is down.
     assert_eq!(checks(&cluster.assess(reach(&[1, 2, 3, 4])), Severity::Refuse), ["members-alive"]);
 }
@@ -136,11 +204,14 @@ fn informational_findings_match_the_snapshot() {
     cluster.remove(5);
     cluster.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
     let out = cluster.assess(scale_out(&[4, 5]));
+
     let mut single = Cluster::new(3);
-    single.all_nodes(|n| n.start_mode = Some(StartMode::SingleReplica));
+    single.all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
     single.spread();
+
     let mut old = Cluster::new(5);
-    old.all_nodes(|n| n.build = Some("V3.1.0".into()));
+    old.all_nodes(|node| node.build = Some("V3.1.0".into()));
+
     let informed = |a: &Assessment| {
         let lines: Vec<String> =
             a.findings.iter().filter(|f| f.severity == Severity::Info).map(ToString::to_string).collect();
@@ -153,6 +224,7 @@ fn informational_findings_match_the_snapshot() {
         informed(&single.assess(scale_out(&[4]))),
         informed(&old.assess(replace(&[5], &[6])))
     );
+
     assert!(!single.assess(scale_out(&[4])).refused());
     insta::with_settings!({ prepend_module_to_snapshot => false, snapshot_path => "snapshots/assess", omit_expression => true }, {
         insta::assert_snapshot!("information", text);
@@ -161,367 +233,1181 @@ fn informational_findings_match_the_snapshot() {
 
 // ---- the request
 
-case!(refuses_an_unknown_node_id, 4, |c| { scale_in(&[9]) }, refuse ["targets-known"], warn []);
-case!(refuses_a_node_named_twice, 5, |c| {
-    Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5)), NodeRef::Host(host(5))] }
-}, refuse ["targets-known"], warn []);
-case!(refuses_to_remove_a_host_without_a_node, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::Host(host(9))] } },
-    refuse ["targets-known"], warn []);
-case!(refuses_to_remove_an_unconfigured_host, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::Host("elsewhere".into())] } },
-    refuse ["hosts-known"], warn []);
-case!(
+case! {
+    refuses_an_unknown_node_id,
+    nodes: 4,
+    request: scale_in(&[9]),
+    refused_by: ["targets-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_node_named_twice,
+    nodes: 5,
+    request: Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5)), NodeRef::Host(host(5))] },
+    refused_by: ["targets-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_to_remove_a_host_without_a_node,
+    nodes: 4,
+    request: Goal::ScaleIn { nodes: vec![NodeRef::Host(host(9))] },
+    refused_by: ["targets-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_to_remove_an_unconfigured_host,
+    nodes: 4,
+    request: Goal::ScaleIn { nodes: vec![NodeRef::Host("elsewhere".into())] },
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
     refuses_a_host_whose_address_two_nodes_advertise,
-    5,
-    |c| {
-        c.node_row(4).address = Some(address(5));
-        c.node_row(4).sql_address = Some(address(5));
-        Goal::ScaleIn { nodes: vec![NodeRef::Host(host(5))] }
+    nodes: 5,
+    given: |cluster| {
+        cluster.node_row(4).address = Some(address(5));
+        cluster.node_row(4).sql_address = Some(address(5));
     },
-    refuse["targets-known"],
-    warn["members-addresses"]
-);
-case!(refuses_a_misspelt_host_and_suggests_the_name, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::Host("H4".into())] } },
-    refuse ["hosts-known"], warn []);
-case!(refuses_an_address_in_place_of_a_host_name, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::parse(&address(4).to_string())] } },
-    refuse ["hosts-known"], warn []);
+    request: Goal::ScaleIn { nodes: vec![NodeRef::Host(host(5))] },
+    refused_by: ["targets-known"],
+    warned_by: ["members-addresses"],
+}
+
+case! {
+    refuses_a_misspelt_host_and_suggests_the_name,
+    nodes: 4,
+    request: Goal::ScaleIn { nodes: vec![NodeRef::Host("H4".into())] },
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_an_address_in_place_of_a_host_name,
+    nodes: 4,
+    request: Goal::ScaleIn { nodes: vec![NodeRef::parse(&address(4).to_string())] },
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
 // All members leave, but each can serve as a gateway until its turn.
-case!(accepts_replacing_all_three_nodes_one_by_one, 3, |c| { one_by_one(&[1, 2, 3], &[6, 7, 8]) }, refuse [], warn []);
-case!(refuses_a_leaving_host_that_rejoins_in_the_same_replacement, 5, |c| { one_by_one(&[1, 2], &[6, 1]) }, refuse ["hosts-known"], warn []);
-case!(refuses_to_add_an_unconfigured_host, 4, |c| { Goal::ScaleOut { hosts: vec!["elsewhere".into()] } },
-    refuse ["hosts-known"], warn []);
-case!(refuses_a_new_host_named_twice, 4, |c| { scale_out(&[5, 5]) }, refuse ["hosts-known"], warn []);
-case!(refuses_two_hosts_with_the_same_address, 4, |c| {
-    c.inventory.hosts.get_mut(&host(6)).unwrap().address = address(5);
-    scale_out(&[5])
-}, refuse ["hosts-known"], warn []);
-case!(refuses_a_new_host_at_the_address_of_a_dead_member, 5, |c| { c.kill(5); scale_out(&[5, 6]) },
-    refuse ["hosts-known"], warn ["members-alive", "ranges-replicated"]);
-case!(refuses_a_new_host_at_the_address_of_a_leaving_node, 5, |c| { c.mark(5); scale_out(&[5, 6]) },
-    refuse ["hosts-known", "none-leaving"], warn []);
-case!(
-    refuses_a_new_host_whose_removed_node_still_runs,
-    5,
-    |c| {
-        c.mark(5);
-        c.empty(5);
-        scale_out(&[5])
+case! {
+    accepts_replacing_all_three_nodes_one_by_one,
+    nodes: 3,
+    request: one_by_one(&[1, 2, 3], &[6, 7, 8]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_leaving_host_that_rejoins_in_the_same_replacement,
+    nodes: 5,
+    request: one_by_one(&[1, 2], &[6, 1]),
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_to_add_an_unconfigured_host,
+    nodes: 4,
+    request: Goal::ScaleOut { hosts: vec!["elsewhere".into()] },
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_named_twice,
+    nodes: 4,
+    request: scale_out(&[5, 5]),
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_two_hosts_with_the_same_address,
+    nodes: 4,
+    given: |cluster| {
+        cluster.inventory.hosts.get_mut(&host(6)).unwrap().address = address(5);
     },
-    refuse["hosts-known"],
-    warn["drained-still-running"]
-);
-case!(refuses_to_replace_a_node_with_its_own_host, 4, |c| { replace(&[4], &[4]) }, refuse ["hosts-known"], warn []);
-case!(refuses_a_replacement_without_new_hosts, 4, |c| { replace(&[4], &[]) }, refuse ["targets-known"], warn []);
-case!(refuses_a_member_list_if_a_node_address_is_unknown, 5, |c| {
-    c.node_row(5).address = None;
-    c.store_row(5).node_address = None;
-    reach(&[1, 2, 3, 4])
-},  refuse ["targets-known"], warn []);
+    request: scale_out(&[5]),
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_at_the_address_of_a_dead_member,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(5);
+    },
+    request: scale_out(&[5, 6]),
+    refused_by: ["hosts-known"],
+    warned_by: ["members-alive", "ranges-replicated"],
+}
+
+case! {
+    refuses_a_new_host_at_the_address_of_a_leaving_node,
+    nodes: 5,
+    given: |cluster| {
+        cluster.mark(5);
+    },
+    request: scale_out(&[5, 6]),
+    refused_by: ["hosts-known", "none-leaving"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_whose_removed_node_still_runs,
+    nodes: 5,
+    given: |cluster| {
+        cluster.mark(5);
+        cluster.empty(5);
+    },
+    request: scale_out(&[5]),
+    refused_by: ["hosts-known"],
+    warned_by: ["drained-still-running"],
+}
+
+case! {
+    refuses_to_replace_a_node_with_its_own_host,
+    nodes: 4,
+    request: replace(&[4], &[4]),
+    refused_by: ["hosts-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_replacement_without_new_hosts,
+    nodes: 4,
+    request: replace(&[4], &[]),
+    refused_by: ["targets-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_member_list_if_a_node_address_is_unknown,
+    nodes: 5,
+    given: |cluster| {
+        cluster.node_row(5).address = None;
+        cluster.store_row(5).node_address = None;
+    },
+    request: reach(&[1, 2, 3, 4]),
+    refused_by: ["targets-known"],
+    warned_by: [],
+}
 
 // ---- the cluster
 
-case!(
+case! {
     refuses_if_liveness_is_unreadable,
-    4,
-    |c| {
-        c.failing.push(("Liveness", "10.0.0.1:26257: timed out"));
-        scale_in(&[4])
+    nodes: 4,
+    given: |cluster| {
+        cluster.failing.push(("Liveness", "10.0.0.1:26257: timed out"));
     },
-    refuse["targets-known"],
-    warn["cluster-readable"]
-);
-case!(refuses_an_uninitialised_cluster, 4, |c| { c.failing.push(("1:Cluster", "10.0.0.1:26257: not initialised")); scale_in(&[4]) },
-    refuse ["cluster-readable", "admin-role"], warn []);
-case!(refuses_a_user_without_the_admin_role, 4, |c| { c.is_admin = Some(false); scale_out(&[5]) }, refuse ["admin-role"], warn []);
-case!(refuses_gateways_of_different_clusters, 4, |c| { c.view_cluster.insert(2, "another".into()); scale_out(&[5]) },
-    refuse ["gateways-agree"], warn []);
-case!(refuses_if_gateways_see_different_members, 4, |c| {
-    let mut other = c.liveness.clone();
-    other.pop();
-    other[1].decommissioning = Some(true);
-    c.view_liveness.insert(3, other);
-    scale_out(&[5])
-}, refuse ["gateways-agree"], warn []);
-case!(refuses_a_scale_in_with_one_remaining_gateway, 4, |c| { c.views = vec![4]; scale_in(&[4]) }, refuse ["two-gateways"], warn []);
-case!(warns_about_a_scale_out_with_one_gateway, 4, |c| { c.views.clear(); scale_out(&[5]) }, refuse [], warn ["two-gateways"]);
-case!(refuses_a_scale_in_if_the_second_gateway_does_not_answer, 4, |c| {
-    c.views = vec![2];
-    c.failing.push(("2:Liveness", "10.0.0.2:26257: refused"));
-    scale_in(&[4])
-}, refuse ["two-gateways"], warn []);
-case!(warns_about_clock_skew_between_gateways, 4, |c| {
-    c.view_offset.insert(2, SignedDuration::from_millis(900));
-    c.view_offset.insert(3, SignedDuration::from_millis(-700));
-    scale_in(&[4])
-}, refuse [], warn ["clock-skew"]);
+    request: scale_in(&[4]),
+    refused_by: ["targets-known"],
+    warned_by: ["cluster-readable"],
+}
+
+case! {
+    refuses_an_uninitialised_cluster,
+    nodes: 4,
+    given: |cluster| {
+        cluster.failing.push(("1:Cluster", "10.0.0.1:26257: not initialised"));
+    },
+    request: scale_in(&[4]),
+    refused_by: ["cluster-readable", "admin-role"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_user_without_the_admin_role,
+    nodes: 4,
+    given: |cluster| {
+        cluster.is_admin = Some(false);
+    },
+    request: scale_out(&[5]),
+    refused_by: ["admin-role"],
+    warned_by: [],
+}
+
+case! {
+    refuses_gateways_of_different_clusters,
+    nodes: 4,
+    given: |cluster| {
+        cluster.view_cluster.insert(2, "another".into());
+    },
+    request: scale_out(&[5]),
+    refused_by: ["gateways-agree"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_gateways_see_different_members,
+    nodes: 4,
+    given: |cluster| {
+        let mut other = cluster.liveness.clone();
+        other.pop();
+        other[1].decommissioning = Some(true);
+        cluster.view_liveness.insert(3, other);
+    },
+    request: scale_out(&[5]),
+    refused_by: ["gateways-agree"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_with_one_remaining_gateway,
+    nodes: 4,
+    given: |cluster| {
+        cluster.views = vec![4];
+    },
+    request: scale_in(&[4]),
+    refused_by: ["two-gateways"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_scale_out_with_one_gateway,
+    nodes: 4,
+    given: |cluster| {
+        cluster.views.clear();
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["two-gateways"],
+}
+
+case! {
+    refuses_a_scale_in_if_the_second_gateway_does_not_answer,
+    nodes: 4,
+    given: |cluster| {
+        cluster.views = vec![2];
+        cluster.failing.push(("2:Liveness", "10.0.0.2:26257: refused"));
+    },
+    request: scale_in(&[4]),
+    refused_by: ["two-gateways"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_clock_skew_between_gateways,
+    nodes: 4,
+    given: |cluster| {
+        cluster.view_offset.insert(2, SignedDuration::from_millis(900));
+        cluster.view_offset.insert(3, SignedDuration::from_millis(-700));
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: ["clock-skew"],
+}
 
 // ---- the members
 
-case!(refuses_if_the_membership_of_a_node_is_unknown, 5, |c| { c.live_row(3).decommissioning = None; scale_in(&[5]) },
-    refuse ["members-known"], warn []);
-case!(refuses_if_gossip_lacks_the_descriptor_of_a_live_node, 5, |c| { c.nodes.retain(|n| n.node_id.0 != 3); scale_out(&[6]) },
-    refuse ["members-described", "start-mode"], warn ["members-alive"]);
-case!(refuses_a_scale_in_while_a_member_is_dead, 5, |c| { c.kill(3); scale_in(&[5]) },
-    refuse ["members-alive", "ranges-replicated"], warn []);
-case!(refuses_a_replacement_while_a_member_is_dead, 5, |c| { c.kill(3); replace(&[5], &[6]) },
-    refuse ["members-alive", "zone-need", "ranges-replicated"], warn []);
-case!(warns_about_a_scale_out_while_a_member_is_dead, 5, |c| { c.kill(3); scale_out(&[6]) },
-    refuse [], warn ["members-alive", "ranges-replicated"]);
-case!(warns_about_a_scale_out_while_a_dead_member_is_missing_from_gossip, 5, |c| {
-    c.kill(3);
-    c.nodes.retain(|n| n.node_id.0 != 3);
-    scale_out(&[6])
-}, refuse [], warn ["members-alive", "ranges-replicated"]);
-case!(refuses_a_scale_in_if_gossip_reports_a_member_as_not_live, 5, |c| { c.node_row(3).is_live = Some(false); scale_in(&[5]) },
-    refuse ["members-alive"], warn []);
-case!(refuses_an_ordinary_scale_in_of_a_dead_node, 5, |c| { c.kill(5); scale_in(&[5]) }, refuse ["target-alive", "ranges-replicated"], warn []);
-case!(refuses_a_scale_in_while_a_member_is_draining, 5, |c| { c.live_row(3).draining = Some(true); scale_in(&[5]) },
-    refuse ["none-draining"], warn []);
-case!(warns_about_a_scale_out_while_a_member_is_draining, 5, |c| { c.live_row(3).draining = Some(true); scale_out(&[6]) },
-    refuse [], warn ["none-draining"]);
-case!(refuses_while_a_member_is_upgrading, 5, |c| { c.live_row(3).upgrading = Some(true); scale_out(&[6]) },
-    refuse ["none-upgrading"], warn []);
-case!(refuses_while_another_node_is_decommissioning, 6, |c| { c.mark(6); scale_in(&[5]) }, refuse ["none-leaving"], warn []);
-case!(refuses_a_node_that_is_already_decommissioning, 5, |c| { c.mark(5); scale_in(&[5]) }, refuse ["none-leaving"], warn []);
-case!(accepts_a_node_that_is_already_decommissioned_and_empty, 5, |c| { c.mark(5); c.empty(5); scale_in(&[5]) }, refuse [], warn []);
-case!(warns_about_a_decommissioned_node_that_still_runs, 6, |c| { c.mark(6); c.empty(6); scale_in(&[5]) },
-    refuse [], warn ["drained-still-running"]);
+case! {
+    refuses_if_the_membership_of_a_node_is_unknown,
+    nodes: 5,
+    given: |cluster| {
+        cluster.live_row(3).decommissioning = None;
+    },
+    request: scale_in(&[5]),
+    refused_by: ["members-known"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_gossip_lacks_the_descriptor_of_a_live_node,
+    nodes: 5,
+    given: |cluster| {
+        cluster.nodes.retain(|node| node.node_id.0 != 3);
+    },
+    request: scale_out(&[6]),
+    refused_by: ["members-described", "start-mode"],
+    warned_by: ["members-alive"],
+}
+
+case! {
+    refuses_a_scale_in_while_a_member_is_dead,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(3);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["members-alive", "ranges-replicated"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_replacement_while_a_member_is_dead,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(3);
+    },
+    request: replace(&[5], &[6]),
+    refused_by: ["members-alive", "zone-need", "ranges-replicated"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_scale_out_while_a_member_is_dead,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(3);
+    },
+    request: scale_out(&[6]),
+    refused_by: [],
+    warned_by: ["members-alive", "ranges-replicated"],
+}
+
+case! {
+    warns_about_a_scale_out_while_a_dead_member_is_missing_from_gossip,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(3);
+        cluster.nodes.retain(|node| node.node_id.0 != 3);
+    },
+    request: scale_out(&[6]),
+    refused_by: [],
+    warned_by: ["members-alive", "ranges-replicated"],
+}
+
+case! {
+    refuses_a_scale_in_if_gossip_reports_a_member_as_not_live,
+    nodes: 5,
+    given: |cluster| {
+        cluster.node_row(3).is_live = Some(false);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["members-alive"],
+    warned_by: [],
+}
+
+case! {
+    refuses_an_ordinary_scale_in_of_a_dead_node,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(5);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["target-alive", "ranges-replicated"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_while_a_member_is_draining,
+    nodes: 5,
+    given: |cluster| {
+        cluster.live_row(3).draining = Some(true);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["none-draining"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_scale_out_while_a_member_is_draining,
+    nodes: 5,
+    given: |cluster| {
+        cluster.live_row(3).draining = Some(true);
+    },
+    request: scale_out(&[6]),
+    refused_by: [],
+    warned_by: ["none-draining"],
+}
+
+case! {
+    refuses_while_a_member_is_upgrading,
+    nodes: 5,
+    given: |cluster| {
+        cluster.live_row(3).upgrading = Some(true);
+    },
+    request: scale_out(&[6]),
+    refused_by: ["none-upgrading"],
+    warned_by: [],
+}
+
+case! {
+    refuses_while_another_node_is_decommissioning,
+    nodes: 6,
+    given: |cluster| {
+        cluster.mark(6);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["none-leaving"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_node_that_is_already_decommissioning,
+    nodes: 5,
+    given: |cluster| {
+        cluster.mark(5);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["none-leaving"],
+    warned_by: [],
+}
+
+case! {
+    accepts_a_node_that_is_already_decommissioned_and_empty,
+    nodes: 5,
+    given: |cluster| {
+        cluster.mark(5);
+        cluster.empty(5);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_decommissioned_node_that_still_runs,
+    nodes: 6,
+    given: |cluster| {
+        cluster.mark(6);
+        cluster.empty(6);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["drained-still-running"],
+}
 
 // ---- modes and releases
 
-case!(refuses_if_the_start_mode_is_missing, 4, |c| { c.all_nodes(|n| n.start_mode = None); scale_out(&[5]) },
-    refuse ["members-described", "start-mode"], warn []);
-case!(refuses_an_unrecognised_start_mode, 4, |c| { c.all_nodes(|n| n.start_mode = Some("start-other".into())); scale_out(&[5]) },
-    refuse ["start-mode"], warn []);
-case!(refuses_mixed_start_modes, 4, |c| { c.node_row(3).start_mode = Some(StartMode::SingleReplica); scale_out(&[5]) },
-    refuse ["start-mode"], warn []);
-case!(refuses_to_scale_a_single_node_cluster, 1, |c| { c.all_nodes(|n| n.start_mode = Some(StartMode::SingleNode)); scale_out(&[2]) },
-    refuse ["start-mode"], warn ["two-gateways", "ranges-replicated"]);
-case!(refuses_a_scale_in_of_a_single_replica_cluster, 4, |c| {
-    c.all_nodes(|n| n.start_mode = Some(StartMode::SingleReplica));
-    c.spread();
-    scale_in(&[4])
-}, refuse ["single-replica-scale-in"], warn []);
-case!(refuses_a_release_that_is_too_old, 4, |c| { c.all_nodes(|n| n.build = Some("V2.2.0".into()));
-    c.host_mut(5).build = Fact::Known("V2.2.0".into()); scale_out(&[5]) },
-    refuse ["version-supported"], warn []);
-case!(refuses_mixed_releases, 4, |c| { c.node_row(2).build = Some("V3.2.0".into()); scale_in(&[4]) },
-    refuse ["version-uniform"], warn []);
-case!(warns_about_a_newer_release, 4, |c| { c.all_nodes(|n| n.build = Some("V4.0.0".into())); scale_in(&[4]) },
-    refuse [], warn ["version-known"]);
-case!(only_notes_a_newer_patch_release, 4, |c| { c.all_nodes(|n| n.build = Some("V3.2.2".into())); scale_in(&[4]) },
-    refuse [], warn []);
-case!(warns_about_an_unparsable_release, 4, |c| { c.all_nodes(|n| n.build = Some("unknown".into())); scale_in(&[4]) },
-    refuse [], warn ["version-known"]);
+case! {
+    refuses_if_the_start_mode_is_missing,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.start_mode = None);
+    },
+    request: scale_out(&[5]),
+    refused_by: ["members-described", "start-mode"],
+    warned_by: [],
+}
+
+case! {
+    refuses_an_unrecognised_start_mode,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.start_mode = Some("start-other".into()));
+    },
+    request: scale_out(&[5]),
+    refused_by: ["start-mode"],
+    warned_by: [],
+}
+
+case! {
+    refuses_mixed_start_modes,
+    nodes: 4,
+    given: |cluster| {
+        cluster.node_row(3).start_mode = Some(StartMode::SingleReplica);
+    },
+    request: scale_out(&[5]),
+    refused_by: ["start-mode"],
+    warned_by: [],
+}
+
+case! {
+    refuses_to_scale_a_single_node_cluster,
+    nodes: 1,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.start_mode = Some(StartMode::SingleNode));
+    },
+    request: scale_out(&[2]),
+    refused_by: ["start-mode"],
+    warned_by: ["two-gateways", "ranges-replicated"],
+}
+
+case! {
+    refuses_a_scale_in_of_a_single_replica_cluster,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
+        cluster.spread();
+    },
+    request: scale_in(&[4]),
+    refused_by: ["single-replica-scale-in"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_release_that_is_too_old,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.build = Some("V2.2.0".into()));
+        cluster.host_mut(5).build = Fact::Known("V2.2.0".into());
+    },
+    request: scale_out(&[5]),
+    refused_by: ["version-supported"],
+    warned_by: [],
+}
+
+case! {
+    refuses_mixed_releases,
+    nodes: 4,
+    given: |cluster| {
+        cluster.node_row(2).build = Some("V3.2.0".into());
+    },
+    request: scale_in(&[4]),
+    refused_by: ["version-uniform"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_newer_release,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.build = Some("V4.0.0".into()));
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: ["version-known"],
+}
+
+case! {
+    only_notes_a_newer_patch_release,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.build = Some("V3.2.2".into()));
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    warns_about_an_unparsable_release,
+    nodes: 4,
+    given: |cluster| {
+        cluster.all_nodes(|node| node.build = Some("unknown".into()));
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: ["version-known"],
+}
 
 // ---- the number of remaining members
 
-case!(refuses_a_scale_in_that_leaves_two_members, 3, |c| { scale_in(&[3]) }, refuse ["members-remain", "zone-need"], warn []);
-case!(refuses_a_replacement_that_leaves_two_members, 4, |c| { replace(&[2, 3, 4], &[5]) }, refuse ["two-gateways", "members-remain", "zone-need"], warn []);
-case!(refuses_if_a_replication_factor_is_unknown, 5, |c| { c.zones[2].full_config_sql = None; scale_in(&[5]) },
-    refuse ["zone-need", "ranges-available"], warn []);
-case!(refuses_if_zones_are_unreadable, 5, |c| { c.failing.push(("Zones", "permission denied")); scale_in(&[5]) },
-    refuse ["zone-need", "ranges-available", "constraints-block"], warn []);
+case! {
+    refuses_a_scale_in_that_leaves_two_members,
+    nodes: 3,
+    request: scale_in(&[3]),
+    refused_by: ["members-remain", "zone-need"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_replacement_that_leaves_two_members,
+    nodes: 4,
+    request: replace(&[2, 3, 4], &[5]),
+    refused_by: ["two-gateways", "members-remain", "zone-need"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_a_replication_factor_is_unknown,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones[2].full_config_sql = None;
+    },
+    request: scale_in(&[5]),
+    refused_by: ["zone-need", "ranges-available"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_zones_are_unreadable,
+    nodes: 5,
+    given: |cluster| {
+        cluster.failing.push(("Zones", "permission denied"));
+    },
+    request: scale_in(&[5]),
+    refused_by: ["zone-need", "ranges-available", "constraints-block"],
+    warned_by: [],
+}
 
 // ---- ranges
 
-case!(refuses_if_ranges_are_unreadable, 5, |c| { c.failing.push(("Ranges", "timed out")); scale_out(&[6]) },
-    refuse ["ranges-available"], warn []);
-case!(refuses_if_a_range_is_unavailable, 5, |c| {
-    c.kill(4);
-    c.kill(5);
-    c.ranges[6].replicas = vec![StoreId(110), StoreId(140), StoreId(150)];
-    scale_out(&[6])
-}, refuse ["ranges-available"], warn ["members-alive", "ranges-replicated"]);
-case!(refuses_a_scale_in_if_a_range_is_under_replicated, 5, |c| { c.ranges[6].replicas.pop(); scale_in(&[5]) },
-    refuse ["ranges-replicated"], warn []);
-case!(refuses_a_scale_in_if_a_replica_is_on_an_unknown_store, 5, |c| { c.ranges[6].replicas[0] = StoreId(999); scale_in(&[5]) },
-    refuse ["ranges-mapped"], warn []);
-case!(warns_if_a_partition_may_need_more_replicas, 5, |c| {
-    c.zones.push(partition(1, "a", 5, "num_replicas = 5"));
-    scale_in(&[5])
-}, refuse [], warn ["ranges-unclear"]);
-case!(warns_about_a_truncated_table_with_one_replica, 5, |c| {
-    let id = c.ranges[6].start_key.split('/').nth(2).unwrap().parse().unwrap();
-    c.zones.push(kwdb_scale_core::rows::ZoneRow { zone_id: id, ..Default::default() });
-    c.ranges[6].replicas.truncate(1);
-    scale_in(&[5])
-}, refuse [], warn ["ranges-unclear"]);
-case!(warns_while_a_replica_is_being_moved, 5, |c| { c.ranges[3].learners.push(StoreId(110)); scale_in(&[5]) },
-    refuse [], warn ["moves-under-way"]);
-case!(refuses_a_scale_in_if_metrics_report_under_replicated_ranges, 5, |c| { c.store_row(2).ranges_underreplicated = Some(3); scale_in(&[5]) },
-    refuse ["page-query"], warn []);
-case!(refuses_a_scale_in_if_a_health_metric_is_null, 5, |c| { c.store_row(2).ranges_unavailable = None; scale_in(&[5]) },
-    refuse ["page-query"], warn []);
-case!(refuses_a_scale_in_if_a_node_status_is_stale, 5, |c| {
-    let old = c.now - SignedDuration::from_secs(90);
-    c.store_row(2).updated_at = Some(old);
-    scale_in(&[5])
-}, refuse ["status-fresh"], warn []);
-case!(refuses_a_scale_in_if_a_node_status_is_missing, 6, |c| {
-    c.stores.retain(|s| s.node_id.0 != 6);
-    let known: Vec<StoreId> = c.stores.iter().map(|s| s.store_id).collect();
-    c.ranges.iter_mut().for_each(|r| r.replicas.retain(|s| known.contains(s)));
-    c.spread_known();
-    scale_in(&[5])
-}, refuse ["status-fresh"], warn []);
-case!(warns_about_replicas_that_kwdb_cannot_place, 5, |c| { c.store_row(2).replicate_purgatory = Some(2); scale_in(&[5]) },
-    refuse [], warn ["purgatory"]);
+case! {
+    refuses_if_ranges_are_unreadable,
+    nodes: 5,
+    given: |cluster| {
+        cluster.failing.push(("Ranges", "timed out"));
+    },
+    request: scale_out(&[6]),
+    refused_by: ["ranges-available"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_a_range_is_unavailable,
+    nodes: 5,
+    given: |cluster| {
+        cluster.kill(4);
+        cluster.kill(5);
+        cluster.ranges[6].replicas = vec![StoreId(110), StoreId(140), StoreId(150)];
+    },
+    request: scale_out(&[6]),
+    refused_by: ["ranges-available"],
+    warned_by: ["members-alive", "ranges-replicated"],
+}
+
+case! {
+    refuses_a_scale_in_if_a_range_is_under_replicated,
+    nodes: 5,
+    given: |cluster| {
+        cluster.ranges[6].replicas.pop();
+    },
+    request: scale_in(&[5]),
+    refused_by: ["ranges-replicated"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_if_a_replica_is_on_an_unknown_store,
+    nodes: 5,
+    given: |cluster| {
+        cluster.ranges[6].replicas[0] = StoreId(999);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["ranges-mapped"],
+    warned_by: [],
+}
+
+case! {
+    warns_if_a_partition_may_need_more_replicas,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(1, "a", 5, "num_replicas = 5"));
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["ranges-unclear"],
+}
+
+case! {
+    warns_about_a_truncated_table_with_one_replica,
+    nodes: 5,
+    given: |cluster| {
+        let id = cluster.ranges[6].start_key.split('/').nth(2).unwrap().parse().unwrap();
+        cluster.zones.push(kwdb_scale_core::rows::ZoneRow { zone_id: id, ..Default::default() });
+        cluster.ranges[6].replicas.truncate(1);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["ranges-unclear"],
+}
+
+case! {
+    warns_while_a_replica_is_being_moved,
+    nodes: 5,
+    given: |cluster| {
+        cluster.ranges[3].learners.push(StoreId(110));
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["moves-under-way"],
+}
+
+case! {
+    refuses_a_scale_in_if_metrics_report_under_replicated_ranges,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(2).ranges_underreplicated = Some(3);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["page-query"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_if_a_health_metric_is_null,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(2).ranges_unavailable = None;
+    },
+    request: scale_in(&[5]),
+    refused_by: ["page-query"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_if_a_node_status_is_stale,
+    nodes: 5,
+    given: |cluster| {
+        let old = cluster.now - SignedDuration::from_secs(90);
+        cluster.store_row(2).updated_at = Some(old);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["status-fresh"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_if_a_node_status_is_missing,
+    nodes: 6,
+    given: |cluster| {
+        cluster.stores.retain(|store| store.node_id.0 != 6);
+        let known: Vec<StoreId> = cluster.stores.iter().map(|store| store.store_id).collect();
+        cluster.ranges.iter_mut().for_each(|r| r.replicas.retain(|store| known.contains(store)));
+        cluster.spread_known();
+    },
+    request: scale_in(&[5]),
+    refused_by: ["status-fresh"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_replicas_that_kwdb_cannot_place,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(2).replicate_purgatory = Some(2);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["purgatory"],
+}
 
 // ---- zones and jobs
 
-case!(refuses_if_a_constraint_allows_too_few_remaining_nodes, 4, |c| {
-    c.zones.push(partition(1, "a", 3, "constraints = '[-region=NODE3]'"));
-    c.ranges[8].replicas = vec![StoreId(110), StoreId(120), StoreId(140)];
-    scale_in(&[4])
-}, refuse ["constraints-block"], warn []);
-case!(refuses_if_a_constraint_pins_one_replica_to_the_leaving_node, 5, |c| {
-    c.zones.push(partition(1, "a", 3, "num_replicas = 3,\n\tconstraints = '{+region=NODE1: 1, +region=NODE5: 1}'"));
-    scale_in(&[5])
-}, refuse ["constraints-block"], warn []);
-case!(refuses_if_a_constraint_allows_only_the_leaving_node, 5, |c| {
-    c.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
-    scale_in(&[5])
-}, refuse ["constraints-block"], warn []);
-case!(refuses_if_a_new_host_is_not_known_to_meet_a_constraint, 5, |c| {
-    c.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
-    replace(&[5], &[6])
-}, refuse ["constraints-block"], warn []);
-case!(only_warns_about_a_time_series_constraint_that_kwdb_ignores, 5, |c| {
-    c.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
-    c.ranges[8].kind = RangeKind::TimeSeries;
-    c.ranges[8].table_id = Some(79);
-    scale_in(&[5])
-}, refuse [], warn ["constraints-name", "ts-disk-unknown"]);
-case!(warns_if_a_constraint_or_lease_preference_names_the_leaving_node, 5, |c| {
-    c.zones.push(partition(1, "a", 3, "constraints = '[-region=NODE5]',\n\tlease_preferences = '[[+region=NODE5], [+region=NODE1]]'"));
-    scale_in(&[5])
-}, refuse [], warn ["constraints-name", "lease-preferences"]);
-case!(refuses_an_unparsable_constraint, 5, |c| {
-    c.zones.push(partition(1, "a", 3, "constraints = 'what'"));
-    scale_in(&[5])
-}, refuse ["constraints-block"], warn []);
-case!(refuses_a_scale_in_during_a_schema_change, 5, |c| { c.jobs.push(job("SCHEMA CHANGE", "running")); scale_in(&[5]) },
-    refuse ["jobs"], warn []);
-case!(warns_about_a_scale_out_during_an_import, 5, |c| { c.jobs.push(job("IMPORT", "running")); scale_out(&[6]) },
-    refuse [], warn ["jobs"]);
-case!(refuses_a_scale_in_if_jobs_are_unreadable, 5, |c| { c.failing.push(("Jobs", "timed out")); scale_in(&[5]) }, refuse ["jobs"], warn []);
+case! {
+    refuses_if_a_constraint_allows_too_few_remaining_nodes,
+    nodes: 4,
+    given: |cluster| {
+        cluster.zones.push(partition(1, "a", 3, "constraints = '[-region=NODE3]'"));
+        cluster.ranges[8].replicas = vec![StoreId(110), StoreId(120), StoreId(140)];
+    },
+    request: scale_in(&[4]),
+    refused_by: ["constraints-block"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_a_constraint_pins_one_replica_to_the_leaving_node,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(
+            1,
+            "a",
+            3,
+            "num_replicas = 3,\n\tconstraints = '{+region=NODE1: 1, +region=NODE5: 1}'",
+        ));
+    },
+    request: scale_in(&[5]),
+    refused_by: ["constraints-block"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_a_constraint_allows_only_the_leaving_node,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
+    },
+    request: scale_in(&[5]),
+    refused_by: ["constraints-block"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_a_new_host_is_not_known_to_meet_a_constraint,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
+    },
+    request: replace(&[5], &[6]),
+    refused_by: ["constraints-block"],
+    warned_by: [],
+}
+
+case! {
+    only_warns_about_a_time_series_constraint_that_kwdb_ignores,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
+        cluster.ranges[8].kind = RangeKind::TimeSeries;
+        cluster.ranges[8].table_id = Some(79);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["constraints-name", "ts-disk-unknown"],
+}
+
+case! {
+    warns_if_a_constraint_or_lease_preference_names_the_leaving_node,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(
+            1,
+            "a",
+            3,
+            "constraints = '[-region=NODE5]',\n\tlease_preferences = '[[+region=NODE5], [+region=NODE1]]'",
+        ));
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["constraints-name", "lease-preferences"],
+}
+
+case! {
+    refuses_an_unparsable_constraint,
+    nodes: 5,
+    given: |cluster| {
+        cluster.zones.push(partition(1, "a", 3, "constraints = 'what'"));
+    },
+    request: scale_in(&[5]),
+    refused_by: ["constraints-block"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_during_a_schema_change,
+    nodes: 5,
+    given: |cluster| {
+        cluster.jobs.push(job("SCHEMA CHANGE", "running"));
+    },
+    request: scale_in(&[5]),
+    refused_by: ["jobs"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_scale_out_during_an_import,
+    nodes: 5,
+    given: |cluster| {
+        cluster.jobs.push(job("IMPORT", "running"));
+    },
+    request: scale_out(&[6]),
+    refused_by: [],
+    warned_by: ["jobs"],
+}
+
+case! {
+    refuses_a_scale_in_if_jobs_are_unreadable,
+    nodes: 5,
+    given: |cluster| {
+        cluster.failing.push(("Jobs", "timed out"));
+    },
+    request: scale_in(&[5]),
+    refused_by: ["jobs"],
+    warned_by: [],
+}
 
 // ---- hosts
 
-case!(refuses_a_new_host_that_was_not_inspected, 4, |c| { c.hosts.remove(&host(5)); scale_out(&[5]) }, refuse ["host-facts"], warn []);
-case!(refuses_an_unreachable_new_host, 4, |c| { c.hosts.insert(host(5), Fact::unknown("connection refused")); scale_out(&[5]) },
-    refuse ["host-facts"], warn []);
-case!(refuses_a_new_host_whose_store_has_data, 4, |c| {
-    c.host_mut(5).stores[0].content = Fact::Known(StoreContent::InUse(vec!["kwbase.start_mode".into(), "CURRENT".into()]));
-    scale_out(&[5])
-}, refuse ["host-store-empty"], warn []);
-case!(refuses_a_new_host_whose_store_is_unreadable, 4, |c| {
-    c.host_mut(5).stores[0].content = Fact::unknown("permission denied");
-    replace(&[4], &[5])
-}, refuse ["host-store-empty"], warn []);
-case!(refuses_a_new_host_without_stores, 4, |c| { c.host_mut(5).stores.clear(); scale_out(&[5]) },
-    refuse ["host-store-empty"], warn []);
-case!(refuses_a_new_host_with_another_release, 4, |c| { c.host_mut(5).build = Fact::Known("V3.1.0".into()); scale_out(&[5]) },
-    refuse ["host-version"], warn []);
-case!(refuses_a_new_host_without_kwbase, 4, |c| { c.host_mut(5).build = Fact::unknown("kwbase is not there"); scale_out(&[5]) },
-    refuse ["host-version"], warn []);
-case!(refuses_a_new_host_whose_port_is_in_use, 4, |c| { c.host_mut(5).listening = Fact::Known(vec![address(5)]); scale_out(&[5]) },
-    refuse ["host-ports-free"], warn []);
-case!(refuses_a_new_host_whose_open_ports_are_unknown, 4, |c| { c.host_mut(5).listening = Fact::unknown("no answer"); scale_out(&[5]) },
-    refuse ["host-ports-free"], warn []);
-case!(refuses_a_secure_host_in_an_insecure_cluster, 4, |c| { c.host_mut(5).secure = true; scale_out(&[5]) },
-    refuse ["host-secure"], warn []);
-case!(warns_about_a_new_host_without_credentials, 4, |c| { c.host_mut(5).can_authenticate = Fact::Known(false); scale_out(&[5]) },
-    refuse [], warn ["host-credentials"]);
-case!(warns_about_a_new_host_with_a_loopback_address, 4, |c| {
-    c.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new("127.0.0.1:26261");
-    scale_out(&[5])
-}, refuse [], warn ["host-address"]);
-case!(warns_about_a_new_host_at_localhost_in_mixed_case, 4, |c| {
-    c.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new("LocalHost:26261");
-    scale_out(&[5])
-}, refuse [], warn ["host-address"]);
-case!(refuses_a_new_host_that_advertises_a_wildcard_address, 4, |c| {
-    let entry = c.inventory.hosts.get_mut(&host(5)).unwrap();
-    entry.address = Address::new("0.0.0.0:26257");
-    entry.sql_address = Some(Address::new("[::]:26258"));
-    scale_out(&[5])
-}, refuse ["host-advertised"], warn []);
-case!(refuses_a_new_host_that_advertises_only_a_port, 4, |c| {
-    c.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new(":26257");
-    replace(&[4], &[5])
-}, refuse ["host-advertised"], warn []);
-case!(accepts_if_only_the_control_host_can_run_decommission, 4, |c| {
-    for n in 1..=3 { c.inventory.hosts.remove(&host(n)); }
-    c.inventory.control = Some(host(9));
-    c.hosts.insert(host(9), c.hosts[&host(1)].clone());
-    scale_in(&[4])
-}, refuse [], warn []);
-case!(refuses_if_no_host_can_run_decommission, 4, |c| {
-    for n in 1..=3 { c.host_mut(n).can_authenticate = Fact::Known(false); }
-    c.hosts.remove(&host(2));
-    c.inventory.hosts.remove(&host(3));
-    scale_in(&[4])
-}, refuse ["marking-host"], warn []);
-case!(accepts_hosts_without_kwbase_if_the_admin_rpc_decommissions, 4, |c| {
-    for n in 1..=4 { c.host_mut(n).build = Fact::unknown("kwbase is not there"); }
-    c.hosts.insert(host(2), Fact::unknown("no route to host"));
-    c.means = Some(rpc(false));
-    scale_in(&[4])
-}, refuse [], warn ["hosts-of-members"]);
-case!(refuses_hosts_without_kwbase_if_they_decommission_despite_the_admin_rpc, 4, |c| {
-    for n in 1..=3 { c.host_mut(n).build = Fact::unknown("kwbase is not there"); }
-    c.means = Some(rpc(true));
-    scale_in(&[4])
-}, refuse ["marking-host"], warn []);
-case!(refuses_to_stop_a_service_on_a_host_without_kwbase, 4, |c| {
-    let leaving = c.host_mut(4);
-    leaving.by_service = true;
-    leaving.build = Fact::unknown("kwbase is not there");
-    c.means = Some(rpc(false));
-    scale_in(&[4])
-}, refuse ["stopping-host"], warn []);
+case! {
+    refuses_a_new_host_that_was_not_inspected,
+    nodes: 4,
+    given: |cluster| {
+        cluster.hosts.remove(&host(5));
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-facts"],
+    warned_by: [],
+}
 
-case!(
+case! {
+    refuses_an_unreachable_new_host,
+    nodes: 4,
+    given: |cluster| {
+        cluster.hosts.insert(host(5), Fact::unknown("connection refused"));
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-facts"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_whose_store_has_data,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).stores[0].content =
+            Fact::Known(StoreContent::InUse(vec!["kwbase.start_mode".into(), "CURRENT".into()]));
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-store-empty"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_whose_store_is_unreadable,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).stores[0].content = Fact::unknown("permission denied");
+    },
+    request: replace(&[4], &[5]),
+    refused_by: ["host-store-empty"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_without_stores,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).stores.clear();
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-store-empty"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_with_another_release,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).build = Fact::Known("V3.1.0".into());
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-version"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_without_kwbase,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).build = Fact::unknown("kwbase is not there");
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-version"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_whose_port_is_in_use,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).listening = Fact::Known(vec![address(5)]);
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-ports-free"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_whose_open_ports_are_unknown,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).listening = Fact::unknown("no answer");
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-ports-free"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_secure_host_in_an_insecure_cluster,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).secure = true;
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-secure"],
+    warned_by: [],
+}
+
+case! {
+    warns_about_a_new_host_without_credentials,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(5).can_authenticate = Fact::Known(false);
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["host-credentials"],
+}
+
+case! {
+    warns_about_a_new_host_with_a_loopback_address,
+    nodes: 4,
+    given: |cluster| {
+        cluster.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new("127.0.0.1:26261");
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["host-address"],
+}
+
+case! {
+    warns_about_a_new_host_at_localhost_in_mixed_case,
+    nodes: 4,
+    given: |cluster| {
+        cluster.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new("LocalHost:26261");
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["host-address"],
+}
+
+case! {
+    refuses_a_new_host_that_advertises_a_wildcard_address,
+    nodes: 4,
+    given: |cluster| {
+        let entry = cluster.inventory.hosts.get_mut(&host(5)).unwrap();
+        entry.address = Address::new("0.0.0.0:26257");
+        entry.sql_address = Some(Address::new("[::]:26258"));
+    },
+    request: scale_out(&[5]),
+    refused_by: ["host-advertised"],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_new_host_that_advertises_only_a_port,
+    nodes: 4,
+    given: |cluster| {
+        cluster.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new(":26257");
+    },
+    request: replace(&[4], &[5]),
+    refused_by: ["host-advertised"],
+    warned_by: [],
+}
+
+case! {
+    accepts_if_only_the_control_host_can_run_decommission,
+    nodes: 4,
+    given: |cluster| {
+        for n in 1..=3 {
+            cluster.inventory.hosts.remove(&host(n));
+        }
+        cluster.inventory.control = Some(host(9));
+        cluster.hosts.insert(host(9), cluster.hosts[&host(1)].clone());
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_no_host_can_run_decommission,
+    nodes: 4,
+    given: |cluster| {
+        for n in 1..=3 {
+            cluster.host_mut(n).can_authenticate = Fact::Known(false);
+        }
+        cluster.hosts.remove(&host(2));
+        cluster.inventory.hosts.remove(&host(3));
+    },
+    request: scale_in(&[4]),
+    refused_by: ["marking-host"],
+    warned_by: [],
+}
+
+case! {
+    accepts_hosts_without_kwbase_if_the_admin_rpc_decommissions,
+    nodes: 4,
+    given: |cluster| {
+        for n in 1..=4 {
+            cluster.host_mut(n).build = Fact::unknown("kwbase is not there");
+        }
+        cluster.hosts.insert(host(2), Fact::unknown("no route to host"));
+        cluster.means = Some(admin_rpc());
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: ["hosts-of-members"],
+}
+
+case! {
+    refuses_hosts_without_kwbase_if_they_decommission_despite_the_admin_rpc,
+    nodes: 4,
+    given: |cluster| {
+        for n in 1..=3 {
+            cluster.host_mut(n).build = Fact::unknown("kwbase is not there");
+        }
+        cluster.means = Some(admin_rpc_with_marks_on_hosts());
+    },
+    request: scale_in(&[4]),
+    refused_by: ["marking-host"],
+    warned_by: [],
+}
+
+case! {
+    refuses_to_stop_a_service_on_a_host_without_kwbase,
+    nodes: 4,
+    given: |cluster| {
+        let leaving = cluster.host_mut(4);
+        leaving.by_service = true;
+        leaving.build = Fact::unknown("kwbase is not there");
+        cluster.means = Some(admin_rpc());
+    },
+    request: scale_in(&[4]),
+    refused_by: ["stopping-host"],
+    warned_by: [],
+}
+
+case! {
     refuses_to_stop_a_service_on_an_unreachable_host,
-    4,
-    |c| {
-        c.hosts.insert(host(4), Fact::unknown("no route to host"));
-        c.owned = [host(4)].into();
-        c.means = Some(rpc(false));
-        scale_in(&[4])
+    nodes: 4,
+    given: |cluster| {
+        cluster.hosts.insert(host(4), Fact::unknown("no route to host"));
+        cluster.owned = [host(4)].into();
+        cluster.means = Some(admin_rpc());
     },
-    refuse["stopping-host"],
-    warn["hosts-of-members"]
-);
-case!(
+    request: scale_in(&[4]),
+    refused_by: ["stopping-host"],
+    warned_by: ["hosts-of-members"],
+}
+
+case! {
     refuses_if_it_is_unknown_whether_a_service_restarts_the_leaving_node,
-    4,
-    |c| {
-        c.hosts.insert(host(4), Fact::unknown("no route to host"));
-        c.owned = [host(3)].into();
-        scale_in(&[4])
+    nodes: 4,
+    given: |cluster| {
+        cluster.hosts.insert(host(4), Fact::unknown("no route to host"));
+        cluster.owned = [host(3)].into();
     },
-    refuse["process-owner"],
-    warn["hosts-of-members"]
-);
-case!(refuses_if_deploy_sh_cannot_run_on_the_leaving_host, 4, |c| {
-    c.host_mut(4).script = script(&["no deploy.sh"], &address(4));
-    scale_in(&[4])
-}, refuse ["script-mark"], warn []);
-case!(refuses_if_deploy_sh_would_decommission_other_nodes, 4, |c| {
-    c.host_mut(4).script = script(&[], &address(3));
-    scale_in(&[4])
-}, refuse ["script-mark"], warn []);
-case!(ignores_an_unusable_deploy_sh_if_the_admin_rpc_decommissions, 4, |c| {
-    c.host_mut(4).script = script(&["no deploy.sh"], &address(4));
-    c.means = Some(rpc(false));
-    scale_in(&[4])
-}, refuse [], warn []);
-case!(accepts_if_deploy_sh_decommissions_only_its_own_node, 4, |c| {
-    c.host_mut(4).script = script(&[], &address(4));
-    scale_in(&[4])
-}, refuse [], warn []);
+    request: scale_in(&[4]),
+    refused_by: ["process-owner"],
+    warned_by: ["hosts-of-members"],
+}
+
+case! {
+    refuses_if_deploy_sh_cannot_run_on_the_leaving_host,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(4).script = script(&["no deploy.sh"], &address(4));
+    },
+    request: scale_in(&[4]),
+    refused_by: ["script-mark"],
+    warned_by: [],
+}
+
+case! {
+    refuses_if_deploy_sh_would_decommission_other_nodes,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(4).script = script(&[], &address(3));
+    },
+    request: scale_in(&[4]),
+    refused_by: ["script-mark"],
+    warned_by: [],
+}
+
+case! {
+    ignores_an_unusable_deploy_sh_if_the_admin_rpc_decommissions,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(4).script = script(&["no deploy.sh"], &address(4));
+        cluster.means = Some(admin_rpc());
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    accepts_if_deploy_sh_decommissions_only_its_own_node,
+    nodes: 4,
+    given: |cluster| {
+        cluster.host_mut(4).script = script(&[], &address(4));
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: [],
+}
 
 fn script(unusable: &[&str], address: &Address) -> Option<Fact<ScriptFacts>> {
     let unusable = unusable.iter().map(ToString::to_string).collect();
@@ -536,19 +1422,23 @@ fn script(unusable: &[&str], address: &Address) -> Option<Fact<ScriptFacts>> {
     }))
 }
 
-fn rpc(marks_on_hosts: bool) -> Means {
-    Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts }
+fn admin_rpc() -> Means {
+    Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: false }
+}
+
+fn admin_rpc_with_marks_on_hosts() -> Means {
+    Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: true }
 }
 
 #[test]
 fn reports_how_nodes_are_decommissioned_and_stopped() {
     let mut cluster = Cluster::new(4);
-    let means_message = |c: &Cluster, operation| {
-        let findings = c.assess(operation).findings;
+    let means_message = |cluster: &Cluster, operation| {
+        let findings = cluster.assess(operation).findings;
         findings.into_iter().find(|f| f.check == "means").map(|f| f.message)
     };
     assert_eq!(means_message(&cluster, scale_in(&[4])), None);
-    cluster.means = Some(rpc(true));
+    cluster.means = Some(admin_rpc_with_marks_on_hosts());
     let text = "nodes are marked and counted by the admin RPC (node 1 takes it; marks by commands on hosts)";
     assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
     let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
@@ -562,9 +1452,11 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
         .filter(|f| f.check == "means")
         .flat_map(|f| f.evidence)
         .collect();
+
     let marked = "node 4 is marked by deploy.sh decommission on host h4";
     let stopped = "node 4 is stopped through its service manager on host h4";
     assert_eq!(evidence, [marked, stopped]);
+
     cluster.means = Some(Means::CommandLine { why: "as asked".into(), refused: None });
     let text = "whether new nodes are ready is judged by SQL (as asked)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
@@ -574,21 +1466,75 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
 
 // ---- disks and settings
 
-case!(refuses_a_scale_in_if_a_remaining_disk_is_full, 5, |c| { let s = c.store_row(2); s.available = Some(1 << 30); s.used = Some(60 << 30); scale_in(&[5]) },
-    refuse ["disk-full"], warn []);
-case!(warns_if_a_disk_would_be_nearly_full_afterwards, 4, |c| {
-    let s = c.store_row(2);
-    s.available = Some(10 << 30);
-    s.used = Some(80 << 30);
-    scale_in(&[4])
-}, refuse [], warn ["disk-projected", "disk-free"]);
-case!(warns_if_free_disk_space_is_unknown, 5, |c| { c.store_row(2).available = None; scale_in(&[5]) }, refuse [], warn ["disk-unknown"]);
-case!(warns_if_a_leaving_store_reports_zero_used_bytes, 5, |c| { c.store_row(5).used = Some(0); scale_in(&[5]) },
-    refuse [], warn ["disk-unknown"]);
-case!(warns_if_settings_are_unreadable, 4, |c| { c.failing.push(("Settings", "timed out")); scale_out(&[5]) },
-    refuse [], warn ["settings-known"]);
-case!(warns_about_a_scale_out_while_time_series_rebalancing_is_off, 4, |c| { c.set("kv.allocator.ts_consider_rebalance.enabled", "false"); scale_out(&[5]) },
-    refuse [], warn ["ts-rebalance-off"]);
+case! {
+    refuses_a_scale_in_if_a_remaining_disk_is_full,
+    nodes: 5,
+    given: |cluster| {
+        let store = cluster.store_row(2);
+        store.available = Some(1 << 30);
+        store.used = Some(60 << 30);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["disk-full"],
+    warned_by: [],
+}
+
+case! {
+    warns_if_a_disk_would_be_nearly_full_afterwards,
+    nodes: 4,
+    given: |cluster| {
+        let store = cluster.store_row(2);
+        store.available = Some(10 << 30);
+        store.used = Some(80 << 30);
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: ["disk-projected", "disk-free"],
+}
+
+case! {
+    warns_if_free_disk_space_is_unknown,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(2).available = None;
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["disk-unknown"],
+}
+
+case! {
+    warns_if_a_leaving_store_reports_zero_used_bytes,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(5).used = Some(0);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["disk-unknown"],
+}
+
+case! {
+    warns_if_settings_are_unreadable,
+    nodes: 4,
+    given: |cluster| {
+        cluster.failing.push(("Settings", "timed out"));
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["settings-known"],
+}
+
+case! {
+    warns_about_a_scale_out_while_time_series_rebalancing_is_off,
+    nodes: 4,
+    given: |cluster| {
+        cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["ts-rebalance-off"],
+}
 
 #[test]
 fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {

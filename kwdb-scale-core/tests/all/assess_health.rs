@@ -31,11 +31,13 @@ fn replicas_on_every_store_of_a_dead_node_count_as_dead() {
     let mut cluster = Cluster::with_stores(5, 2);
     cluster.ranges.truncate(1);
     cluster.ranges[0].replicas = vec![StoreId(110), StoreId(120), StoreId(131), StoreId(140), StoreId(150)];
+
     cluster.kill(3);
     let found = health(&cluster, 5, &[]);
     assert_eq!(found.under_replicated.len(), 1);
     assert_eq!((found.under_replicated[0].have, found.under_replicated[0].need), (4, 5));
     assert!(found.unavailable.is_empty());
+
     cluster.kill(1);
     cluster.kill(2);
     assert_eq!(health(&cluster, 5, &[]).unavailable, [RangeId(1)]);
@@ -56,6 +58,7 @@ fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
     cluster.ranges[6].replicas = vec![StoreId(120), StoreId(150)];
     assert_eq!(health(&cluster, 5, &[]).under_replicated.len(), 1);
     assert!(health(&cluster, 5, &[StoreId(150)]).is_good());
+
     cluster.kill(2);
     let found = health(&cluster, 5, &stores_of(5, 1));
     assert!(found.unavailable.contains(&RangeId(7)), "{found:?}");
@@ -70,6 +73,7 @@ fn missing_facts_never_count_as_healthy() {
         let why = found.why_unknown().unwrap();
         assert!(why.contains(word) && why.contains("timed out"), "{why}");
     }
+
     let mut none = Cluster::new(4);
     none.ranges.clear();
     assert!(range_health(&none.observe(), 4, &BTreeSet::new()).why_unknown().is_some());
@@ -92,6 +96,7 @@ fn single_replica_ranges_can_be_unavailable_but_not_under_replicated() {
     cluster.all_nodes(|n| n.start_mode = Some(StartMode::SingleReplica));
     cluster.spread();
     assert!(health(&cluster, 3, &[]).is_good());
+
     cluster.kill(2);
     let found = health(&cluster, 3, &[]);
     assert!(found.under_replicated.is_empty());
@@ -133,9 +138,11 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
     let lost = StoreId(141);
     let replicas = cluster.ranges.iter().filter(|range| range.replicas.contains(&lost)).count();
     cluster.stores.iter_mut().find(|store| store.store_id == lost).unwrap().store_id = StoreId(200);
+
     let found = health(&cluster, 4, &[]);
     assert!(replicas > 0 && found.unmapped.is_empty(), "{found:?}");
     assert_eq!(found.under_replicated.len(), replicas);
+
     let refusal = cluster
         .assess(scale_in(&[4]))
         .refusals()
@@ -146,6 +153,7 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
         refusal.contains("s141 is lost") && refusal.contains("server.time_until_store_dead"),
         "{refusal}"
     );
+
     // If a node has no status row, the unreported store may be its own, and so does not count as lost.
     cluster.stores.retain(|store| store.node_id.0 != 1);
     assert!(health(&cluster, 4, &[]).under_replicated.is_empty());
@@ -153,18 +161,19 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
 
 #[test]
 fn refuses_a_batch_that_may_hold_all_replicas_of_a_shrinking_range() {
-    let refusal = |members: u32, remaining: u32, batch: Option<u32>| {
+    let advice_for_shrinking = |members: u32, remaining: u32, batch: Option<u32>| {
         let cluster = Cluster::new(members);
         let mut request = cluster.request(scale_in(&Vec::from_iter(remaining + 1..=members)));
         request.options.batch = batch.and_then(std::num::NonZeroU32::new);
         let found = assess(&cluster.observe(), &request, &Policy::default());
         found.refusals().find(|f| f.check == "batch-too-large").and_then(|f| f.cure.clone())
     };
+
     // After a first batch of seven, five members remain, and only one more leaves.
-    assert_eq!(refusal(12, 4, None).unwrap(), "remove 7 nodes at a time (--batch 7)");
-    assert_eq!(refusal(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
+    assert_eq!(advice_for_shrinking(12, 4, None).unwrap(), "remove 7 nodes at a time (--batch 7)");
+    assert_eq!(advice_for_shrinking(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
     for (members, remaining, batch) in [(12, 4, Some(7)), (12, 4, Some(4)), (12, 5, None), (7, 3, None)] {
-        assert_eq!(refusal(members, remaining, batch), None, "{members} to {remaining}");
+        assert_eq!(advice_for_shrinking(members, remaining, batch), None, "{members} to {remaining}");
     }
 }
 
@@ -177,7 +186,9 @@ fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
         (Finish::LeaveDrained, false, &[]),
     ] {
         let mut request = cluster.request(scale_in(&[4]));
-        (request.options.finish, request.options.drain) = (finish, drain);
+        request.options.finish = finish;
+        request.options.drain = drain;
+
         let found = assess(&cluster.observe(), &request, &Policy::default()).findings;
         let names = found
             .iter()
@@ -189,13 +200,15 @@ fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
 
 #[test]
 fn a_leaving_node_becoming_removed_does_not_invalidate_a_plan() {
-    let print = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &[]);
+    let fingerprint = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &[]);
     let mut cluster = Cluster::new(5);
-    let member = print(&cluster);
+    let member = fingerprint(&cluster);
+
     cluster.mark(5);
     cluster.empty(5);
-    let leaving = print(&cluster);
+    let leaving = fingerprint(&cluster);
+
     cluster.remove(5);
-    assert_eq!(leaving.drift(&print(&cluster)), []);
-    assert_eq!(member.drift(&print(&cluster)).len(), 1);
+    assert_eq!(leaving.drift(&fingerprint(&cluster)), []);
+    assert_eq!(member.drift(&fingerprint(&cluster)).len(), 1);
 }

@@ -17,65 +17,70 @@ use support::*;
 use crate::property;
 
 /// An independent oracle that evaluates the cluster's rows with simple rules.
-struct Truth<'a> {
+struct Oracle<'a> {
     spec: &'a Spec,
-    c: &'a Cluster,
+    cluster: &'a Cluster,
     all: Vec<u32>,
     add: Vec<u32>,
     remove: Vec<u32>,
     unresolved: bool,
 }
 
-impl<'a> Truth<'a> {
-    fn of(spec: &'a Spec, c: &'a Cluster) -> Self {
-        let mut truth = Self {
+impl<'a> Oracle<'a> {
+    fn of(spec: &'a Spec, cluster: &'a Cluster) -> Self {
+        let mut oracle = Self {
             spec,
-            c,
+            cluster,
             all: (1..=spec.nodes()).collect(),
             add: vec![],
             remove: vec![],
             unresolved: false,
         };
+
         let number = |h: &kwdb_scale_core::topology::HostName| h.as_str()[1..].parse::<u32>().unwrap();
         let id = |r: &kwdb_scale_core::request::NodeRef| match r {
             kwdb_scale_core::request::NodeRef::Id(id) => id.0,
             kwdb_scale_core::request::NodeRef::Host(h) => number(h),
         };
         let twice = |list: &[u32]| list.iter().collect::<BTreeSet<_>>().len() != list.len();
+
         let (nodes, hosts, reach) = match &spec.operation {
             Goal::ScaleOut { hosts } => (vec![], hosts.iter().map(number).collect(), false),
             Goal::ScaleIn { nodes } => (nodes.iter().map(id).collect(), vec![], false),
             Goal::Replace { nodes, hosts } => {
-                let (nodes, hosts): (Vec<u32>, Vec<u32>) =
-                    (nodes.iter().map(id).collect(), hosts.iter().map(number).collect());
-                truth.unresolved |= nodes.is_empty() || hosts.is_empty();
-                truth.unresolved |= nodes.iter().any(|n| hosts.contains(n) && truth.present(*n));
+                let nodes: Vec<u32> = nodes.iter().map(id).collect();
+                let hosts: Vec<u32> = hosts.iter().map(number).collect();
+                oracle.unresolved |= nodes.is_empty() || hosts.is_empty();
+                oracle.unresolved |= nodes.iter().any(|n| hosts.contains(n) && oracle.is_present(*n));
                 (nodes, hosts, false)
             }
             Goal::Reach { members } => {
                 let members: Vec<u32> = members.iter().map(number).collect();
-                let gone = truth.all.iter().copied().filter(|n| truth.counted(*n) && !members.contains(n));
+                let gone =
+                    oracle.all.iter().copied().filter(|n| oracle.is_counted(*n) && !members.contains(n));
                 (gone.collect(), members, true)
             }
             other => panic!("{other:?}"),
         };
-        truth.unresolved |= twice(&nodes) || twice(&hosts) || nodes.iter().any(|n| !truth.all.contains(n));
-        truth.unresolved |=
-            hosts.iter().any(|h| truth.present(*h) && !(truth.member(*h) || reach && truth.counted(*h)));
-        truth.remove = nodes.into_iter().filter(|n| truth.present(*n)).collect();
-        truth.add = hosts.into_iter().filter(|h| !truth.present(*h)).collect();
-        truth
+
+        oracle.unresolved |= twice(&nodes) || twice(&hosts) || nodes.iter().any(|n| !oracle.all.contains(n));
+        oracle.unresolved |= hosts
+            .iter()
+            .any(|h| oracle.is_present(*h) && !(oracle.is_member(*h) || reach && oracle.is_counted(*h)));
+        oracle.remove = nodes.into_iter().filter(|n| oracle.is_present(*n)).collect();
+        oracle.add = hosts.into_iter().filter(|h| !oracle.is_present(*h)).collect();
+        oracle
     }
 
     fn row(&self, n: u32) -> Option<&kwdb_scale_core::rows::LivenessRow> {
-        self.c.liveness.iter().find(|l| l.node_id == NodeId(n))
+        self.cluster.liveness.iter().find(|l| l.node_id == NodeId(n))
     }
 
-    fn live(&self, n: u32) -> bool {
-        self.row(n).is_some_and(|l| l.expiration.unwrap() > self.c.now)
+    fn is_live(&self, n: u32) -> bool {
+        self.row(n).is_some_and(|l| l.expiration.unwrap() > self.cluster.now)
     }
 
-    fn marked(&self, n: u32) -> bool {
+    fn is_marked(&self, n: u32) -> bool {
         self.row(n).is_some_and(|l| l.decommissioning.unwrap())
     }
 
@@ -83,27 +88,27 @@ impl<'a> Truth<'a> {
         (store.0 - 100) / 10
     }
 
-    fn holds(&self, n: u32) -> bool {
-        self.c.ranges.iter().any(|r| r.replicas.iter().any(|s| self.owner(*s) == n))
+    fn has_replicas(&self, n: u32) -> bool {
+        self.cluster.ranges.iter().any(|r| r.replicas.iter().any(|s| self.owner(*s) == n))
     }
 
-    fn present(&self, n: u32) -> bool {
-        self.row(n).is_some() && !(self.marked(n) && !self.live(n) && !self.holds(n))
+    fn is_present(&self, n: u32) -> bool {
+        self.row(n).is_some() && !(self.is_marked(n) && !self.is_live(n) && !self.has_replicas(n))
     }
 
-    fn member(&self, n: u32) -> bool {
-        self.row(n).is_some() && !self.marked(n) && self.live(n)
+    fn is_member(&self, n: u32) -> bool {
+        self.row(n).is_some() && !self.is_marked(n) && self.is_live(n)
     }
 
-    fn counted(&self, n: u32) -> bool {
-        self.row(n).is_some() && !self.marked(n)
+    fn is_counted(&self, n: u32) -> bool {
+        self.row(n).is_some() && !self.is_marked(n)
     }
 
     fn any(&self, f: impl Fn(u32) -> bool) -> bool {
         self.all.iter().any(|n| f(*n))
     }
 
-    fn number(&self, f: impl Fn(u32) -> bool) -> u32 {
+    fn count_nodes(&self, f: impl Fn(u32) -> bool) -> u32 {
         u32::try_from(self.all.iter().filter(|n| f(**n)).count()).unwrap()
     }
 
@@ -112,15 +117,15 @@ impl<'a> Truth<'a> {
     }
 
     fn stays(&self, n: u32) -> bool {
-        self.member(n) && !self.leaves(n)
+        self.is_member(n) && !self.leaves(n)
     }
 
     fn live_after(&self) -> u32 {
-        self.number(|n| self.stays(n)) + u32::try_from(self.add.len()).unwrap()
+        self.count_nodes(|n| self.stays(n)) + u32::try_from(self.add.len()).unwrap()
     }
 
     fn counted_after(&self) -> u32 {
-        self.number(|n| self.counted(n) && !self.leaves(n)) + u32::try_from(self.add.len()).unwrap()
+        self.count_nodes(|n| self.is_counted(n) && !self.leaves(n)) + u32::try_from(self.add.len()).unwrap()
     }
 
     fn factor_of(&self, range: usize) -> u32 {
@@ -128,15 +133,15 @@ impl<'a> Truth<'a> {
     }
 
     fn live_voters(&self, range: usize) -> u32 {
-        let stores = &self.c.ranges[range].replicas;
-        u32::try_from(stores.iter().filter(|s| self.live(self.owner(**s))).count()).unwrap()
+        let stores = &self.cluster.ranges[range].replicas;
+        u32::try_from(stores.iter().filter(|s| self.is_live(self.owner(**s))).count()).unwrap()
     }
 
     fn constraint_blocks(&self) -> bool {
-        let need = need(self.spec.default_factor, self.counted_after());
-        let stayers = self.number(|n| self.stays(n));
+        let need = needed_replicas(self.spec.default_factor, self.counted_after());
+        let stayers = self.count_nodes(|n| self.stays(n));
         // Range 8 is the only range of the partitioned table.
-        let touched = self.c.ranges[8].replicas.iter().any(|s| self.leaves(self.owner(*s)));
+        let touched = self.cluster.ranges[8].replicas.iter().any(|s| self.leaves(self.owner(*s)));
         match self.spec.want {
             None => false,
             Some(Want::Without(i)) => {
@@ -149,54 +154,62 @@ impl<'a> Truth<'a> {
     }
 
     /// Returns `true` if the named check must refuse, judging by the rows alone.
-    fn fails(&self, check: &str) -> bool {
+    fn must_refuse(&self, check: &str) -> bool {
         let single = self.spec.mode == StartMode::SingleReplica;
-        let ranges = 0..self.c.ranges.len();
-        let upgrading = |n: u32| self.present(n) && self.row(n).unwrap().upgrading.unwrap();
-        let heard = |n: u32| self.c.nodes[(n - 1) as usize].is_live.unwrap();
-        let stale = self.spec.stale.is_some_and(|n| self.member(n));
+        let ranges = 0..self.cluster.ranges.len();
+        let upgrading = |n: u32| self.is_present(n) && self.row(n).unwrap().upgrading.unwrap();
+        let heard = |n: u32| self.cluster.nodes[(n - 1) as usize].is_live.unwrap();
+        let stale = self.spec.stale.is_some_and(|n| self.is_member(n));
+
         match check {
             "admin-role" => !self.spec.admin,
             "two-gateways" => {
-                let asked: BTreeSet<u32> = self.c.views.iter().copied().chain([1]).collect();
+                let asked: BTreeSet<u32> = self.cluster.views.iter().copied().chain([1]).collect();
                 asked.into_iter().filter(|n| self.stays(*n)).count() < 2
             }
             "members-alive" => self.any(|n| {
-                (self.counted(n) && !self.live(n) && !self.leaves(n))
-                    || (self.member(n) && !heard(n) && !upgrading(n))
+                (self.is_counted(n) && !self.is_live(n) && !self.leaves(n))
+                    || (self.is_member(n) && !heard(n) && !upgrading(n))
             }),
-            "target-alive" => self.any(|n| self.leaves(n) && self.counted(n) && !self.live(n)),
+            "target-alive" => self.any(|n| self.leaves(n) && self.is_counted(n) && !self.is_live(n)),
             "none-draining" => self.any(|n| {
-                self.live(n) && self.row(n).unwrap().draining.unwrap() && (self.holds(n) || !self.marked(n))
+                self.is_live(n)
+                    && self.row(n).unwrap().draining.unwrap()
+                    && (self.has_replicas(n) || !self.is_marked(n))
             }),
             "none-upgrading" => self.any(upgrading),
             "none-leaving" => {
                 // A node that is marked and already empty only needs to be stopped, so it is not refused.
-                self.any(|n| self.present(n) && self.marked(n) && self.holds(n))
+                self.any(|n| self.is_present(n) && self.is_marked(n) && self.has_replicas(n))
             }
-            "start-mode" => self.spec.mode == StartMode::SingleNode && self.any(|n| self.present(n)),
+            "start-mode" => self.spec.mode == StartMode::SingleNode && self.any(|n| self.is_present(n)),
             "single-replica-scale-in" => single,
             "members-remain" => self.live_after() < 3,
             "zone-need" => {
                 !single
                     && [5, self.spec.default_factor]
                         .iter()
-                        .any(|f| need(*f, self.counted_after()) > self.live_after())
+                        .any(|f| needed_replicas(*f, self.counted_after()) > self.live_after())
             }
             "batch-too-large" => {
-                let (batch, after) =
-                    (self.number(|n| self.leaves(n) && self.member(n)), self.counted_after());
-                let strands = |f: &u32| (need(*f, after) + 1..=batch).contains(&need(*f, after + batch));
+                let batch = self.count_nodes(|n| self.leaves(n) && self.is_member(n));
+                let after = self.counted_after();
+                let strands = |f: &u32| {
+                    (needed_replicas(*f, after) + 1..=batch).contains(&needed_replicas(*f, after + batch))
+                };
                 [5, self.spec.default_factor].iter().any(strands)
             }
-            "ranges-available" => ranges
-                .into_iter()
-                .any(|r| self.live_voters(r) * 2 <= u32::try_from(self.c.ranges[r].replicas.len()).unwrap()),
+            "ranges-available" => ranges.into_iter().any(|r| {
+                self.live_voters(r) * 2 <= u32::try_from(self.cluster.ranges[r].replicas.len()).unwrap()
+            }),
             "ranges-replicated" => {
-                let counted = self.number(|n| self.counted(n));
-                !single && ranges.into_iter().any(|r| self.live_voters(r) < need(self.factor_of(r), counted))
+                let counted = self.count_nodes(|n| self.is_counted(n));
+                !single
+                    && ranges
+                        .into_iter()
+                        .any(|r| self.live_voters(r) < needed_replicas(self.factor_of(r), counted))
             }
-            "page-query" => !stale && self.spec.gauge.is_some_and(|n| self.member(n)),
+            "page-query" => !stale && self.spec.gauge.is_some_and(|n| self.is_member(n)),
             "status-fresh" => stale,
             "constraints-block" => self.constraint_blocks(),
             "jobs" => matches!(self.spec.job, Some("SCHEMA CHANGE" | "IMPORT")),
@@ -207,7 +220,7 @@ impl<'a> Truth<'a> {
             "host-secure" => {
                 !self.add.is_empty()
                     && self.spec.host == Host::Secure
-                    && self.any(|n| self.member(n) || self.leaves(n))
+                    && self.any(|n| self.is_member(n) || self.leaves(n))
             }
             "marking-host" => !self.spec.marking || !self.any(|n| self.stays(n)),
             "disk-full" => self.spec.full.is_some_and(|n| self.stays(n)),
@@ -217,7 +230,7 @@ impl<'a> Truth<'a> {
 }
 
 /// Reimplements the allocator's rule for the required number of replicas, by brute force.
-fn need(factor: u32, members: u32) -> u32 {
+fn needed_replicas(factor: u32, members: u32) -> u32 {
     if members >= factor {
         return factor;
     }
@@ -226,7 +239,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks that the generated clusters cannot trigger, or that depend only on the request.
-const OTHERS: &[&str] = &[
+const NOT_COVERED: &[&str] = &[
     "plan-facts",
     "hooks",
     "custom-check",
@@ -288,24 +301,33 @@ const OTHERS: &[&str] = &[
     "host-extra-flags",
 ];
 
-fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {
-    let c = spec.cluster();
-    let truth = Truth::of(spec, &c);
-    let assessment = c.assess(spec.operation.clone());
+#[derive(Clone, Copy)]
+enum Outcome {
+    Accepted,
+    Refused,
+}
+
+fn compare_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
+    let cluster = spec.cluster();
+    let oracle = Oracle::of(spec, &cluster);
+    let assessment = cluster.assess(spec.operation.clone());
     let refused: BTreeSet<String> = assessment.refusals().map(|f| f.check.clone()).collect();
+
     let unresolved = refused.contains("targets-known") || refused.contains("hosts-known");
-    prop_assert_eq!(unresolved, truth.unresolved, "{:?}", refused);
+    prop_assert_eq!(unresolved, oracle.unresolved, "{:?}", refused);
     if unresolved {
-        return Ok(None);
+        return Ok(Outcome::Refused);
     }
+
     let kind = assessment.change.kind;
     let removed: Vec<u32> = assessment.change.remove.iter().map(|n| n.0).collect();
-    let mut expected = truth.remove.clone();
+    let mut expected = oracle.remove.clone();
     expected.sort_unstable();
     prop_assert_eq!(removed, expected);
-    prop_assert_eq!(assessment.change.add.len(), truth.add.len());
+    prop_assert_eq!(assessment.change.add.len(), oracle.add.len());
+
     for check in kwdb_scale_core::assess::catalogue() {
-        if check.severity(kind) != Some(Severity::Refuse) || OTHERS.contains(&check.name) {
+        if check.severity(kind) != Some(Severity::Refuse) || NOT_COVERED.contains(&check.name) {
             continue;
         }
         let found = refused.contains(check.name);
@@ -314,46 +336,56 @@ fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {
             && spec.operation.members().is_none();
         prop_assert_eq!(
             found,
-            truth.fails(check.name) && !only_warns,
+            oracle.must_refuse(check.name) && !only_warns,
             "{} of {}: {:#?}",
             check.name,
             kind,
             assessment.findings
         );
     }
+
     for name in &refused {
-        let check = kwdb_scale_core::assess::catalogue().iter().find(|c| c.name == name).unwrap();
+        let check = kwdb_scale_core::assess::catalogue().iter().find(|check| check.name == name).unwrap();
         prop_assert_eq!(check.severity(kind), Some(Severity::Refuse));
     }
-    if assessment.refused() || kind == OperationKind::Nothing {
-        return Ok(Some(!assessment.refused()));
+    if assessment.refused() {
+        return Ok(Outcome::Refused);
     }
+    if kind == OperationKind::Nothing {
+        return Ok(Outcome::Accepted);
+    }
+
     // Regardless of the individual checks, an accepted change must be safe.
-    for range in 0..c.ranges.len() {
-        prop_assert!(truth.live_voters(range) * 2 > u32::try_from(c.ranges[range].replicas.len()).unwrap());
+    for range in 0..cluster.ranges.len() {
+        prop_assert!(
+            oracle.live_voters(range) * 2 > u32::try_from(cluster.ranges[range].replicas.len()).unwrap()
+        );
     }
     if matches!(kind, OperationKind::In | OperationKind::Replace) {
-        prop_assert!(truth.live_after() >= 3);
+        prop_assert!(oracle.live_after() >= 3);
         prop_assert!(spec.mode == StartMode::MultiReplica);
-        prop_assert!(truth.all.iter().all(|n| !truth.counted(*n) || truth.live(*n)));
+        prop_assert!(oracle.all.iter().all(|n| !oracle.is_counted(*n) || oracle.is_live(*n)));
         for factor in [5, spec.default_factor] {
-            prop_assert!(need(factor, truth.counted_after()) <= truth.live_after());
+            prop_assert!(needed_replicas(factor, oracle.counted_after()) <= oracle.live_after());
         }
     }
-    Ok(Some(true))
+    Ok(Outcome::Accepted)
 }
 
 #[test]
 fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     let mut runner = TestRunner::new(property::config(600));
-    let (accepted, refused) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+    let accepted = std::cell::Cell::new(0);
+    let refused = std::cell::Cell::new(0);
+
     let outcome = runner.run(&spec(), |spec| {
-        match judge(&spec)? {
-            Some(true) => accepted.set(accepted.get() + 1),
-            _ => refused.set(refused.get() + 1),
+        match compare_with_oracle(&spec)? {
+            Outcome::Accepted => accepted.set(accepted.get() + 1),
+            Outcome::Refused => refused.set(refused.get() + 1),
         }
         Ok(())
     });
+
     if let Err(e) = outcome {
         panic!("{e}");
     }
@@ -371,11 +403,12 @@ fn random_clusters_trigger_every_covered_refusal() {
         let assessment = spec.cluster().assess(spec.operation.clone());
         seen.extend(assessment.refusals().map(|f| f.check.clone()));
     }
+
     let missing: Vec<&str> = kwdb_scale_core::assess::catalogue()
         .iter()
-        .filter(|c| c.severity(OperationKind::Replace) == Some(Severity::Refuse))
-        .map(|c| c.name)
-        .filter(|name| !OTHERS.contains(name) && !seen.contains(*name))
+        .filter(|check| check.severity(OperationKind::Replace) == Some(Severity::Refuse))
+        .map(|check| check.name)
+        .filter(|name| !NOT_COVERED.contains(name) && !seen.contains(*name))
         .collect();
     assert!(missing.is_empty(), "never refused by: {missing:?}");
 }

@@ -8,22 +8,33 @@ use kwdb_scale_core::topology::Address;
 
 use crate::support::{Cluster, assess_declared, checks, scale_in};
 
-const TWO: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
+const TWO_NODES: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
+
+/// Where the commands for a host run.
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Local,
+    Remote,
+}
 
 /// Returns the `host-alias` findings for a scale-in of node 1. Host h is configured at `address`, other hosts
 /// at `others`, and the nodes advertise `nodes`.
-fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> Vec<String> {
+fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]) -> Vec<String> {
     let mut cluster = Cluster::new(3);
     for (id, at) in (1..).zip(nodes) {
         cluster.node_row(id).address = Some(Address::new(*at));
     }
+
     let mut request = cluster.request(scale_in(&[1]));
     let host = |at: &str| InventoryHost { address: Address::new(at), sql_address: None, brpc_address: None };
     request.inventory.hosts =
         others.iter().map(|at| ((*at).into(), host(at))).chain([("h".into(), host(address))]).collect();
-    let (mut details, mut configured) = (Details::default(), ConfiguredHost::default());
-    configured.is_local = is_local;
+
+    let mut configured = ConfiguredHost::default();
+    configured.is_local = access == Access::Local;
+    let mut details = Details::default();
     details.configuration.hosts.insert("h".into(), configured);
+
     let names = [
         ("localhost", "127.0.0.1 ::1"),
         ("db1", "10.0.0.1"),
@@ -33,6 +44,7 @@ fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> V
     let resolved =
         names.map(|(name, ips)| (name.to_owned(), ips.split(' ').map(|ip| ip.parse().unwrap()).collect()));
     details.configuration.resolved = resolved.into();
+
     assess_declared(&cluster.observe(), &details, &request, &Policy::default());
     let found = check_configuration(&cluster.observe(), &details, &request);
     found
@@ -45,14 +57,15 @@ fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> V
 #[test]
 fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     let expected = "refused: host h has the address db1:1, which is another name of node 1 (10.0.0.1:1)";
-    assert_eq!(findings("db1:1", false, &TWO, &[]), [expected]);
+    assert_eq!(alias_findings("db1:1", Access::Remote, &TWO_NODES, &[]), [expected]);
     assert!(
-        findings("10.0.0.1:1", false, &["db1:1"], &[])
+        alias_findings("10.0.0.1:1", Access::Remote, &["db1:1"], &[])
             .concat()
             .ends_with("is another name of node 1 (db1:1)")
     );
+
     for other in ["db1:2", "10.0.0.3:1", "nameless:1"] {
-        assert_eq!(findings(other, false, &TWO, &[]), [""; 0], "{other}");
+        assert_eq!(alias_findings(other, Access::Remote, &TWO_NODES, &[]), [""; 0], "{other}");
     }
 }
 
@@ -64,23 +77,35 @@ fn a_name_with_several_ips_is_refused_for_a_leaving_node_and_warns_for_others() 
              IP addresses"
         )
     });
-    assert_eq!(findings("pool:1", false, &TWO, &[]), expected);
+    assert_eq!(alias_findings("pool:1", Access::Remote, &TWO_NODES, &[]), expected);
 }
 
 #[test]
 fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
     let local = ["127.0.0.1:1"];
-    assert!(findings("localhost:1", true, &local, &[]).concat().contains("which is another name of node 1"));
     assert!(
-        findings("localhost:1", false, &local, &[]).concat().contains("which may be another name of node 1")
+        alias_findings("localhost:1", Access::Local, &local, &[])
+            .concat()
+            .contains("which is another name of node 1")
     );
-    let hidden = |others: &[&str]| findings("bastion:1", false, &TWO, others).concat();
-    assert!(hidden(&TWO[1..]).starts_with("refused: "), "the host of node 1 may have an owner");
     assert!(
-        hidden(&TWO[..1])
+        alias_findings("localhost:1", Access::Remote, &local, &[])
+            .concat()
+            .contains("which may be another name of node 1")
+    );
+
+    // The name bastion resolves to a loopback address, so it may be any node that has no other host.
+    let findings_with_hosts_at =
+        |others: &[&str]| alias_findings("bastion:1", Access::Remote, &TWO_NODES, others).concat();
+    assert!(
+        findings_with_hosts_at(&TWO_NODES[1..]).starts_with("refused: "),
+        "the host of node 1 may have an owner"
+    );
+    assert!(
+        findings_with_hosts_at(&TWO_NODES[..1])
             .starts_with("warning: host h has the address bastion:1, which may be that of a member")
     );
-    assert_eq!(hidden(&TWO), "", "each node has its host");
+    assert_eq!(findings_with_hosts_at(&TWO_NODES), "", "each node has its host");
 }
 
 #[test]
@@ -92,6 +117,7 @@ fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
             .configuration
             .client_certificates
             .insert("root".into(), cluster.now + jiff::SignedDuration::from_hours(24 * days));
+
         let found = assess_declared(
             &cluster.observe(),
             &details,

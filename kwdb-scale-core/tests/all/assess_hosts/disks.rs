@@ -7,12 +7,16 @@ use kwdb_scale_core::rows::RangeRow;
 use super::*;
 
 /// Gives a node a time-series directory on a file system of 1000 GiB, of which `used` GiB are in use.
-fn series(scene: &mut Scene, node: u32, mount: &str, used: u64) {
+fn add_ts_disk(scene: &mut Scene, node: u32, mount: &str, used: u64) {
     let gib = 1 << 30;
     let space =
         Space { source: "/dev/sdb".into(), mount: mount.into(), size: 1000 * gib, free: (1000 - used) * gib };
-    let (directory, purpose) = ("/ts".to_owned(), DirectoryUse::TimeSeries);
-    scene.machine(node).file_systems.push(FileSystem { directory, purpose, space: Fact::Known(space) });
+    let disk = FileSystem {
+        directory: "/ts".to_owned(),
+        purpose: DirectoryUse::TimeSeries,
+        space: Fact::Known(space),
+    };
+    scene.machine(node).file_systems.push(disk);
 }
 
 /// Replaces the ranges of tables with one range on each set of three members, so that all members get equal
@@ -34,47 +38,61 @@ fn spread_evenly(scene: &mut Scene, kind: RangeKind) {
     }
 }
 
+/// Returns five members with evenly spread time-series data, whose disks of 1000 GiB have `used` GiB in use.
+fn ts_disks_using(used: [u64; 5]) -> Scene {
+    let mut scene = Scene::new();
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
+    for (node, used) in (1..).zip(used) {
+        add_ts_disk(&mut scene, node, "/ts", used);
+    }
+    scene
+}
+
+fn root_disk_gib(size: u64, free: u64) -> Fact<Space> {
+    Fact::Known(Space { source: "/dev/sda".into(), mount: "/".into(), size: size << 30, free: free << 30 })
+}
+
 #[test]
 fn refuses_if_a_time_series_disk_would_be_too_full() {
-    let with = |used: [u64; 5]| {
-        let mut scene = Scene::new();
-        spread_evenly(&mut scene, RangeKind::TimeSeries);
-        for (node, used) in (1..).zip(used) {
-            series(&mut scene, node, "/ts", used);
-        }
-        scene
-    };
     // Each remaining member receives a quarter of the leaving node's 100 GiB.
-    let scene = with([100, 100, 100, 940, 100]);
-    scene.finds(
+    let scene = ts_disks_using([100, 100, 100, 940, 100]);
+    scene.assert_finds(
         scale_in(&[5]),
         Severity::Refuse,
         "ts-disk-full",
         &["(host h4, /ts)", "42949672960 bytes (40.0 GiB) are missing", "/dev/sdb on /ts"],
     );
-    assert!(!with([100, 100, 100, 900, 100]).assess(scale_in(&[5])).refused());
-    assert!(with([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
+
+    // A disk may be filled to 925 GiB.
+    ts_disks_using([100, 100, 100, 900, 100]).assert_allows(scale_in(&[5]));
+    assert!(ts_disks_using([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
+
     // The node with the full disk may itself leave.
-    assert!(!scene.assess(scale_in(&[4])).refused());
+    scene.assert_allows(scale_in(&[4]));
+
     // A disk that is shared with the store is checked only if the cluster has time-series data.
     let mut shared = Scene::new();
-    series(&mut shared, 4, "/", 990);
-    assert!(!shared.assess(scale_in(&[5])).refused());
-    // An unknown disk is reported only if the cluster has time-series data.
+    add_ts_disk(&mut shared, 4, "/", 990);
+    shared.assert_allows(scale_in(&[5]));
+}
+
+#[test]
+fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
     let mut scene = Scene::new();
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
-    let unknown_finding = |scene: &Scene| {
-        let found = scene.assess(scale_in(&[5])).findings;
-        found.into_iter().find(|f| f.check == "ts-disk-unknown").map(|f| f.to_string())
-    };
+    let unknown_finding =
+        |scene: &Scene| scene.finding(scale_in(&[5]), "ts-disk-unknown").map(|f| f.to_string());
     assert_eq!(unknown_finding(&scene), None);
+
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
     assert!(unknown_finding(&scene).unwrap().contains("node 4: host h4: nobody answers"));
+
     // Time-series data inside the store is unmeasured if a separate disk is mounted there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
     assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
     assert!(!unknown_finding(&scene).unwrap().contains("host h3"), "a compressed segment of V2.2");
+
     // The configured store belongs to another node, as if commands reached the wrong machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
     let all = unknown_finding(&scene).unwrap();
@@ -87,16 +105,19 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
 #[test]
 fn time_series_data_from_a_leaving_nodes_store_also_needs_room() {
     let mut scene = Scene::new();
-    series(&mut scene, 4, "/ts", 925);
+    add_ts_disk(&mut scene, 4, "/ts", 925);
     assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
+
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 }
 
 /// Sets the disk figures that KWDB reports for a node's store, in GiB.
-fn figures(scene: &mut Scene, node: u32, capacity: u64, available: u64, used: u64) {
+fn report_store_gib(scene: &mut Scene, node: u32, capacity: u64, available: u64, used: u64) {
     let row = scene.cluster.stores.iter_mut().find(|row| row.node_id.0 == node).unwrap();
-    (row.capacity, row.available, row.used) = (Some(capacity << 30), Some(available << 30), Some(used << 30));
+    row.capacity = Some(capacity << 30);
+    row.available = Some(available << 30);
+    row.used = Some(used << 30);
 }
 
 fn refusals(scene: &Scene, goal: Goal) -> Vec<String> {
@@ -109,17 +130,19 @@ fn three_and_a_new_host(used: u64, used_there: u64) -> Scene {
     scene.cluster.remove(4);
     scene.cluster.remove(5);
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    (1..=3).for_each(|node| series(&mut scene, node, "/ts", used));
-    series(&mut scene, NEW, "/ts", used_there);
+    for node in 1..=3 {
+        add_ts_disk(&mut scene, node, "/ts", used);
+    }
+    add_ts_disk(&mut scene, NEW, "/ts", used_there);
     scene
 }
 
-fn lacks_room(scene: &Scene, goal: Goal) -> Vec<String> {
+fn ts_disk_full_messages(scene: &Scene, goal: Goal) -> Vec<String> {
     let found = scene.assess(goal).findings.into_iter().filter(|f| f.check == "ts-disk-full");
     found.map(|f| f.message).collect()
 }
 
-fn gone(node: u32) -> Goal {
+fn scale_in_gone(node: u32) -> Goal {
     Goal::ScaleInGone { nodes: vec![NodeRef::Id(node.into())] }
 }
 
@@ -130,48 +153,65 @@ fn severity(scene: &Scene, goal: Goal, check: &str) -> Option<Severity> {
 #[test]
 fn a_time_series_disk_that_receives_nothing_may_be_full() {
     // The remaining members have every range already.
-    assert_eq!(lacks_room(&three_and_a_new_host(700, 0), replace(&[3], &[NEW])), [""; 0]);
+    assert_eq!(ts_disk_full_messages(&three_and_a_new_host(700, 0), replace(&[3], &[NEW])), [""; 0]);
 
-    let five = |factor| {
+    let full_disks_with_replicas = |factor| {
         let mut scene = Scene::new();
         scene.cluster.spread_with(factor);
         scene.cluster.ranges[6..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
-        (1..=5).for_each(|node| series(&mut scene, node, "/ts", 940));
+        for node in 1..=5 {
+            add_ts_disk(&mut scene, node, "/ts", 940);
+        }
         scene
     };
-    assert_ne!(lacks_room(&five(3), scale_in(&[5])), [""; 0]);
-    assert_eq!(lacks_room(&five(5), scale_in(&[5])), [""; 0], "the ranges drop replicas");
+    assert_ne!(ts_disk_full_messages(&full_disks_with_replicas(3), scale_in(&[5])), [""; 0]);
+    assert_eq!(
+        ts_disk_full_messages(&full_disks_with_replicas(5), scale_in(&[5])),
+        [""; 0],
+        "the ranges drop replicas"
+    );
 
-    let mut scene = five(3);
+    let mut scene = full_disks_with_replicas(3);
     scene.cluster.kill(5);
-    assert_eq!(severity(&scene, gone(5), "ts-disk-full"), Some(Severity::Refuse));
+    assert_eq!(severity(&scene, scale_in_gone(5), "ts-disk-full"), Some(Severity::Refuse));
     scene.cluster.empty(5);
-    assert_eq!(lacks_room(&scene, gone(5)), [""; 0], "its replicas were replaced");
+    assert_eq!(ts_disk_full_messages(&scene, scale_in_gone(5)), [""; 0], "its replicas were replaced");
 }
 
 #[test]
 fn estimates_time_series_data_of_a_lost_machine_from_its_peers() {
-    let with = |used| {
+    let severity_if_peers_use = |used| {
         let mut scene = Scene::new();
         spread_evenly(&mut scene, RangeKind::TimeSeries);
-        (1..=4).for_each(|node| series(&mut scene, node, "/ts", used));
+        for node in 1..=4 {
+            add_ts_disk(&mut scene, node, "/ts", used);
+        }
         scene.cluster.kill(5);
         scene.cluster.hosts.insert(host(5), Fact::unknown("no route to host"));
-        severity(&scene, gone(5), "ts-disk-full")
+        severity(&scene, scale_in_gone(5), "ts-disk-full")
     };
-    assert_eq!((with(730), with(750)), (None, Some(Severity::Refuse)));
+
+    // Each peer receives a quarter of what it holds itself, and may be filled to 925 GiB.
+    assert_eq!(severity_if_peers_use(730), None);
+    assert_eq!(severity_if_peers_use(750), Some(Severity::Refuse));
+}
+
+/// Returns one member for each entry of `used`, with that many GiB of relational data in a store of 100 GiB.
+fn stores_using(used: &[u64]) -> Scene {
+    let mut scene = Scene::new();
+    for node in used.len() as u32 + 1..=5 {
+        scene.cluster.remove(node);
+    }
+    spread_evenly(&mut scene, RangeKind::Relational);
+    for (node, used) in (1..).zip(used) {
+        report_store_gib(&mut scene, node, 100, 100 - used, *used);
+    }
+    scene
 }
 
 #[test]
 fn relational_data_must_fit_into_the_stores_that_can_take_it() {
-    let with = |used: &[u64]| {
-        let mut scene = Scene::new();
-        (used.len() as u32 + 1..=5).for_each(|node| scene.cluster.remove(node));
-        spread_evenly(&mut scene, RangeKind::Relational);
-        (1..).zip(used).for_each(|(node, used)| figures(&mut scene, node, 100, 100 - used, *used));
-        scene
-    };
-    let verdict = |used: &[u64]| severity(&with(used), scale_in(&[1]), "disk-projected");
+    let verdict = |used: &[u64]| severity(&stores_using(used), scale_in(&[1]), "disk-projected");
     assert_eq!(verdict(&[60, 60, 60, 60]), None);
     assert_eq!(verdict(&[60, 74, 60, 60]), Some(Severity::Warn));
     // With four members, each range can move to only one node. With five, another node can take it instead.
@@ -179,10 +219,9 @@ fn relational_data_must_fit_into_the_stores_that_can_take_it() {
     assert_eq!(verdict(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
     assert_eq!(verdict(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
 
-    let mut scene = with(&[60, 90, 90]);
+    let mut scene = stores_using(&[60, 90, 90]);
     for (free, expected) in [(70, None), (60, Some(Severity::Refuse))] {
-        let space = Space { source: "/dev/sda".into(), mount: "/".into(), size: 100 << 30, free: free << 30 };
-        scene.machine(NEW).file_systems[0].space = Fact::Known(space);
+        scene.machine(NEW).file_systems[0].space = root_disk_gib(100, free);
         assert_eq!(severity(&scene, replace(&[1], &[NEW]), "disk-projected"), expected, "{free} GiB");
     }
 }
@@ -191,24 +230,27 @@ fn relational_data_must_fit_into_the_stores_that_can_take_it() {
 fn lack_of_room_in_a_store_does_not_block_a_repair() {
     let mut scene = Scene::new();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    (1..=5).for_each(|node| figures(&mut scene, node, 100, 10, 90));
-    figures(&mut scene, 1, 100, 4, 96);
+    for node in 1..=5 {
+        report_store_gib(&mut scene, node, 100, 10, 90);
+    }
+    report_store_gib(&mut scene, 1, 100, 4, 96);
     scene.cluster.kill(5);
+
     for check in ["disk-full", "disk-projected", "ts-disk-full"] {
-        assert_eq!(severity(&scene, gone(5), check), Some(Severity::Warn), "{check}");
+        assert_eq!(severity(&scene, scale_in_gone(5), check), Some(Severity::Warn), "{check}");
     }
 }
 
 #[test]
 fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
     let scene = three_and_a_new_host(600, 400);
-    scene.finds(
+    scene.assert_finds(
         replace(&[3], &[NEW]),
         Severity::Refuse,
         "ts-disk-full",
         &["the new node (host h", "80530636800 bytes (75.0 GiB)"],
     );
-    assert_eq!(lacks_room(&three_and_a_new_host(600, 325), replace(&[3], &[NEW])), [""; 0]);
+    assert_eq!(ts_disk_full_messages(&three_and_a_new_host(600, 325), replace(&[3], &[NEW])), [""; 0]);
 
     let mut scene = three_and_a_new_host(600, 0);
     scene.machine(NEW).file_systems.last_mut().unwrap().space = Fact::unknown("df hangs");
@@ -219,30 +261,33 @@ fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
 fn the_store_of_the_new_host_needs_room_if_no_other_member_can_take_the_data() {
     let mut scene = three_and_a_new_host(600, 0);
     let file_systems = &mut scene.machine(NEW).file_systems;
+    // Without its time-series disk, the host keeps the data in its store.
     file_systems.pop();
-    file_systems[0].space =
-        Fact::Known(Space { source: "/dev/sda".into(), mount: "/".into(), size: 500 << 30, free: 500 << 30 });
-    assert_eq!(lacks_room(&scene, replace(&[3], &[NEW])).len(), 1);
-    assert_eq!(lacks_room(&scene, scale_out(&[NEW])), [""; 0]);
+    file_systems[0].space = root_disk_gib(500, 500);
+
+    assert_eq!(ts_disk_full_messages(&scene, replace(&[3], &[NEW])).len(), 1);
+    assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW])), [""; 0]);
 }
 
 #[test]
 fn a_new_host_needs_room_for_its_rebalanced_share() {
     let mut scene = three_and_a_new_host(960, 300);
-    let [refusal] = &lacks_room(&scene, scale_out(&[NEW]))[..] else {
+    let [refusal] = &ts_disk_full_messages(&scene, scale_out(&[NEW]))[..] else {
         panic!("full members are no reason to refuse")
     };
     assert!(refusal.contains("(95.0 GiB) are missing"), "{refusal}");
+
     scene.cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
-    assert_eq!(lacks_room(&scene, scale_out(&[NEW])), [""; 0]);
+    assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW])), [""; 0]);
 }
 
 #[test]
 fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
     let mut scene = Scene::new();
-    figures(&mut scene, 4, 1000, 60, 940);
-    figures(&mut scene, 5, 1000, 980, 20);
+    report_store_gib(&mut scene, 4, 1000, 60, 940);
+    report_store_gib(&mut scene, 5, 1000, 980, 20);
     assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "there is no such data");
+
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     let store = scene.cluster.stores[3].store_id;
     let refusal = |place: &str| {
@@ -253,6 +298,7 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
     };
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("host h4, /data/n4")]);
     assert_eq!(refusals(&scene, replace(&[5], &[NEW])), [""; 0], "the new node takes it");
+
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("node 4")]);
 }
@@ -261,49 +307,46 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
 fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
     let mut scene = Scene::new();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    series(&mut scene, 4, "/", 940);
-    scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+    add_ts_disk(&mut scene, 4, "/", 940);
+    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+
     let leaves = scene.assess(scale_in(&[4]));
     let unknown = leaves.findings.iter().find(|f| f.check == "ts-disk-unknown").unwrap();
     assert!(unknown.message.starts_with("how much time-series data leaves host h4 is unknown"), "{unknown}");
+
     // If the directory is inside the store, KWDB's figures include it.
     scene.machine(4).file_systems.last_mut().unwrap().directory = "/data/n4/ts".into();
-    assert!(!scene.assess(scale_in(&[5])).refused());
+    scene.assert_allows(scale_in(&[5]));
     assert!(scene.assess(scale_in(&[4])).findings.iter().all(|f| f.check != "ts-disk-unknown"));
 }
 
 /// KWDB reports the sum of the file systems of the store and of `--ts-store`.
 #[test]
 fn a_large_time_series_disk_does_not_hide_a_full_store() {
-    let with = |free: u64| {
+    let with_free_gib_on_node_4 = |free: u64| {
         let mut scene = Scene::new();
         for node in 1..=NEW {
             let free = if node == 4 { free } else { 90 };
-            let space =
-                Space { source: "/dev/sda".into(), mount: "/".into(), size: 100 << 30, free: free << 30 };
-            scene.machine(node).file_systems[0].space = Fact::Known(space);
-            series(&mut scene, node, "/ts", 10);
+            scene.machine(node).file_systems[0].space = root_disk_gib(100, free);
+            add_ts_disk(&mut scene, node, "/ts", 10);
             if node != NEW {
-                figures(&mut scene, node, 1100, 990 + free, 100 - free);
+                report_store_gib(&mut scene, node, 1100, 990 + free, 100 - free);
             }
         }
         scene
     };
-    with(3).finds(scale_in(&[5]), Severity::Refuse, "disk-full", &["of node 4 is 97.0 % full"]);
-    assert!(
-        checks(&with(90).assess(scale_out(&[NEW])), Severity::Warn).is_empty(),
-        "its disks are like the others'"
-    );
+
+    let full = with_free_gib_on_node_4(3);
+    full.assert_finds(scale_in(&[5]), Severity::Refuse, "disk-full", &["of node 4 is 97.0 % full"]);
+
+    // The new host's disks are like the members', so they do not count as small.
+    with_free_gib_on_node_4(90).assert_join_has_no_warning();
 }
 
 #[test]
 fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
-    let with = |on_one_machine: &[u32], used: [u64; 5]| {
-        let mut scene = Scene::new();
-        spread_evenly(&mut scene, RangeKind::TimeSeries);
-        for (node, used) in (1..).zip(used) {
-            series(&mut scene, node, "/ts", used);
-        }
+    let refusal_if_sharing = |on_one_machine: &[u32], used: [u64; 5]| {
+        let mut scene = ts_disks_using(used);
         for node in on_one_machine {
             let at = Address::new(format!("10.0.0.9:{node}"));
             scene.cluster.node_row(*node).address = Some(at.clone());
@@ -311,36 +354,45 @@ fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
         }
         refusals(&scene, scale_in(&[5])).concat()
     };
-    assert_eq!(with(&[], [0, 0, 800, 800, 400]), "");
-    let twice = with(&[3, 4], [0, 0, 800, 800, 400]);
+
+    assert_eq!(refusal_if_sharing(&[], [0, 0, 800, 800, 400]), "");
+
+    // The shared disk receives the shares of both nodes.
+    let twice = refusal_if_sharing(&[3, 4], [0, 0, 800, 800, 400]);
     assert!(twice.contains("(host h4, /ts)") && twice.contains("(75.0 GiB) are missing"), "{twice}");
-    assert_eq!(with(&[4, 5], [0, 0, 0, 800, 800]), "", "only half of it is the leaving node's");
+
+    assert_eq!(refusal_if_sharing(&[4, 5], [0, 0, 0, 800, 800]), "", "only half of it is the leaving node's");
 }
 
 #[test]
 fn disk_usage_is_unknown_if_the_configured_store_is_missing() {
     let mut scene = Scene::new();
-    series(&mut scene, 4, "/ts", 100);
+    add_ts_disk(&mut scene, 4, "/ts", 100);
     scene.cluster.host_mut(3).stores[0].content = Fact::Known(StoreContent::Absent);
-    let found = scene.assess(scale_in(&[5])).findings.into_iter().find(|f| f.check == "ts-disk-unknown");
+
+    let found = scene.finding(scale_in(&[5]), "ts-disk-unknown");
     assert_eq!(found.unwrap().evidence, ["node 3: host h3: its configured store /data/n3 does not exist"]);
+}
+
+fn new_host_with_disk(size: u64, free: u64) -> Scene {
+    let mut scene = Scene::new();
+    let space = Space { source: "/dev/sdb".into(), mount: "/data".into(), size, free };
+    scene.machine(NEW).file_systems[0].space = Fact::Known(space);
+    scene
 }
 
 #[test]
 fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
-    let with = |size: u64, free: u64| {
-        let mut scene = Scene::new();
-        let space = Space { source: "/dev/sdb".into(), mount: "/data".into(), size, free };
-        scene.machine(NEW).file_systems[0].space = Fact::Known(space);
-        scene
-    };
-    with(1 << 40, 100 << 20).refuses("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
+    let full = new_host_with_disk(1 << 40, 100 << 20);
+    full.assert_join_refused("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
+
     let median = Scene::new().cluster.stores[0].capacity.unwrap();
-    with(median / 2 - 1, 1 << 36).warns("host-disk-small", &[STORE, "50 %"]);
-    assert!(checks(&with(median / 2 + 1, 1 << 36).assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    new_host_with_disk(median / 2 - 1, 1 << 36).assert_join_warns("host-disk-small", &[STORE, "50 %"]);
+    new_host_with_disk(median / 2 + 1, 1 << 36).assert_join_has_no_warning();
+
     let mut scene = Scene::new();
     scene.machine(NEW).writable[0].writable = Fact::Known(false);
-    scene.refuses("host-writable", &[STORE, "kaiwudb"]);
+    scene.assert_join_refused("host-writable", &[STORE, "kaiwudb"]);
 }
 
 /// Returns six members in the zones 1, 2, 0, 1, 2, 0, with a range on each set of three members from different zones.
@@ -351,13 +403,17 @@ fn six_members(locality: impl Fn(u32) -> String) -> Scene {
     for node in 1..=7 {
         scene.cluster.host_mut(node).machine = Some(Box::new(machine(&format!("/data/n{node}"))));
     }
-    (1..=6).for_each(|node| scene.cluster.node_row(node).locality = Some(locality(node).into()));
+    for node in 1..=6 {
+        scene.cluster.node_row(node).locality = Some(locality(node).into());
+    }
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     let is_in = |range: &RangeRow, zone: u32| {
         [zone, zone + 3].into_iter().any(|node| range.replicas.contains(&stores_of(node, 1)[0]))
     };
     scene.cluster.ranges.retain(|r| r.kind != RangeKind::TimeSeries || (1..=3).all(|zone| is_in(r, zone)));
-    (1..=6).for_each(|node| series(&mut scene, node, "/ts", 600));
+    for node in 1..=6 {
+        add_ts_disk(&mut scene, node, "/ts", 600);
+    }
     scene
 }
 
@@ -375,6 +431,7 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
             "{refusal}"
         );
     }
+
     let plain: [fn(u32) -> String; 2] = [|node| format!("region=NODE{node}"), |_| "zone=a".to_owned()];
     for locality in plain {
         assert_eq!(refusals(&six_members(locality), scale_in(&[6])), [""; 0]);
@@ -386,22 +443,18 @@ fn an_empty_new_node_wins_against_the_one_other_member_of_its_zone() {
     let mut scene = six_members(|node| format!("zone={}", node % 3));
     for node in 1..=6 {
         scene.machine(node).file_systems.pop();
-        series(&mut scene, node, "/ts", 620);
+        add_ts_disk(&mut scene, node, "/ts", 620);
     }
-    series(&mut scene, 7, "/ts", 0);
+    add_ts_disk(&mut scene, 7, "/ts", 0);
     scene.cluster.host_mut(7).placement.get_or_insert_default().locality = "zone=0".to_owned().into();
 
-    assert_eq!(lacks_room(&scene, replace(&[6], &[7])), [""; 0]);
+    assert_eq!(ts_disk_full_messages(&scene, replace(&[6], &[7])), [""; 0]);
 }
 
 /// Returns five members with `used` GiB on each time-series disk, and an empty new host.
 fn five_and_a_new_host(used: u64) -> Scene {
-    let mut scene = Scene::new();
-    spread_evenly(&mut scene, RangeKind::TimeSeries);
-    for node in 1..=5 {
-        series(&mut scene, node, "/ts", used);
-    }
-    series(&mut scene, NEW, "/ts", 0);
+    let mut scene = ts_disks_using([used; 5]);
+    add_ts_disk(&mut scene, NEW, "/ts", 0);
     scene
 }
 
@@ -413,11 +466,12 @@ fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
     assert_eq!(severity(&three_and_a_new_host(930, 0), scale_out(&[NEW]), "ts-disk-slows"), None);
 }
 
-/// Each of the four remaining members therefore gets a twelfth.
+/// Each of the four remaining members therefore gets a twelfth. With it, 853 GiB stay below the limit of
+/// 925 GiB, and 855 GiB exceed it.
 #[test]
 fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
-    assert_eq!(lacks_room(&five_and_a_new_host(853), replace(&[5], &[NEW])).len(), 0);
-    assert_eq!(lacks_room(&five_and_a_new_host(855), replace(&[5], &[NEW])).len(), 4);
+    assert_eq!(ts_disk_full_messages(&five_and_a_new_host(853), replace(&[5], &[NEW])).len(), 0);
+    assert_eq!(ts_disk_full_messages(&five_and_a_new_host(855), replace(&[5], &[NEW])).len(), 4);
 }
 
 #[test]
@@ -433,21 +487,19 @@ fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would
 
 #[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
-    let joins = |zone: &str| {
+    let severities_if_joining = |zone: &str| {
         let mut scene = six_members(|node| format!("zone={}", node % 2));
-        series(&mut scene, 7, "/ts", 0);
+        add_ts_disk(&mut scene, 7, "/ts", 0);
         scene.cluster.host_mut(7).placement.get_or_insert_default().locality = zone.into();
-        (1..=6).for_each(|node| figures(&mut scene, node, 4000, 3000, 1000));
-        scene.machine(7).file_systems[0].space = Fact::Known(Space {
-            source: "/dev/sda".into(),
-            mount: "/".into(),
-            size: 1500 << 30,
-            free: 1500 << 30,
-        });
+        for node in 1..=6 {
+            report_store_gib(&mut scene, node, 4000, 3000, 1000);
+        }
+        scene.machine(7).file_systems[0].space = root_disk_gib(1500, 1500);
         ["ts-disk-full", "disk-of-new-host"].map(|check| severity(&scene, scale_out(&[7]), check))
     };
-    assert_eq!(joins("zone=2"), [Some(Severity::Refuse), Some(Severity::Warn)]);
-    assert_eq!(joins("zone=1"), [None, None]);
+
+    assert_eq!(severities_if_joining("zone=2"), [Some(Severity::Refuse), Some(Severity::Warn)]);
+    assert_eq!(severities_if_joining("zone=1"), [None, None]);
 }
 
 #[test]
@@ -457,7 +509,8 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
         let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else { panic!() };
         space.mount = "/data".into();
     }
-    scene.warns("host-disk-mounted", &["store /data/n6 of host h6 is on the root file system"]);
+
+    scene.assert_join_warns("host-disk-mounted", &["store /data/n6 of host h6 is on the root file system"]);
 }
 
 #[test]
@@ -470,15 +523,13 @@ fn scale_out_promises_free_space_only_for_relational_data() {
         let mut scene = Scene::new();
         spread_evenly(&mut scene, kind);
         for node in 1..NEW {
-            let space =
-                Space { source: "/dev/sda".into(), mount: "/".into(), size: 100 << 30, free: 40 << 30 };
-            scene.machine(node).file_systems[0].space = Fact::Known(space);
-            figures(&mut scene, node, 100, 40, 60);
+            scene.machine(node).file_systems[0].space = root_disk_gib(100, 40);
+            report_store_gib(&mut scene, node, 100, 40, 60);
             if has_own_disk {
-                series(&mut scene, node, "/ts", 800);
+                add_ts_disk(&mut scene, node, "/ts", 800);
             }
         }
-        series(&mut scene, NEW, "/ts", 0);
+        add_ts_disk(&mut scene, NEW, "/ts", 0);
 
         let observation = scene.cluster.observe();
         let plan = plan(&observation, &scene.cluster.request(scale_out(&[NEW])), &Policy::default()).unwrap();

@@ -11,7 +11,7 @@ use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Assessment, Choice, Finding, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::*;
-use kwdb_scale_core::observation::{Reach, Service};
+use kwdb_scale_core::observation::{Observation, Reach, Service};
 use kwdb_scale_core::owner::{Described, Owner, StartLine};
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::policy::Policy;
@@ -46,6 +46,7 @@ impl Scene {
             let entry = cluster.inventory.hosts.get_mut(&host(node)).unwrap();
             entry.brpc_address = Some(Address::new(format!("{}:27257", entry.address.host())));
         }
+
         let mut reach = Vec::new();
         for node in 1..NEW {
             for service in [Service::Rpc, Service::Brpc] {
@@ -83,23 +84,44 @@ impl Scene {
         self.cluster.host_mut(node).machine.as_deref_mut().unwrap()
     }
 
-    fn directory(&mut self, node: u32) -> &mut CertificateDirectory {
+    fn certs_dir(&mut self, node: u32) -> &mut CertificateDirectory {
         match &mut self.machine(node).certificates {
             Fact::Known(Some(dir)) => dir,
             other => panic!("{other:?}"),
         }
     }
 
-    fn assess(&self, operation: Goal) -> Assessment {
+    fn observe(&self) -> Observation {
         let mut observation = self.cluster.observe();
         observation.reach = self.reach.clone();
-        assess(&observation, &self.cluster.request(operation), &Policy::default())
+        observation
+    }
+
+    fn assess(&self, operation: Goal) -> Assessment {
+        assess(&self.observe(), &self.cluster.request(operation), &Policy::default())
+    }
+
+    /// Returns the first finding of `check`.
+    fn finding(&self, operation: Goal, check: &str) -> Option<Finding> {
+        self.assess(operation).findings.into_iter().find(|finding| finding.check == check)
+    }
+
+    #[track_caller]
+    fn assert_allows(&self, operation: Goal) {
+        let assessment = self.assess(operation);
+        assert!(!assessment.refused(), "{:#?}", assessment.findings);
+    }
+
+    #[track_caller]
+    fn assert_join_has_no_warning(&self) {
+        let warnings = checks(&self.assess(scale_out(&[NEW])), Severity::Warn);
+        assert!(warnings.is_empty(), "{warnings:?}");
     }
 
     /// Asserts that there is exactly one warning, refusal or `host-untold` finding, with this check and
     /// severity, and that it contains all of `words`.
     #[track_caller]
-    fn finds(&self, operation: Goal, severity: Severity, check: &str, words: &[&str]) {
+    fn assert_finds(&self, operation: Goal, severity: Severity, check: &str, words: &[&str]) {
         let assessment = self.assess(operation);
         let all: Vec<String> = assessment
             .findings
@@ -107,29 +129,45 @@ impl Scene {
             .filter(|f| !f.check.starts_with("note-"))
             .map(ToString::to_string)
             .collect();
+
         let graver =
             assessment.findings.iter().filter(|f| f.severity > Severity::Info || f.check == "host-untold");
         let graver: Vec<_> = graver.collect();
         assert_eq!(graver.len(), 1, "{all:#?}");
         assert_eq!((graver[0].check.as_str(), graver[0].severity), (check, severity), "{all:#?}");
+
         let text = graver[0].to_string();
         assert!(graver[0].severity == Severity::Info || graver[0].cure.is_some(), "{text}");
-        for word in words {
-            assert!(text.contains(word), "'{word}' is not in: {text}");
-        }
+        assert_contains_all(&text, words);
     }
 
     #[track_caller]
-    fn refuses(&self, check: &str, words: &[&str]) {
-        self.finds(scale_out(&[NEW]), Severity::Refuse, check, words);
+    fn assert_join_refused(&self, check: &str, words: &[&str]) {
+        self.assert_finds(scale_out(&[NEW]), Severity::Refuse, check, words);
         // A replacement by this host must be refused too.
         let replaced = self.assess(replace(&[5], &[NEW]));
         assert!(replaced.refusals().any(|f| f.check == check), "{:#?}", replaced.findings);
     }
 
     #[track_caller]
-    fn warns(&self, check: &str, words: &[&str]) {
-        self.finds(scale_out(&[NEW]), Severity::Warn, check, words);
+    fn assert_join_warns(&self, check: &str, words: &[&str]) {
+        self.assert_finds(scale_out(&[NEW]), Severity::Warn, check, words);
+    }
+}
+
+#[track_caller]
+fn assert_contains_all(text: &str, phrases: &[&str]) {
+    for phrase in phrases {
+        assert!(text.contains(phrase), "'{phrase}' is not in: {text}");
+    }
+}
+
+/// Asserts that there is exactly one refusal, which contains `expected`, or none if none is expected.
+#[track_caller]
+fn assert_refusal(refusals: &[String], expected: Option<&str>) {
+    match expected {
+        None => assert!(refusals.is_empty(), "{refusals:?}"),
+        Some(words) => assert!(refusals.len() == 1 && refusals[0].contains(words), "{words}: {refusals:?}"),
     }
 }
 
@@ -149,26 +187,33 @@ fn suitable_machines_cause_no_warning() {
     }
 }
 
+fn new_host_installed_with(change: impl FnOnce(&mut Installed)) -> Scene {
+    let mut scene = Scene::new();
+    let mut installed = installed(STORE);
+    change(&mut installed);
+    scene.machine(NEW).installed = Fact::Known(Some(installed));
+    scene
+}
+
 #[test]
 fn reports_an_installation_with_another_mode_security_or_method() {
-    let change = |change: &dyn Fn(&mut Installed)| {
-        let mut scene = Scene::new();
-        let mut installed = installed(STORE);
-        change(&mut installed);
-        scene.machine(NEW).installed = Fact::Known(Some(installed));
-        scene
-    };
-    let single = change(&|i| i.start_mode = StartMode::SingleReplica);
-    single.refuses("host-mode", &["h6", "start-single-replica", "line 2"]);
-    change(&|i| i.security = "tls".into()).refuses("host-mode", &["h6", "installed secure", "line 8: tls"]);
-    change(&|i| i.method = InstallMethod::Container).warns("host-installed", &["in a container", "outside"]);
+    let single = new_host_installed_with(|i| i.start_mode = StartMode::SingleReplica);
+    single.assert_join_refused("host-mode", &["h6", "start-single-replica", "line 2"]);
+
+    let secure = new_host_installed_with(|i| i.security = "tls".into());
+    secure.assert_join_refused("host-mode", &["h6", "installed secure", "line 8: tls"]);
+
+    let in_container = new_host_installed_with(|i| i.method = InstallMethod::Container);
+    in_container.assert_join_warns("host-installed", &["in a container", "outside"]);
+
     // The installer's record for another node on the same machine is ignored.
-    let other = change(&|i| {
+    let other = new_host_installed_with(|i| {
         i.start_mode = StartMode::SingleNode;
         i.place = "/opt/other".into();
         i.data_root = "/data/other".into();
     });
-    assert!(!other.assess(scale_out(&[NEW])).refused());
+    other.assert_allows(scale_out(&[NEW]));
+
     let mut unread = Scene::new();
     unread.machine(NEW).installed = Fact::unknown("it may not be read");
     let found = unread.assess(scale_out(&[NEW]));
@@ -181,40 +226,47 @@ fn warns_about_a_disabled_unit() {
     let unit = Unit { enabled: "disabled".into(), ..unit("inactive", None) };
     scene.machine(NEW).unit = Fact::Known(Some(unit));
     // A disabled unit does not matter unless it starts the node.
-    assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    scene.assert_join_has_no_warning();
+
     scene.cluster.host_mut(NEW).by_service = true;
-    scene.warns("host-unit-disabled", &["h6", "reboot"]);
+    scene.assert_join_warns("host-unit-disabled", &["h6", "reboot"]);
 }
 
 #[test]
 fn refuses_a_new_host_that_already_runs_kwdb() {
     let mut scene = Scene::new();
     scene.machine(NEW).processes = Fact::Known(vec![process(STORE)]);
-    scene.refuses("host-not-running", &["h6", "process 4711", STORE]);
+    scene.assert_join_refused("host-not-running", &["h6", "process 4711", STORE]);
+
     // A process with a different store belongs to another host that shares the machine.
     let other = vec![process("/data/other")];
     scene.machine(NEW).processes = Fact::Known(other.clone());
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_allows(scale_out(&[NEW]));
 
     let active = unit("active", Some(9));
     scene.machine(NEW).unit = Fact::Known(Some(active.clone()));
-    scene.refuses("host-not-running", &["kaiwudb.service is active"]);
-    scene.machine(NEW).unit = Fact::Known(Some(Unit { main_pid: Some(other[0].pid), ..active }));
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_join_refused("host-not-running", &["kaiwudb.service is active"]);
 
+    scene.machine(NEW).unit = Fact::Known(Some(Unit { main_pid: Some(other[0].pid), ..active }));
+    scene.assert_allows(scale_out(&[NEW]));
+}
+
+#[test]
+fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
     let mut scene = Scene::new();
     let container = Container {
         engine: "docker".into(),
         state: "running".into(),
         image: "kwdb".into(),
         returns: None,
-        starts: joins(&["10.0.0.1:26257"]),
+        starts: start_line_joining(&["10.0.0.1:26257"]),
     };
     scene.machine(NEW).container = Fact::Known(Some(container.clone()));
-    scene.refuses("host-not-running", &["container of kwdb is running"]);
+    scene.assert_join_refused("host-not-running", &["container of kwdb is running"]);
+
     scene.machine(NEW).container =
         Fact::Known(Some(Container { state: "exited".into(), ..container.clone() }));
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_allows(scale_out(&[NEW]));
 
     // A container that is the configured owner belongs to this host even with an `exec_prefix`, and it must
     // exist.
@@ -224,14 +276,18 @@ fn refuses_a_new_host_that_already_runs_kwdb() {
     scene.machine(NEW).installed = Fact::Known(None);
     let kw7 = Owner::Container { engine: "docker".into(), name: "kw7".into() };
     scene.machine(NEW).owner = kw7.clone();
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_allows(scale_out(&[NEW]));
+
     scene.machine(NEW).container = Fact::Known(Some(container));
-    scene.refuses("host-not-running", &["container kw7 of kwdb is running"]);
+    scene.assert_join_refused("host-not-running", &["container kw7 of kwdb is running"]);
+
     scene.machine(NEW).container = Fact::Known(None);
-    scene.refuses("process-owner", &["has no container kw7"]);
+    scene.assert_join_refused("process-owner", &["has no container kw7"]);
+
     scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-2".into() };
     scene.machine(NEW).unit = Fact::Known(None);
-    scene.refuses("process-owner", &["has no unit kwbase-2"]);
+    scene.assert_join_refused("process-owner", &["has no unit kwbase-2"]);
+
     scene.machine(NEW).owner = kw7;
     scene.machine(NEW).container = Fact::unknown("there is no program docker on the host");
     let refused = scene.assess(scale_out(&[NEW]));
@@ -248,7 +304,7 @@ fn unit(active: &str, main_pid: Option<u32>) -> Unit {
         enabled: "enabled".into(),
         main_pid,
         user,
-        starts: joins(&["10.0.0.1:26257"]),
+        starts: start_line_joining(&["10.0.0.1:26257"]),
     }
 }
 
@@ -256,7 +312,7 @@ fn described() -> Described {
     Described { stores: vec![STORE.into()], address: Some(address(NEW)), ..Described::default() }
 }
 
-fn joins(addresses: &[&str]) -> Option<StartLine> {
+fn start_line_joining(addresses: &[&str]) -> Option<StartLine> {
     let join = addresses.iter().copied().map(Address::new).collect();
     Some(StartLine {
         start_mode: Some(StartMode::MultiReplica),
@@ -271,90 +327,102 @@ fn joins(addresses: &[&str]) -> Option<StartLine> {
 #[test]
 fn refuses_a_listen_address_that_the_machine_does_not_have() {
     let mut scene = Scene::new();
-    let binds = |scene: &mut Scene, addresses: &[&str]| {
-        scene.machine(NEW).binds = addresses.iter().copied().map(Address::new).collect();
-    };
-    binds(&mut scene, &["127.0.0.6:26257"]);
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
-    binds(&mut scene, &["127.0.0.6:26257", "10.0.1.6:8080"]);
-    scene.refuses(
+    scene.machine(NEW).binds = vec!["127.0.0.6:26257".into()];
+    scene.assert_allows(scale_out(&[NEW]));
+
+    scene.machine(NEW).binds = vec!["127.0.0.6:26257".into(), "10.0.1.6:8080".into()];
+    scene.assert_join_refused(
         "host-listen-address",
         &["h6", "10.0.1.6:8080", "it has 192.0.2.6", "reach the right machine"],
     );
+
     // A member's listen addresses are not checked, because its node already runs.
-    binds(&mut scene, &[]);
+    scene.machine(NEW).binds.clear();
     scene.machine(5).binds = vec!["10.0.1.6:8080".into()];
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
-    binds(&mut scene, &["10.0.1.6:8080"]);
+    scene.assert_allows(scale_out(&[NEW]));
+
+    scene.machine(NEW).binds = vec!["10.0.1.6:8080".into()];
     scene.machine(NEW).addresses = Fact::unknown("the host has no /proc/net/fib_trie");
-    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["addresses: the host has no"]);
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["addresses: the host has no"]);
+    scene.assert_allows(scale_out(&[NEW]));
 }
 
 #[test]
 fn reports_resource_limits_below_those_of_kwdbs_service() {
     let mut scene = Scene::new();
-    let files = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
-    scene.machine(NEW).limits.open_files = files(1955);
-    scene.refuses("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
+    let hard_limit = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
+    scene.machine(NEW).limits.open_files = hard_limit(1955);
+    scene.assert_join_refused("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
+
     // A service has its own limits, so those of the login do not matter.
     scene.cluster.host_mut(NEW).by_service = true;
-    assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    scene.assert_join_has_no_warning();
+
     // The soft limit does not matter, because kwbase raises it.
     scene.cluster.host_mut(NEW).by_service = false;
     scene.machine(NEW).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
-    scene.warns("host-limits", &["1956; kwbase recommends 15000"]);
-    scene.machine(NEW).limits.open_files = files(14_999);
+    scene.assert_join_warns("host-limits", &["1956; kwbase recommends 15000"]);
+
+    scene.machine(NEW).limits.open_files = hard_limit(14_999);
     scene.machine(NEW).limits.max_map_count = Fact::Known(65_530);
-    scene.warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
+    scene.assert_join_warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
+
     // deploy.sh join starts the node with KWDB's service, which sets the limits.
     scene.cluster.host_mut(NEW).script = Some(Fact::Unknown("not told".into()));
     assert!(!checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).iter().any(|c| *c == "host-limits"));
+
     scene.cluster.host_mut(NEW).script = None;
-    scene.machine(NEW).limits.open_files = files(15_000);
+    scene.machine(NEW).limits.open_files = hard_limit(15_000);
     scene.machine(NEW).limits.max_map_count = Fact::Known(10_000_000);
-    assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    scene.assert_join_has_no_warning();
+}
+
+fn clock_ahead(millis: i64, uncertainty_millis: i64) -> Fact<ClockOffset> {
+    Fact::Known(ClockOffset {
+        offset: SignedDuration::from_millis(millis),
+        uncertainty: SignedDuration::from_millis(uncertainty_millis),
+    })
 }
 
 #[test]
 fn compares_clocks_with_the_members_allowing_for_uncertainty() {
-    let offset = |ms: i64, doubt: i64| {
-        Fact::Known(ClockOffset {
-            offset: SignedDuration::from_millis(ms),
-            uncertainty: SignedDuration::from_millis(doubt),
-        })
-    };
     let mut scene = Scene::new();
-    scene.machine(NEW).clock = offset(450, 10);
-    scene.refuses("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
+    scene.machine(NEW).clock = clock_ahead(450, 10);
+    scene.assert_join_refused("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
+
     // Only a warning if fewer than half of the members' clocks are known to differ, because the node would
     // keep running.
     let mut some = Scene::new();
-    some.machine(NEW).clock = offset(450, 10);
+    some.machine(NEW).clock = clock_ahead(450, 10);
     for node in 1..=3 {
-        some.machine(node).clock = offset(450, 10);
+        some.machine(node).clock = clock_ahead(450, 10);
     }
-    some.warns("host-clock", &["h6", "from 2 of 5 others"]);
+    some.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
+
     for node in 1..=3 {
         some.machine(node).clock = Fact::unknown("no clock");
     }
-    some.warns("host-clock", &["h6", "from 2 of 2 others"]);
-    scene.machine(NEW).clock = offset(450, 100);
-    assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    some.assert_join_warns("host-clock", &["h6", "from 2 of 2 others"]);
+
+    // With an uncertainty of 100 ms, the same offset proves nothing.
+    scene.machine(NEW).clock = clock_ahead(450, 100);
+    scene.assert_join_has_no_warning();
+
     // All hosts differ equally from the operator's clock, which is ignored.
     for node in 1..=NEW {
-        scene.machine(node).clock = offset(60_000, 10);
+        scene.machine(node).clock = clock_ahead(60_000, 10);
     }
-    assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    scene.assert_join_has_no_warning();
+
     // If no member's clock is known, the operator's is used instead.
     for node in 1..NEW {
         scene.machine(node).clock = Fact::unknown("no clock");
     }
-    scene.warns("host-clock", &["operator"]);
+    scene.assert_join_warns("host-clock", &["operator"]);
 }
 
 /// Returns the facts of a working `deploy.sh` installation, after applying `change`.
-fn script(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFacts>> {
+fn deploy_script_with(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFacts>> {
     let mut facts = ScriptFacts {
         unusable: vec![],
         unfit: vec![],
@@ -367,75 +435,99 @@ fn script(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFacts>> {
     Some(Fact::Known(facts))
 }
 
-/// Tests the checks on a certificate archive that is already where `deploy.sh join` reads it.
-fn archives_on_hosts_of_the_script() {
-    let of = |fingerprint: &str| Some(Fact::Known(fingerprint.to_owned()));
+/// Returns a secure scene whose new host has a certificate archive where `deploy.sh join` reads it.
+fn scene_with_archive(change: impl Fn(&mut ScriptFacts)) -> Scene {
     let mut scene = Scene::secure();
-    let own = certificate_of(scene.directory(NEW), "ca.crt").fingerprint.clone();
-    let archives = [
-        (script(|s| s.archive_authority = of(&own)), "", ""),
-        (
-            script(|s| s.archive_fault = Some("/opt/k/kaiwudb_certs.tar.gz is damaged".into())),
-            "is damaged",
-            "is damaged",
-        ),
-        (
-            script(|s| s.archive_authority = of(&"ee".repeat(32))),
-            "to another CA (eeeeeeeeeeeeeeee) than on host h",
-            "to another CA (eeeeeeeeeeeeeeee) than the cluster's",
-        ),
-        // An unreadable archive is refused if certificates are requested, because it would be used and not
-        // replaced.
-        (
-            script(|s| s.archive_authority = Some(Fact::unknown("no tar"))),
-            "",
-            "is the cluster's is unknown: no tar",
-        ),
-    ];
-    // With a valid archive, the script creates the certificates, so the existing ones do not matter.
-    let mut bare = Scene::secure();
-    bare.cluster.host_mut(NEW).can_authenticate = Fact::Known(false);
-    bare.machine(NEW).certificates = Fact::Known(None);
-    bare.cluster.host_mut(NEW).script = archives[0].0.clone();
-    assert!(bare.assess(scale_out(&[NEW])).refusals().next().is_none());
-    for other in &archives[1..] {
-        bare.cluster.host_mut(NEW).script = other.0.clone();
-        let refused = bare.assess(scale_out(&[NEW]));
-        assert!(refused.refusals().any(|f| f.check == "host-certificates"), "{other:?}");
-    }
-    for (script, present, asked) in archives {
-        scene.cluster.host_mut(NEW).script = script.clone();
-        match present {
-            "" => assert!(scene.assess(scale_out(&[NEW])).refusals().next().is_none(), "{script:?}"),
-            words => scene.refuses("script-join", &["h6", words, "certificates from the CA archive"]),
-        }
-        let mut observed = scene.cluster.observe();
-        observed.reach.clone_from(&scene.reach);
-        observed.authority = Some(Fact::Known(AuthorityFacts {
-            place: "host h1".into(),
-            fingerprint: own.clone(),
-            not_after: jiff::Timestamp::MAX,
-            can_sign: Fact::Known(true),
-            key: None,
-            build: None,
-            key_file: None,
-            trusted: [("host h1".to_owned(), Fact::Known(own.clone()))].into(),
-            archive_only: [host(NEW)].into(),
-        }));
-        let mut request = scene.cluster.request(scale_out(&[NEW]));
-        request.options.certificates = Certificates::Archive;
-        let found = assess(&observed, &request, &Policy::default());
-        let refusals: Vec<String> = found.refusals().map(ToString::to_string).collect();
-        match asked {
-            "" => assert_eq!(refusals, [""; 0]),
-            words => {
-                let has_words =
-                    [words, "script-join", "move it away"].iter().all(|word| refusals[0].contains(word));
-                assert!(refusals.len() == 1 && has_words, "{words}: {refusals:?}");
-            }
-        }
-    }
-    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["archive of certificates holds: no tar"]);
+    scene.cluster.host_mut(NEW).script = deploy_script_with(change);
+    scene
+}
+
+fn cluster_ca_fingerprint() -> String {
+    certificate_of(Scene::secure().certs_dir(NEW), "ca.crt").fingerprint.clone()
+}
+
+/// Returns the refusals of a scale-out that requests certificates from the CA archive.
+fn refusals_if_archive_is_requested(scene: &Scene) -> Vec<String> {
+    let mut observation = scene.observe();
+    observation.authority = Some(Fact::Known(AuthorityFacts {
+        place: "host h1".into(),
+        fingerprint: cluster_ca_fingerprint(),
+        not_after: jiff::Timestamp::MAX,
+        can_sign: Fact::Known(true),
+        key: None,
+        build: None,
+        key_file: None,
+        trusted: [("host h1".to_owned(), Fact::Known(cluster_ca_fingerprint()))].into(),
+        archive_only: [host(NEW)].into(),
+    }));
+
+    let mut request = scene.cluster.request(scale_out(&[NEW]));
+    request.options.certificates = Certificates::Archive;
+    let assessment = assess(&observation, &request, &Policy::default());
+    assessment.refusals().map(ToString::to_string).collect()
+}
+
+fn remove_certificates_of_new_host(scene: &mut Scene) {
+    scene.cluster.host_mut(NEW).can_authenticate = Fact::Known(false);
+    scene.machine(NEW).certificates = Fact::Known(None);
+}
+
+/// Asserts that the archive is refused if it is requested, and does not make up for missing certificates.
+#[track_caller]
+fn assert_archive_is_unusable(mut scene: Scene, reason: &str) {
+    let refusals = refusals_if_archive_is_requested(&scene);
+    assert_refusal(&refusals, Some(reason));
+    assert_contains_all(&refusals[0], &["script-join", "move it away"]);
+
+    remove_certificates_of_new_host(&mut scene);
+    let assessment = scene.assess(scale_out(&[NEW]));
+    assert!(assessment.refusals().any(|f| f.check == "host-certificates"), "{reason}");
+}
+
+#[test]
+fn accepts_a_certificate_archive_of_the_clusters_ca() {
+    let mut scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known(cluster_ca_fingerprint())));
+    scene.assert_allows(scale_out(&[NEW]));
+    assert_refusal(&refusals_if_archive_is_requested(&scene), None);
+
+    // The script creates the certificates, so the existing ones do not matter.
+    remove_certificates_of_new_host(&mut scene);
+    scene.assert_allows(scale_out(&[NEW]));
+}
+
+#[test]
+fn refuses_a_damaged_certificate_archive() {
+    let scene =
+        scene_with_archive(|s| s.archive_fault = Some("/opt/k/kaiwudb_certs.tar.gz is damaged".into()));
+
+    scene.assert_join_refused("script-join", &["h6", "is damaged", "certificates from the CA archive"]);
+    assert_archive_is_unusable(scene, "is damaged");
+}
+
+#[test]
+fn refuses_a_certificate_archive_of_another_ca() {
+    let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known("ee".repeat(32))));
+
+    scene.assert_join_refused(
+        "script-join",
+        &["h6", "to another CA (eeeeeeeeeeeeeeee) than on host h", "certificates from the CA archive"],
+    );
+    assert_archive_is_unusable(scene, "to another CA (eeeeeeeeeeeeeeee) than the cluster's");
+}
+
+/// If certificates are requested, the archive would be used and not replaced.
+#[test]
+fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
+    let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
+
+    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_finds(
+        scale_out(&[NEW]),
+        Severity::Info,
+        "host-untold",
+        &["archive of certificates holds: no tar"],
+    );
+    assert_archive_is_unusable(scene, "is the cluster's is unknown: no tar");
 }
 
 #[test]
@@ -444,9 +536,10 @@ fn warns_about_a_members_host_that_cannot_be_inspected() {
     let why = "'h4' presented the ssh-ed25519 key SHA256:x, but /root/.ssh/known_hosts line 7 has another: \
                if the key was changed on purpose, correct that line";
     scene.cluster.hosts.insert(host(4), Fact::unknown(why));
+
     let words = ["host h4", "known_hosts line 7", "correct that line", "check host h4 again"];
-    scene.warns("hosts-of-members", &words);
-    scene.finds(scale_in(&[5]), Severity::Warn, "hosts-of-members", &words);
+    scene.assert_join_warns("hosts-of-members", &words);
+    scene.assert_finds(scale_in(&[5]), Severity::Warn, "hosts-of-members", &words);
 }
 
 fn certificate_of<'a>(
@@ -465,32 +558,35 @@ fn certificate_of<'a>(
 fn refuses_conflicting_ports_and_an_unwritable_output_file() {
     let mut scene = Scene::new();
     scene.machine(NEW).clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
-    scene.refuses(
+    scene.assert_join_refused(
         "host-ports-free",
         &["host h6", "--brpc-addr have port 26257", "give each a port of its own"],
     );
+
     scene.machine(NEW).clashes.clear();
     scene.machine(NEW).output_fault = Some("the directory /var/log/kw is not there".into());
-    scene.refuses(
+    scene.assert_join_refused(
         "host-writable",
         &["output of the start on host h6", "/var/log/kw is not there", "output_file"],
     );
 }
 
+fn fill_store_of_node_2(scene: &mut Scene, files: &[&str]) {
+    let store = &mut scene.cluster.host_mut(2).stores[0];
+    store.content = Fact::Known(StoreContent::InUse(files.iter().map(|&name| name.to_owned()).collect()));
+    store.advertised = Fact::Known(Some(address(2)));
+}
+
 #[test]
 fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
     let mut scene = Scene::new();
-    let holds = |scene: &mut Scene, names: &[&str]| {
-        let store = &mut scene.cluster.host_mut(2).stores[0];
-        store.content = Fact::Known(StoreContent::InUse(names.iter().map(|&name| name.to_owned()).collect()));
-        store.advertised = Fact::Known(Some(address(2)));
-    };
-    holds(&mut scene, &["CURRENT", "logs"]);
-    scene.warns(
+    fill_store_of_node_2(&mut scene, &["CURRENT", "logs"]);
+    scene.assert_join_warns(
         "members-startable",
         &["node 2 on host h2", "/data/n2 has no kwbase.start_mode", "write 'start'"],
     );
-    holds(&mut scene, &["kwbase.start_mode", "CURRENT", "logs"]);
+
+    fill_store_of_node_2(&mut scene, &["kwbase.start_mode", "CURRENT", "logs"]);
     let found = scene.assess(scale_out(&[NEW])).findings;
     assert!(found.iter().all(|f| f.check != "members-startable"), "{found:?}");
 }
@@ -500,60 +596,79 @@ fn warns_about_leftover_certificate_files() {
     let mut scene = Scene::new();
     let left = Leftover { path: "/tmp/kaiwudb_certs".into(), mode: 0o755, owner: "root".into() };
     scene.machine(3).leftovers = Fact::Known(vec![left]);
-    scene.warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
+    scene.assert_join_warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
 
     // Temporary files of a killed or running operation. A key among them is reported if its own mode makes it
     // world-readable.
-    let left = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
+    let leftover = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
     let dir = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
     let key = format!("{dir}/ca.key");
-    scene.machine(3).leftovers = Fact::Known(vec![left(dir, 0o700), left(&key, 0o600)]);
-    scene.warns("host-leftovers", &[dir, "(mode 700, of root", "running or interrupted", "ca.key (mode 600"]);
+    scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, 0o700), leftover(&key, 0o600)]);
+    scene.assert_join_warns(
+        "host-leftovers",
+        &[dir, "(mode 700, of root", "running or interrupted", "ca.key (mode 600"],
+    );
     let found = scene.assess(scale_out(&[NEW])).findings;
     assert!(found.iter().all(|f| f.check != "ca-key-open"), "{found:?}");
+
     for (mode, words) in [(0o700, "(mode 644, protected only by the mode 700 of "), (0o755, "(mode 644)")] {
-        scene.machine(3).leftovers = Fact::Known(vec![left(dir, mode), left(&key, 0o644)]);
-        let found = scene.assess(scale_out(&[NEW])).findings;
-        let open = found.iter().find(|f| f.check == "ca-key-open").unwrap().to_string();
+        scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, mode), leftover(&key, 0o644)]);
+        let open = scene.finding(scale_out(&[NEW]), "ca-key-open").unwrap().to_string();
         assert!(open.contains(&format!("host h3: {key} {words}")), "{open}");
     }
 }
 
+/// Returns a scene in which the first connection from a host to `service` has this result.
+fn scene_with_connection(from: u32, service: Service, state: Fact<PortState>) -> Scene {
+    let mut scene = Scene::new();
+    let connection =
+        scene.reach.iter_mut().find(|reach| reach.from == host(from) && reach.service == service);
+    connection.unwrap().state = state;
+    scene
+}
+
 #[test]
 fn reports_blocked_connections_between_new_hosts_and_members() {
-    let shut = |from: u32, service: Service, state: Fact<PortState>| {
-        let mut scene = Scene::new();
-        let new = from == NEW;
-        let way = scene
-            .reach
-            .iter_mut()
-            .find(|w| w.from == host(if new { NEW } else { from }) && w.service == service);
-        way.unwrap().state = state;
-        scene
-    };
     let silent = Fact::Known(PortState::NoAnswer);
     let closed = Fact::Known(PortState::Closed);
-    shut(NEW, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h6 to", "no answer"]);
-    shut(NEW, Service::Rpc, closed.clone()).refuses("host-reach", &["from host h6 to", "refused"]);
-    let mut died = shut(NEW, Service::Rpc, closed.clone());
-    died.cluster.node_row(1).is_live = Some(false);
-    let found = died.assess(scale_out(&[NEW])).findings.into_iter().find(|f| f.check == "host-reach");
-    assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
-    shut(2, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h2 to", "(RPC): no answer"]);
-    shut(NEW, Service::Brpc, closed).warns("host-reach-brpc", &["(brpc): refused"]);
-    shut(2, Service::Brpc, silent).refuses("host-reach-brpc", &["from host h2"]);
-    let unknown = shut(2, Service::Rpc, Fact::unknown("no way to run anything there"));
-    unknown.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["from host h2", "no way to run"]);
 
+    scene_with_connection(NEW, Service::Rpc, silent.clone())
+        .assert_join_refused("host-reach", &["from host h6 to", "no answer"]);
+    scene_with_connection(NEW, Service::Rpc, closed.clone())
+        .assert_join_refused("host-reach", &["from host h6 to", "refused"]);
+
+    let mut died = scene_with_connection(NEW, Service::Rpc, closed.clone());
+    died.cluster.node_row(1).is_live = Some(false);
+    let found = died.finding(scale_out(&[NEW]), "host-reach");
+    assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
+
+    scene_with_connection(2, Service::Rpc, silent.clone())
+        .assert_join_refused("host-reach", &["from host h2 to", "(RPC): no answer"]);
+    scene_with_connection(NEW, Service::Brpc, closed)
+        .assert_join_warns("host-reach-brpc", &["(brpc): refused"]);
+    scene_with_connection(2, Service::Brpc, silent).assert_join_refused("host-reach-brpc", &["from host h2"]);
+
+    let unknown = scene_with_connection(2, Service::Rpc, Fact::unknown("no way to run anything there"));
+    unknown.assert_finds(
+        scale_out(&[NEW]),
+        Severity::Info,
+        "host-untold",
+        &["from host h2", "no way to run"],
+    );
+}
+
+#[test]
+fn reports_connections_that_were_not_tested() {
     let mut scene = Scene::new();
     scene.reach.clear();
     scene.cluster.inventory.hosts.get_mut(&host(3)).unwrap().brpc_address = None;
+
     let words = [
         "connections from it to the members were not tested",
         "connections from the members to it",
         "brpc address of node 3",
     ];
-    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
+    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
 }
 
 #[test]
@@ -563,14 +678,15 @@ fn reports_all_unknown_facts_of_a_host_in_one_finding() {
     machine.limits.max_map_count = Fact::unknown("the host did not say");
     machine.clock = Fact::unknown("no clock to compare with was given");
     let words = ["h6", "vm.max_map_count: the host did not say", "clock: no clock"];
-    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
+    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
+
     scene.cluster.host_mut(NEW).machine = None;
-    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["its machine was not inspected"]);
+    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["its machine was not inspected"]);
 }
 
 #[test]
 fn a_new_host_counts_for_the_constraints_that_it_meets() {
-    let with = |locality: &str| {
+    let refusals_with_locality = |locality: &str| {
         let mut scene = Scene::new();
         scene.cluster.zones.push(partition(1, "north", 3, "constraints = '{+region=NODE5: 1}'"));
         let mut placement = Placement::default();
@@ -578,16 +694,32 @@ fn a_new_host_counts_for_the_constraints_that_it_meets() {
         scene.cluster.host_mut(NEW).placement = Some(placement);
         checks(&scene.assess(replace(&[5], &[NEW])), Severity::Refuse)
     };
-    assert_eq!(with("region=other"), ["constraints-block"]);
-    assert_eq!(with("region=NODE5"), [""; 0]);
+
+    assert_eq!(refusals_with_locality("region=other"), ["constraints-block"]);
+    assert_eq!(refusals_with_locality("region=NODE5"), [""; 0]);
 }
 
 /// Returns a scene in which every node and host has this release.
-fn of_release(build: &str) -> Scene {
+fn scene_of_release(build: &str) -> Scene {
     let mut scene = Scene::new();
     scene.cluster.all_nodes(|node| node.build = Some(build.into()));
-    (1..=NEW).for_each(|node| scene.cluster.host_mut(node).build = Fact::Known(build.into()));
+    for node in 1..=NEW {
+        scene.cluster.host_mut(node).build = Fact::Known(build.into());
+    }
     scene
+}
+
+/// Gives the machine an active unit as its owner and root as its login. Returns the unit.
+fn run_by_systemd(machine: &mut Machine) -> &mut Unit {
+    machine.owner = Owner::Systemd { unit: UNIT.into() };
+    machine.user = Fact::Known("root".into());
+    let Fact::Known(Some(unit)) = &mut machine.unit else { panic!("the machine has no unit") };
+    unit.active = "active".into();
+    unit
+}
+
+fn scale_out_with_install() -> Goal {
+    scale_out(&[NEW]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
 }
 
 #[test]
@@ -595,17 +727,14 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
     for (build, user, is_refused) in
         [("V2.2.2", "kaiwudb", true), ("V2.2.2", "root", false), ("V3.0.0", "kaiwudb", false)]
     {
-        let mut scene = of_release(build);
+        let mut scene = scene_of_release(build);
         for node in 1..=NEW {
-            let machine = scene.machine(node);
-            (machine.owner, machine.user) =
-                (Owner::Systemd { unit: UNIT.into() }, Fact::Known("root".into()));
-            let Fact::Known(Some(unit)) = &mut machine.unit else { panic!() };
-            (unit.active, unit.user) = ("active".into(), Some(user.into()));
+            run_by_systemd(scene.machine(node)).user = Some(user.into());
         }
         scene.machine(NEW).unit = Fact::Known(None);
-        let assessment = scene
-            .assess(scale_out(&[NEW]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember))));
+
+        let assessment = scene.assess(scale_out_with_install());
+
         let refusal = assessment.refusals().find(|finding| finding.check == "install");
         assert_eq!(
             refusal.map(|finding| finding.message.contains("sudo")),
@@ -618,20 +747,18 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
 #[test]
 fn install_is_refused_for_another_architecture_but_not_another_os_version() {
     for (architecture, is_refused) in [(None, false), (Some("riscv64"), true)] {
-        let mut scene = of_release("V3.0.0");
+        let mut scene = scene_of_release("V3.0.0");
         for node in 1..=NEW {
-            let machine = scene.machine(node);
-            (machine.owner, machine.user) =
-                (Owner::Systemd { unit: UNIT.into() }, Fact::Known("root".into()));
-            let Fact::Known(Some(unit)) = &mut machine.unit else { panic!() };
-            unit.active = "active".into();
+            run_by_systemd(scene.machine(node));
         }
+
         scene.machine(NEW).unit = Fact::Known(None);
         let Fact::Known(system) = &mut scene.machine(NEW).system else { panic!() };
         system.version = Some("99".into());
         system.architecture = architecture.map_or(system.architecture.clone(), str::to_owned);
-        let assessment = scene
-            .assess(scale_out(&[NEW]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember))));
+
+        let assessment = scene.assess(scale_out_with_install());
+
         let refusal = assessment.refusals().find(|finding| finding.check == "install");
         assert_eq!(refusal.map(|finding| finding.message.contains("riscv64")), is_refused.then_some(true));
     }
@@ -644,9 +771,10 @@ fn reports_missing_sudo_only_before_v3() {
         ("V2.2.2", RangeKind::Relational, Some(Severity::Warn)),
         ("V3.0.0", RangeKind::TimeSeries, None),
     ] {
-        let mut scene = of_release(build);
+        let mut scene = scene_of_release(build);
         scene.cluster.ranges.iter_mut().for_each(|range| range.kind = kind);
         scene.machine(NEW).sudo = Fact::Known(false);
+
         assert_eq!(scene.assess(scale_out(&[NEW])).verdicts().get("host-sudo").copied(), expected, "{build}");
     }
 }

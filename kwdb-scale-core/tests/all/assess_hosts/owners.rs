@@ -2,50 +2,83 @@
 
 use super::*;
 
-#[test]
-fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
+fn set_unit_command(scene: &mut Scene, starts: Option<StartLine>) {
+    scene.machine(NEW).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
+}
+
+#[track_caller]
+fn assert_command_refused(scene: &mut Scene, starts: Option<StartLine>, words: &[&str]) {
+    set_unit_command(scene, starts);
+    scene.assert_join_refused("process-owner", words);
+}
+
+fn scene_with_unit_on_new_host() -> Scene {
     let mut scene = Scene::new();
     scene.cluster.host_mut(NEW).by_service = true;
     scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-6".into() };
     scene.machine(NEW).described = Some(described());
+    scene
+}
+
+#[test]
+fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
+    let mut scene = scene_with_unit_on_new_host();
     let own = address(NEW);
     let own = own.as_str();
     let member = address(2);
+
     for good in [&[member.as_str()][..], &[own, member.as_str()], &["db.example:26257"], &[own, "10.0.0.77"]]
     {
-        scene.machine(NEW).unit = Fact::Known(Some(Unit { starts: joins(good), ..unit("inactive", None) }));
+        set_unit_command(&mut scene, start_line_joining(good));
         assert!(!scene.assess(scale_out(&[NEW])).refused(), "{good:?}");
     }
-    let mut refuses = |starts: Option<StartLine>, words: &[&str]| {
-        scene.machine(NEW).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
-        scene.refuses("process-owner", words);
-    };
-    refuses(None, &["unit kwbase-6 of host h6 does not report its command line"]);
-    refuses(joins(&[]), &["has no --join", "list live members"]);
-    refuses(joins(&[own, "0.0.0.0:26257"]), &["where no member is alive", own]);
-    let single = StartLine { start_mode: Some(StartMode::SingleReplica), ..joins(&["a:1"]).unwrap() };
-    refuses(Some(single), &["does not run kwbase start, as the cluster does"]);
-    let good = || joins(&["10.0.0.1:26257"]).unwrap();
-    let other =
-        |stores: &[&str]| StartLine { stores: stores.iter().map(|s| (*s).into()).collect(), ..good() };
-    refuses(Some(other(&[STORE, "/data/old"])), &["has --store=/data/old", STORE]);
-    refuses(Some(other(&[])), &["has no --store", STORE]);
-    refuses(Some(StartLine { insecure: false, ..good() }), &["without --insecure", "configured as insecure"]);
+
+    assert_command_refused(&mut scene, start_line_joining(&[]), &["has no --join", "list live members"]);
+    assert_command_refused(
+        &mut scene,
+        start_line_joining(&[own, "0.0.0.0:26257"]),
+        &["where no member is alive", own],
+    );
+}
+
+#[test]
+fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
+    let mut scene = scene_with_unit_on_new_host();
+    let good = || start_line_joining(&["10.0.0.1:26257"]).unwrap();
+
+    assert_command_refused(&mut scene, None, &["unit kwbase-6 of host h6 does not report its command line"]);
+
+    let single =
+        StartLine { start_mode: Some(StartMode::SingleReplica), ..start_line_joining(&["a:1"]).unwrap() };
+    assert_command_refused(&mut scene, Some(single), &["does not run kwbase start, as the cluster does"]);
+
+    let extra_store = StartLine { stores: vec![STORE.into(), "/data/old".into()], ..good() };
+    assert_command_refused(&mut scene, Some(extra_store), &["has --store=/data/old", STORE]);
+    let no_store = StartLine { stores: Vec::new(), ..good() };
+    assert_command_refused(&mut scene, Some(no_store), &["has no --store", STORE]);
+
+    let secure = StartLine { insecure: false, ..good() };
+    assert_command_refused(&mut scene, Some(secure), &["without --insecure", "configured as insecure"]);
+
     for wrong in ["10.0.0.99:26257", "0.0.0.0:26999"] {
         let line = StartLine { address: Some(wrong.into()), ..good() };
-        refuses(Some(line), &["advertises", wrong, own]);
+        assert_command_refused(&mut scene, Some(line), &["advertises", wrong, address(NEW).as_str()]);
     }
+
     scene.machine(NEW).described = Some(Described { locality: Some("region=a".into()), ..described() });
-    let mut refuses = |starts: Option<StartLine>, words: &[&str]| {
-        scene.machine(NEW).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
-        scene.refuses("process-owner", words);
-    };
-    refuses(Some(good()), &["has no --locality", "region=a"]);
+    assert_command_refused(&mut scene, Some(good()), &["has no --locality", "region=a"]);
     let line = StartLine { locality: Some("region=zzz".into()), ..good() };
-    refuses(Some(line), &["has --locality=region=zzz", "configured with region=a"]);
-    refuses(Some(StartLine { start_mode: None, ..joins(&["a:1"]).unwrap() }), &["does not run kwbase start"]);
+    assert_command_refused(
+        &mut scene,
+        Some(line),
+        &["has --locality=region=zzz", "configured with region=a"],
+    );
+
+    let no_start = StartLine { start_mode: None, ..start_line_joining(&["a:1"]).unwrap() };
+    assert_command_refused(&mut scene, Some(no_start), &["does not run kwbase start"]);
+
     scene.machine(NEW).described = None;
-    scene.refuses(
+    scene.assert_join_refused(
         "process-owner",
         &["was not compared with the host's configuration", "inspect the host again"],
     );
@@ -66,27 +99,27 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     // The time-series directory is inspected like a store, but must not appear as a `--store`.
     let series = StoreFacts::new("/data/ts", Fact::Known(StoreContent::Empty));
     scene.cluster.host_mut(NEW).stores.push(series);
-    let good = || StartLine { insecure: false, ..joins(&["10.0.0.1:26257"]).unwrap() };
-    let set = |scene: &mut Scene, line: StartLine| {
-        scene.machine(NEW).unit = Fact::Known(Some(Unit { starts: Some(line), ..unit("inactive", None) }));
-    };
-    let stores = |stores: &[&str]| stores.iter().map(|s| (*s).to_owned()).collect();
-    set(&mut scene, StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..good() });
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
-    set(&mut scene, StartLine { stores: stores(&[STORE, "/data/ts"]), ..good() });
-    scene.refuses("process-owner", &["has --store=/data/ts, but the host is configured with /data/n6"]);
-    set(&mut scene, StartLine { join: vec!["192.168.0.6".into()], ..good() });
-    scene.refuses("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
+    let good = || StartLine { insecure: false, ..start_line_joining(&["10.0.0.1:26257"]).unwrap() };
+
+    set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..good() }));
+    scene.assert_allows(scale_out(&[NEW]));
+
+    set_unit_command(&mut scene, Some(StartLine { stores: vec![STORE.into(), "/data/ts".into()], ..good() }));
+    scene.assert_join_refused(
+        "process-owner",
+        &["has --store=/data/ts, but the host is configured with /data/n6"],
+    );
+
+    set_unit_command(&mut scene, Some(StartLine { join: vec!["192.168.0.6".into()], ..good() }));
+    scene.assert_join_refused("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
+
     // The certificate directory must match the configuration even if the certificates do not exist yet.
     scene.machine(NEW).certificates = Fact::Known(None);
-    set(&mut scene, StartLine { certs_dir: Some("/certs".into()), ..good() });
+    set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/certs".into()), ..good() }));
     let found = scene.assess(scale_out(&[NEW])).findings;
     let owner_findings: Vec<_> =
         found.iter().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
-    assert!(
-        owner_findings.len() == 1 && owner_findings[0].contains("--certs-dir=/certs"),
-        "{owner_findings:?}"
-    );
+    assert_refusal(&owner_findings, Some("--certs-dir=/certs"));
 }
 
 #[test]
@@ -97,36 +130,46 @@ fn refuses_a_store_that_the_units_user_cannot_write() {
     };
     let mut scene = Scene::new();
     scene.cluster.host_mut(NEW).by_service = true;
+
     for good in [rights(0o700, "kaiwudb", "x"), rights(0o770, "root", "data"), rights(0o777, "root", "root")]
     {
         scene.machine(NEW).writable = vec![good];
-        assert!(!scene.assess(scale_out(&[NEW])).refused());
+        scene.assert_allows(scale_out(&[NEW]));
     }
+
     for bad in
         [rights(0o700, "nobody", "nogroup"), rights(0o755, "root", "root"), rights(0o500, "kaiwudb", "x")]
     {
         scene.machine(NEW).writable = vec![bad.clone()];
         let owner = bad.rights.unwrap().owner;
-        scene.refuses("host-writable", &["by kaiwudb, as whom kaiwudb.service runs", STORE, &owner]);
+        scene.assert_join_refused(
+            "host-writable",
+            &["by kaiwudb, as whom kaiwudb.service runs", STORE, &owner],
+        );
     }
+
     // A numeric user id may be any user, so nothing is refused.
     scene.machine(NEW).unit = Fact::Known(Some(Unit { user: Some("1001".into()), ..unit("inactive", None) }));
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_allows(scale_out(&[NEW]));
+
     // The unit's user does not matter unless the unit starts the node.
     scene.machine(NEW).unit = Fact::Known(Some(unit("inactive", None)));
     scene.cluster.host_mut(NEW).by_service = false;
-    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    scene.assert_allows(scale_out(&[NEW]));
+}
+
+const LEAVING: u32 = 5;
+
+/// Returns the refusal of a scale-in, after asserting that only the check `process-owner` refuses.
+fn owner_refusal(scene: &Scene) -> Option<String> {
+    let found = scene.assess(scale_in(&[LEAVING]));
+    let refusals: Vec<_> = found.refusals().collect();
+    assert!(refusals.iter().all(|f| f.check == "process-owner"), "{refusals:?}");
+    refusals.first().map(|f| f.message.clone())
 }
 
 #[test]
 fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
-    const LEAVING: u32 = 5;
-    let refusal = |scene: &mut Scene| -> Option<String> {
-        let found = scene.assess(scale_in(&[LEAVING]));
-        let refusals: Vec<_> = found.refusals().map(|f| (f.check.clone(), f.message.clone())).collect();
-        assert!(refusals.iter().all(|(check, _)| check == "process-owner"), "{refusals:?}");
-        refusals.into_iter().next().map(|(_, message)| message)
-    };
     let mut scene = Scene::new();
     scene.cluster.host_mut(LEAVING).by_service = true;
     let machine = scene.machine(LEAVING);
@@ -135,14 +178,16 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     let unit = unit("active", Some(own.pid));
     machine.unit = Fact::Known(Some(unit.clone()));
     machine.processes = Fact::Known(vec![own.clone()]);
-    assert_eq!(refusal(&mut scene), None);
+    assert_eq!(owner_refusal(&scene), None);
+
     scene.machine(LEAVING).unit =
         Fact::Known(Some(Unit { active: "inactive".into(), main_pid: None, ..unit.clone() }));
     let inactive = "unit kwbase-5 of host h5 is inactive";
-    assert!(refusal(&mut scene).unwrap().contains(inactive));
+    assert!(owner_refusal(&scene).unwrap().contains(inactive));
+
     // The same applies if deploy.sh marks the node.
-    scene.cluster.host_mut(LEAVING).script = script(|_| {});
-    assert!(refusal(&mut scene).unwrap().contains(inactive));
+    scene.cluster.host_mut(LEAVING).script = deploy_script_with(|_| {});
+    assert!(owner_refusal(&scene).unwrap().contains(inactive));
     scene.cluster.host_mut(LEAVING).script = None;
 
     // The configured unit runs another node on the same machine.
@@ -150,10 +195,11 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     let by_other = Fact::Known(Some(Unit { main_pid: Some(other.pid), ..unit }));
     scene.machine(LEAVING).unit = by_other;
     scene.machine(LEAVING).processes = Fact::Known(vec![own, other.clone()]);
-    assert!(refusal(&mut scene).unwrap().contains("runs another node, that of --store=/data/other"));
+    assert!(owner_refusal(&scene).unwrap().contains("runs another node, that of --store=/data/other"));
+
     // No refusal if no process has the configured store, because its path may just be spelled differently.
     scene.machine(LEAVING).processes = Fact::Known(vec![other]);
-    assert_eq!(refusal(&mut scene), None);
+    assert_eq!(owner_refusal(&scene), None);
 
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Container { engine: "docker".into(), name: "kw5".into() };
@@ -166,13 +212,12 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
         starts: None,
     };
     machine.container = Fact::Known(Some(container));
-    assert!(refusal(&mut scene).unwrap().contains("again after its stop: unit kw5.service owns it"));
+    assert!(owner_refusal(&scene).unwrap().contains("again after its stop: unit kw5.service owns it"));
 }
 
 /// A node that is stopped by a signal must have a process that can be found.
 #[test]
 fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
-    const LEAVING: u32 = 5;
     let refusals = |users: Fact<Vec<DirectoryUser>>| {
         let mut scene = Scene::new();
         scene.machine(LEAVING).owner = Owner::Pid;
@@ -182,6 +227,7 @@ fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
         refused.map(|f| f.message).collect::<Vec<_>>().join("; ")
     };
     let user = |hold| Fact::Known(vec![DirectoryUser::new(hold, 17, "root", "kwbase")]);
+
     assert_eq!(refusals(user(DirectoryHold::Node)), "");
     assert!(refusals(user(DirectoryHold::File)).contains("is not found on host h5, so it cannot be stopped"));
     assert!(refusals(Fact::unknown("denied")).ends_with("denied"));
@@ -196,6 +242,7 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
         let facts = scene.cluster.host_mut(5);
         facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "root", "kwbase")]);
         facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));
+
         let words = [
             "host h5 does not confirm node 5: its store /data/n5 is that of node 1",
             "how host h5 is reached",
@@ -203,54 +250,61 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
         let refused = scene.assess(scale_in(&[5]));
         let refusal_text: String =
             refused.refusals().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
-        assert!(words.iter().all(|words| refusal_text.contains(words)), "{refusal_text}");
+        assert_contains_all(&refusal_text, &words);
     }
+}
+
+fn leaving_node_with(change: impl FnOnce(&mut Machine, &mut NodeProcess)) -> Scene {
+    let mut scene = Scene::new();
+    let mut process = process("/data/n5");
+    change(scene.machine(LEAVING), &mut process);
+    scene.machine(LEAVING).processes = Fact::Known(vec![process]);
+    scene
+}
+
+/// Asserts that the leaving node may not be stopped, but may be left drained.
+#[track_caller]
+fn assert_stop_refused(scene: &Scene, words: &[&str]) {
+    for operation in [scale_in(&[LEAVING]), replace(&[LEAVING], &[NEW])] {
+        scene.assert_finds(operation, Severity::Refuse, "process-owner", words);
+    }
+
+    let mut request = scene.cluster.request(scale_in(&[LEAVING]));
+    request.options.finish = Finish::LeaveDrained;
+    let left = assess(&scene.cluster.observe(), &request, &Policy::default());
+    assert!(!left.refused(), "nothing is stopped: {:#?}", left.findings);
 }
 
 /// A node that is stopped without its unit or container would be restarted.
 #[test]
 fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
-    const LEAVING: u32 = 5;
-    let own = process("/data/n5");
-    let set = |change: &dyn Fn(&mut Machine, &mut NodeProcess)| {
-        let mut scene = Scene::new();
-        let mut process = own.clone();
-        change(scene.machine(LEAVING), &mut process);
-        scene.machine(LEAVING).processes = Fact::Known(vec![process]);
-        scene
-    };
-    let refused = |scene: &Scene, words: &[&str]| {
-        for operation in [scale_in(&[LEAVING]), replace(&[LEAVING], &[NEW])] {
-            scene.finds(operation, Severity::Refuse, "process-owner", words);
-        }
-        let mut request = scene.cluster.request(scale_in(&[LEAVING]));
-        request.options.finish = Finish::LeaveDrained;
-        let left = assess(&scene.cluster.observe(), &request, &Policy::default());
-        assert!(!left.refused(), "nothing is stopped: {:#?}", left.findings);
-    };
     let by_unit = |pid: u32| Fact::Known(Some(unit("active", Some(pid))));
-    let scene = set(&|machine, process| machine.unit = by_unit(process.pid));
+
+    let scene = leaving_node_with(|machine, process| machine.unit = by_unit(process.pid));
     let words = ["node 5 belongs to unit kaiwudb.service of host h5", "no owner is configured", "boot"];
-    refused(&scene, &words);
-    refused(&scene, &["cure: configure host h5 with owner = \"systemd\""]);
+    assert_stop_refused(&scene, &words);
+    assert_stop_refused(&scene, &["cure: configure host h5 with owner = \"systemd\""]);
+
     // A unit with another name is found through the control group of the process.
-    let scene = set(&|_, process| process.unit = Some("kw-5.service".into()));
-    refused(&scene, &["belongs to unit kw-5.service", "owner = \"systemd\" and unit = \"kw-5.service\""]);
-    let scene = set(&|_, process| process.container = Some("0123456789abcdef".repeat(4)));
-    refused(&scene, &["belongs to container 0123456789ab of host h5", "owner = \"container\""]);
-    let first = |inside: bool| {
-        set(&|machine, process| {
-            machine.inside = inside;
-            process.pid = 1;
-        })
-    };
-    refused(&first(true), &["belongs to the container of host h5", "container = \"NAME\""]);
+    let scene = leaving_node_with(|_, process| process.unit = Some("kw-5.service".into()));
+    assert_stop_refused(
+        &scene,
+        &["belongs to unit kw-5.service", "owner = \"systemd\" and unit = \"kw-5.service\""],
+    );
+
+    let scene = leaving_node_with(|_, process| process.container = Some("0123456789abcdef".repeat(4)));
+    assert_stop_refused(&scene, &["belongs to container 0123456789ab of host h5", "owner = \"container\""]);
+
+    let scene = leaving_node_with(|machine, process| {
+        machine.inside = true;
+        process.pid = 1;
+    });
+    assert_stop_refused(&scene, &["belongs to the container of host h5", "container = \"NAME\""]);
 
     // No refusal for the unit of another node on the machine, or for a node that was started by hand in a
     // container.
-    let by_hand = set(&|machine, _| machine.inside = true);
-    for scene in [set(&|machine, process| machine.unit = by_unit(process.pid + 1)), by_hand] {
-        let assessment = scene.assess(scale_in(&[LEAVING]));
-        assert!(!assessment.refused(), "{:#?}", assessment.findings);
-    }
+    let by_hand = leaving_node_with(|machine, _| machine.inside = true);
+    by_hand.assert_allows(scale_in(&[LEAVING]));
+    let other_unit = leaving_node_with(|machine, process| machine.unit = by_unit(process.pid + 1));
+    other_unit.assert_allows(scale_in(&[LEAVING]));
 }

@@ -104,6 +104,7 @@ pub fn spec() -> impl Strategy<Value = Spec> {
         ])),
         prop_oneof![20 => Just(true), 1 => Just(false)],
     );
+
     let rest = (
         prop_oneof![6 => Just(vec![2, 3, 4, 5]), 1 => prop::collection::vec(1..9_u32, 0..2)],
         rarely(1..9_u32),
@@ -118,6 +119,7 @@ pub fn spec() -> impl Strategy<Value = Spec> {
         prop_oneof![12 => Just(true), 1 => Just(false)],
         operation(),
     );
+
     (cluster, rest).prop_map(|(cluster, rest)| {
         let (mut states, stores_per_node, default_factor, mode, lost_replicas, want, job, admin) = cluster;
         let (views, stale, gauge, full, host, marking, operation) = rest;
@@ -150,54 +152,59 @@ impl Spec {
         u32::try_from(self.states.len()).unwrap()
     }
 
+    fn apply_states(&self, cluster: &mut Cluster) {
+        let nodes_in = |state| (1..=self.nodes()).filter(move |i| self.states[(*i - 1) as usize] == state);
+
+        for node in nodes_in(State::Removed) {
+            cluster.remove(node);
+        }
+        for node in nodes_in(State::Drained) {
+            cluster.mark(node);
+            cluster.empty(node);
+        }
+        for node in nodes_in(State::Marked) {
+            cluster.mark(node);
+        }
+        for node in nodes_in(State::Dead) {
+            cluster.kill(node);
+        }
+        for node in nodes_in(State::Draining) {
+            cluster.live_row(node).draining = Some(true);
+        }
+        for node in nodes_in(State::Upgrading) {
+            cluster.live_row(node).upgrading = Some(true);
+        }
+        for node in nodes_in(State::Unheard) {
+            cluster.node_row(node).is_live = Some(false);
+        }
+    }
+
     pub fn cluster(&self) -> Cluster {
         let n = self.nodes();
-        let mut c = Cluster::with_stores(n, self.stores_per_node);
-        c.all_nodes(|node| node.start_mode = Some(self.mode.clone()));
-        c.spread_with(self.default_factor);
-        let with = |state| (1..=n).filter(move |i| self.states[(*i - 1) as usize] == state);
-        with(State::Removed).for_each(|i| c.remove(i));
-        with(State::Drained).for_each(|i| {
-            c.mark(i);
-            c.empty(i);
-        });
-        with(State::Marked).for_each(|i| c.mark(i));
-        with(State::Dead).for_each(|i| c.kill(i));
-        with(State::Draining).for_each(|i| c.live_row(i).draining = Some(true));
-        with(State::Upgrading).for_each(|i| c.live_row(i).upgrading = Some(true));
-        with(State::Unheard).for_each(|i| c.node_row(i).is_live = Some(false));
+        let mut cluster = Cluster::with_stores(n, self.stores_per_node);
+        cluster.all_nodes(|node| node.start_mode = Some(self.mode.clone()));
+        cluster.spread_with(self.default_factor);
+
+        self.apply_states(&mut cluster);
         if let Some((range, lost)) = self.lost_replicas {
-            let replicas = &mut c.ranges[range].replicas;
+            let replicas = &mut cluster.ranges[range].replicas;
             replicas.truncate(replicas.len().saturating_sub(lost).max(1));
         }
-        match self.want {
-            Some(Want::Without(i)) => {
-                c.zones.push(partition(
-                    1,
-                    "a",
-                    self.default_factor,
-                    &format!("constraints = '[-region=NODE{i}]'"),
-                ));
-            }
-            Some(Want::Only(i)) => {
-                c.zones.push(partition(
-                    1,
-                    "a",
-                    self.default_factor,
-                    &format!("constraints = '[+region=NODE{i}]'"),
-                ));
-            }
-            Some(Want::OneAt(i)) => {
-                let fields = format!("constraints = '{{+region=NODE{i}: 1}}'");
-                c.zones.push(partition(1, "a", self.default_factor, &fields));
-            }
-            None => {}
+        if let Some(want) = &self.want {
+            let fields = match want {
+                Want::Without(i) => format!("constraints = '[-region=NODE{i}]'"),
+                Want::Only(i) => format!("constraints = '[+region=NODE{i}]'"),
+                Want::OneAt(i) => format!("constraints = '{{+region=NODE{i}: 1}}'"),
+            };
+            cluster.zones.push(partition(1, "a", self.default_factor, &fields));
         }
-        c.jobs.extend(self.job.map(|j| job(j, "running")));
-        c.is_admin = Some(self.admin);
-        c.views = self.views.iter().copied().filter(|v| *v <= n && *v != 1).collect();
-        let old = c.now - SignedDuration::from_secs(45);
-        for store in &mut c.stores {
+
+        cluster.jobs.extend(self.job.map(|j| job(j, "running")));
+        cluster.is_admin = Some(self.admin);
+        cluster.views = self.views.iter().copied().filter(|v| *v <= n && *v != 1).collect();
+
+        let old = cluster.now - SignedDuration::from_secs(45);
+        for store in &mut cluster.stores {
             if Some(store.node_id.0) == self.stale {
                 store.updated_at = Some(old);
             }
@@ -208,23 +215,24 @@ impl Spec {
                 store.available = Some(0);
             }
         }
+
         for i in 1..=HOSTS {
             if i <= n && !matches!(self.states[(i - 1) as usize], State::Removed) {
-                c.host_mut(i).can_authenticate = Fact::Known(self.marking);
+                cluster.host_mut(i).can_authenticate = Fact::Known(self.marking);
                 continue;
             }
-            *c.host_mut(i) = host_facts(i, false);
+            *cluster.host_mut(i) = host_facts(i, false);
             match self.host {
                 Host::Fine => {}
-                Host::Missing => drop(c.hosts.insert(host(i), Fact::unknown("no route"))),
+                Host::Missing => drop(cluster.hosts.insert(host(i), Fact::unknown("no route"))),
                 Host::InUse => {
-                    c.host_mut(i).stores[0].content = Fact::Known(StoreContent::InUse(vec!["x".into()]))
+                    cluster.host_mut(i).stores[0].content = Fact::Known(StoreContent::InUse(vec!["x".into()]))
                 }
-                Host::OtherRelease => c.host_mut(i).build = Fact::Known("V3.2.0".into()),
-                Host::Listening => c.host_mut(i).listening = Fact::Known(vec![address(i)]),
-                Host::Secure => c.host_mut(i).secure = true,
+                Host::OtherRelease => cluster.host_mut(i).build = Fact::Known("V3.2.0".into()),
+                Host::Listening => cluster.host_mut(i).listening = Fact::Known(vec![address(i)]),
+                Host::Secure => cluster.host_mut(i).secure = true,
             }
         }
-        c
+        cluster
     }
 }
