@@ -12,8 +12,10 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::Address;
 
-const PROBE: &str = "Kuser ops|Sabsent|Kversion-state 0|Kversion KaiwuDB Version:  V3.2.1|T|E|Kclock 5.2|Z0|";
-const LOOK: &str = "XS+|XD-|XI+|XL/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb|\
+/// The parts of a host's reply: the general facts, and those of the installation. `|` stands for a NUL byte.
+const HOST_REPLY: &str =
+    "Kuser ops|Sabsent|Kversion-state 0|Kversion KaiwuDB Version:  V3.2.1|T|E|Kclock 5.2|Z0|";
+const INSTALLATION_REPLY: &str = "XS+|XD-|XI+|XL/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb|\
                     XN{ argv[]=/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb ; }|XW+|XMbare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\ntls\nfalse\n\
                     10.0.0.4|XP0|XA- ca.crt\n2|XC|XK-|XT+|XH+|XE|";
 
@@ -50,8 +52,10 @@ async fn inspect(security: Security, answer: Result<String, PortError>) -> Resul
             let stdout = answer?.replace('|', "\0");
             Ok(CommandOutput { end: CommandEnd::Exit(0), stdout, stderr: String::new(), truncated: false })
         });
+
     // Ports are probed only if the reply has no socket table.
     mock.expect_probe().returning(|_, _, _| Ok(PortState::NoAnswer));
+
     let host =
         KwbaseHost { listen_addr: Some(Address::new("10.0.0.4:26257")), ..KwbaseHost::new("n4", security) };
     let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
@@ -64,12 +68,14 @@ fn certs() -> Security {
 
 #[tokio::test]
 async fn inspects_a_deploy_sh_host_with_one_command() {
-    let facts = inspect(certs(), Ok(format!("Kclock 5.1|{LOOK}{PROBE}"))).await.unwrap();
+    let facts = inspect(certs(), Ok(format!("Kclock 5.1|{INSTALLATION_REPLY}{HOST_REPLY}"))).await.unwrap();
+
     // The facts that are reported for every host.
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.machine.unwrap().user, Fact::Known("ops".into()));
     assert!(facts.archive_only && facts.by_service);
+
     // The facts that are specific to deploy.sh.
     let script = facts.script.unwrap().known().unwrap().clone();
     assert_eq!(script.address.as_deref(), Some("10.0.0.4"));
@@ -78,8 +84,8 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 
     // On an insecure cluster, deploy.sh needs no certificate archive, so none is searched for.
-    let look = LOOK.replace("XA- ca.crt\n2|XC|", "");
-    let facts = inspect(Security::Insecure, Ok(format!("Kclock 5.1|{look}{PROBE}"))).await.unwrap();
+    let look = INSTALLATION_REPLY.replace("XA- ca.crt\n2|XC|", "");
+    let facts = inspect(Security::Insecure, Ok(format!("Kclock 5.1|{look}{HOST_REPLY}"))).await.unwrap();
     let script = facts.script.unwrap().known().unwrap().clone();
     assert!(script.unfit[0].contains("installed secure"), "{script:?}");
     assert_eq!((script.archive, script.archive_fault, script.archive_authority), (None, None, None));
@@ -88,13 +94,14 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
 #[tokio::test]
 async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
     for (answer, words) in [
-        (Ok(format!("Kclock 5.1|XS+|XD+|{PROBE}")), "inspection of the installation was cut off"),
-        (Ok(format!("Kclock 5.1|{LOOK}Kuser ops|")), "the answer of the host was cut off"),
+        (Ok(format!("Kclock 5.1|XS+|XD+|{HOST_REPLY}")), "inspection of the installation was cut off"),
+        (Ok(format!("Kclock 5.1|{INSTALLATION_REPLY}Kuser ops|")), "the answer of the host was cut off"),
         (Err(PortError::new(PortErrorKind::CommandFailed, "no sh")), "no sh"),
     ] {
         let script = inspect(certs(), answer).await.unwrap().script.unwrap();
         assert!(script.why_unknown().unwrap().contains(words), "{words}: {script:?}");
     }
+
     let gone = inspect(certs(), Err(PortError::new(PortErrorKind::Unreachable, "no route"))).await;
     assert_eq!(gone.unwrap_err().kind(), PortErrorKind::Unreachable);
 }

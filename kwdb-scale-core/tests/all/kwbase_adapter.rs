@@ -38,7 +38,7 @@ fn gateway(host: Option<&str>) -> Gateway {
     }
 }
 
-fn stop_node() -> StopNode {
+fn stop_request() -> StopNode {
     StopNode {
         node: NodeId(4),
         address: "n4:26257".into(),
@@ -48,7 +48,7 @@ fn stop_node() -> StopNode {
     }
 }
 
-fn start_node() -> StartNode {
+fn start_request() -> StartNode {
     StartNode {
         host: "n4".into(),
         mode: StartMode::MultiReplica,
@@ -57,7 +57,7 @@ fn start_node() -> StartNode {
     }
 }
 
-fn ended(code: i32, stdout: &str, stderr: &str) -> CommandOutput {
+fn exited(code: i32, stdout: &str, stderr: &str) -> CommandOutput {
     CommandOutput {
         end: CommandEnd::Exit(code),
         stdout: stdout.into(),
@@ -66,13 +66,13 @@ fn ended(code: i32, stdout: &str, stderr: &str) -> CommandOutput {
     }
 }
 
-fn observed(name: &str) -> CommandOutput {
+fn recorded_output(name: &str) -> CommandOutput {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed").join(name);
     let text = std::fs::read_to_string(path).unwrap();
     let (_, rest) = text.split_once("--- stdout\n").unwrap();
     let (stdout, rest) = rest.rsplit_once("--- stderr\n").unwrap();
     let (stderr, code) = rest.rsplit_once("--- exit code: ").unwrap();
-    ended(code.trim().parse().unwrap(), stdout, stderr)
+    exited(code.trim().parse().unwrap(), stdout, stderr)
 }
 
 /// Expects the command `line` on the host `on`, and replies with `answer`.
@@ -99,8 +99,9 @@ async fn runs_decommission_on_the_gateways_host() {
         })
         .times(1)
         .return_once(|_, _| {
-            Ok(ended(0, &format!("{HEAD}4,true,54,true,false\n5,true,3,true,false\n"), "\n"))
+            Ok(exited(0, &format!("{HEAD}4,true,54,true,false\n5,true,3,true,false\n"), "\n"))
         });
+
     let marked = kwbase(mock).mark(&gateway(Some("n1")), &[5, 4, 5].map(NodeId), DEADLINE).await.unwrap();
     assert_eq!(marked, [status(4, 54, true), status(5, 3, true)]);
 }
@@ -109,11 +110,17 @@ async fn runs_decommission_on_the_gateways_host() {
 async fn parses_recorded_decommission_and_recommission_output() {
     let mut mock = MockHostTransport::new();
     let marked = "kwbase node decommission 4 --wait=none --format=csv --host=n1:26257 --insecure";
-    expect_run(&mut mock, "n1", marked, observed("43-decommission-finish/06-decommission-4-again-none.txt"));
+    expect_run(
+        &mut mock,
+        "n1",
+        marked,
+        recorded_output("43-decommission-finish/06-decommission-4-again-none.txt"),
+    );
     let back = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
-    expect_run(&mut mock, "n1", back, observed("40-decommission-none/05-recommission-4-again.txt"));
+    expect_run(&mut mock, "n1", back, recorded_output("40-decommission-none/05-recommission-4-again.txt"));
     let kwbase = kwbase(mock);
     let via = gateway(Some("n1"));
+
     assert_eq!(kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap(), [status(4, 0, true)]);
     assert_eq!(kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap(), [status(4, 48, false)]);
     assert_eq!(kwbase.status(&via, &[NodeId(4)], DEADLINE).await.unwrap(), None);
@@ -131,7 +138,7 @@ async fn an_empty_node_list_fails_without_running_a_command() {
 async fn output_that_omits_a_requested_node_is_malformed() {
     for stdout in [format!("{HEAD}4,true,54,true,false\n"), HEAD.to_owned(), String::new()] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(move |_, _| Ok(ended(0, &stdout, "")));
+        mock.expect_run().times(1).return_once(move |_, _| Ok(exited(0, &stdout, "")));
         let error = kwbase(mock).mark(&gateway(Some("n1")), &[4, 5].map(NodeId), DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     }
@@ -145,7 +152,7 @@ async fn classifies_recorded_failures() {
         ("70-secure/27-quit-insecure.txt", PortErrorKind::Tls),
     ] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(move |_, _| Ok(observed(file)));
+        mock.expect_run().times(1).return_once(move |_, _| Ok(recorded_output(file)));
         let error = kwbase(mock).mark(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{}", error.chain());
     }
@@ -187,18 +194,19 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         ("", PortErrorKind::CommandFailed),
     ] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(move |_, _| Ok(ended(1, "", stderr)));
+        mock.expect_run().times(1).return_once(move |_, _| Ok(exited(1, "", stderr)));
         let error =
             kwbase(mock).recommission(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{stderr}: {}", error.chain());
     }
+
     for (end, kind) in [
         (CommandEnd::Exit(127), PortErrorKind::NotFound),
         (CommandEnd::Exit(126), PortErrorKind::NotFound),
         (CommandEnd::Signal(9), PortErrorKind::Other),
     ] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().return_once(move |_, _| Ok(CommandOutput { end, ..ended(1, "", "") }));
+        mock.expect_run().return_once(move |_, _| Ok(CommandOutput { end, ..exited(1, "", "") }));
         let error =
             kwbase(mock).recommission(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind);
@@ -214,7 +222,7 @@ async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
         assert_eq!(error.kind(), PortErrorKind::Config);
 
         let mut mock = MockHostTransport::new();
-        expect_run(&mut mock, "n4", line, ended(0, &format!("{HEAD}4,true,1,false,false\n"), ""));
+        expect_run(&mut mock, "n4", line, exited(0, &format!("{HEAD}4,true,1,false,false\n"), ""));
         let with_control = kwbase(mock).with_control_host("n4".into()).unwrap();
         with_control.recommission(&gateway(named), &[NodeId(4)], DEADLINE).await.unwrap();
     }
@@ -231,7 +239,7 @@ async fn propagates_a_transport_error() {
 
 /// Expects the commands that prepare a start, and makes the start itself return `spawned`.
 fn expect_start(mock: &mut MockHostTransport, spawned: Spawned) {
-    expect_run(mock, "n4", "kwbase version", ended(0, VERSION, ""));
+    expect_run(mock, "n4", "kwbase version", exited(0, VERSION, ""));
     mock.expect_put()
         .withf(|host, path, content, mode| {
             host.as_str() == "n4"
@@ -262,31 +270,30 @@ async fn start_reports_started_or_still_starting() {
     ] {
         let mut mock = MockHostTransport::new();
         expect_start(&mut mock, spawned);
-        assert_eq!(kwbase(mock).start(&start_node()).await.unwrap(), outcome);
+        assert_eq!(kwbase(mock).start(&start_request()).await.unwrap(), outcome);
     }
+}
+
+fn expect_missing_parent(mock: &mut MockHostTransport) {
+    expect_run(mock, "n4", "kwbase version", exited(0, VERSION, ""));
+    let error = PortError::new(PortErrorKind::NotFound, "its directory does not exist");
+    mock.expect_put().times(1).return_once(move |_, _, _, _| Err(error));
 }
 
 /// kwbase creates the parent directory of its store, but the file for its output is written there first.
 #[tokio::test]
 async fn start_creates_the_missing_parent_directory_of_a_store() {
-    let absent = |mock: &mut MockHostTransport| {
-        expect_run(mock, "n4", "kwbase version", ended(0, VERSION, ""));
-        let gone = |_: &_, _: &_, _: &_, _: _| {
-            Err(PortError::new(PortErrorKind::NotFound, "its directory does not exist"))
-        };
-        mock.expect_put().times(1).return_once(gone);
-    };
     let mut mock = MockHostTransport::new();
-    absent(&mut mock);
-    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", ended(0, "", ""));
+    expect_missing_parent(&mut mock);
+    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", exited(0, "", ""));
     mock.expect_put().times(1).return_once(|_, _, _, _| Ok(()));
     mock.expect_spawn().times(1).return_once(|_, _| Ok(Spawned::Ended(CommandEnd::Exit(0))));
-    assert_eq!(kwbase(mock).start(&start_node()).await.unwrap(), StartOutcome::Started);
+    assert_eq!(kwbase(mock).start(&start_request()).await.unwrap(), StartOutcome::Started);
 
     let mut mock = MockHostTransport::new();
-    absent(&mut mock);
-    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", ended(1, "", "mkdir: Permission denied\n"));
-    let error = kwbase(mock).start(&start_node()).await.unwrap_err().to_string();
+    expect_missing_parent(&mut mock);
+    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", exited(1, "", "mkdir: Permission denied\n"));
+    let error = kwbase(mock).start(&start_request()).await.unwrap_err().to_string();
     assert_eq!(error, "/var/lib cannot be made on host n4: mkdir: Permission denied; nothing was started");
 }
 
@@ -299,7 +306,8 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
     mock.expect_get()
         .withf(|host, path, _| host.as_str() == "n4" && path == "/var/lib/kaiwudb.start.log")
         .return_once(|_, _, _| Ok(printed.as_bytes().to_vec()));
-    let StartOutcome::Failed(text) = kwbase(mock).start(&start_node()).await.unwrap() else {
+
+    let StartOutcome::Failed(text) = kwbase(mock).start(&start_request()).await.unwrap() else {
         panic!("no failure")
     };
     assert!(
@@ -312,7 +320,7 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
     let mut unread = MockHostTransport::new();
     expect_start(&mut unread, Spawned::Ended(CommandEnd::Signal(9)));
     unread.expect_get().return_once(|_, _, _| Err(PortError::new(PortErrorKind::NotFound, "no such file")));
-    let StartOutcome::Failed(text) = kwbase(unread).start(&start_node()).await.unwrap() else {
+    let StartOutcome::Failed(text) = kwbase(unread).start(&start_request()).await.unwrap() else {
         panic!("no failure")
     };
     assert!(text.starts_with("signal 9") && text.contains("no such file"), "{text}");
@@ -320,11 +328,12 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
 
 #[tokio::test]
 async fn start_without_a_join_address_fails_without_running_a_command() {
-    let alone = StartNode { join: vec!["n4:26257".into()], ..start_node() };
+    let alone = StartNode { join: vec!["n4:26257".into()], ..start_request() };
     let error = kwbase(MockHostTransport::new()).start(&alone).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("start a new cluster"), "{error}");
-    let elsewhere = StartNode { host: "n9".into(), ..start_node() };
+
+    let elsewhere = StartNode { host: "n9".into(), ..start_request() };
     let error = kwbase(MockHostTransport::new()).start(&elsewhere).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
 }
@@ -333,7 +342,8 @@ async fn start_without_a_join_address_fails_without_running_a_command() {
 async fn drain_and_stop_run_on_a_remaining_host() {
     let mut mock = MockHostTransport::new();
     let drain = "kwbase node drain --drain-wait=45000ms --format=csv --host=n4:26257 --insecure";
-    expect_run(&mut mock, "n1", drain, observed("27-http-drain/02-drain-5.txt"));
+    expect_run(&mut mock, "n1", drain, recorded_output("27-http-drain/02-drain-5.txt"));
+    // The stop is one script, which checks the node's status and its replica count before it runs `quit`.
     mock.expect_run()
         .withf(|host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
@@ -351,10 +361,44 @@ async fn drain_and_stop_run_on_a_remaining_host() {
             host.as_str() == "n1" && argv[..2] == ["sh", "-c"] && argv[3..] == tail
         })
         .times(1)
-        .return_once(|_, _| Ok(observed("27-http-drain/05-quit-drained-decommissioned-5.txt")));
+        .return_once(|_, _| Ok(recorded_output("27-http-drain/05-quit-drained-decommissioned-5.txt")));
+
     let kwbase = kwbase(mock);
-    kwbase.drain(&stop_node()).await.unwrap();
-    kwbase.stop(&stop_node()).await.unwrap();
+    kwbase.drain(&stop_request()).await.unwrap();
+    kwbase.stop(&stop_request()).await.unwrap();
+}
+
+/// Writes a script that replies from the files `.status` and `.count` beside it, and logs to `.quit`.
+fn write_fake_kwbase(dir: &std::path::Path) -> String {
+    let program = dir.join("kw base").display().to_string();
+    let text = "case \"$1 $2\" in\n'node status') exec cat \"$0.status\" ;;\n\
+                'node decommission') exec cat \"$0.count\" ;;\nquit*) echo \"$*\" >>\"$0.quit\"; echo ok ;;\nesac\n";
+    std::fs::write(&program, text).unwrap();
+    program
+}
+
+/// Stops node 4 through the fake kwbase, which gives these replies. Without `status`, `node status` fails.
+async fn stop_with_replies(program: &str, status: Option<&str>, count: &str) -> Result<(), PortError> {
+    let _ = std::fs::remove_file(format!("{program}.status"));
+    if let Some(status) = status {
+        std::fs::write(format!("{program}.status"), status).unwrap();
+    }
+    std::fs::write(format!("{program}.count"), count).unwrap();
+
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().times(1).return_once(|_, command| {
+        let run = std::process::Command::new(&command.argv[0]).args(&command.argv[1..]).output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(exited(run.status.code().unwrap(), &text(&run.stdout), &text(&run.stderr)))
+    });
+
+    let hosts = ["n1", "n4"].map(|name| KwbaseHost {
+        program: program.to_owned(),
+        exec_prefix: vec!["sh".into()],
+        output_file: Some("/start.log".into()),
+        ..host(name)
+    });
+    Kwbase::new(Arc::new(mock), hosts).unwrap().stop(&stop_request()).await
 }
 
 /// A node may be recommissioned after the last confirmation, so the stop checks again. A fake kwbase that
@@ -365,30 +409,8 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
         "id,address,locality,is_decommissioning,is_draining\n4,n4:26257,\"a=1,b=2\",true,false\n";
     let empty = format!("{HEAD}4,true,0,true,false\n");
     let dir = tempfile::tempdir().unwrap();
-    let program = dir.path().join("kw base").display().to_string();
-    let text = "case \"$1 $2\" in\n'node status') exec cat \"$0.status\" ;;\n\
-                'node decommission') exec cat \"$0.count\" ;;\nquit*) echo \"$*\" >>\"$0.quit\"; echo ok ;;\nesac\n";
-    std::fs::write(&program, text).unwrap();
-    let stop = async |status: Option<&str>, count: &str| {
-        let _ = std::fs::remove_file(format!("{program}.status"));
-        if let Some(status) = status {
-            std::fs::write(format!("{program}.status"), status).unwrap();
-        }
-        std::fs::write(format!("{program}.count"), count).unwrap();
-        let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(|_, command| {
-            let run = std::process::Command::new(&command.argv[0]).args(&command.argv[1..]).output().unwrap();
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            Ok(ended(run.status.code().unwrap(), &text(&run.stdout), &text(&run.stderr)))
-        });
-        let hosts = ["n1", "n4"].map(|name| KwbaseHost {
-            program: program.clone(),
-            exec_prefix: vec!["sh".into()],
-            output_file: Some("/start.log".into()),
-            ..host(name)
-        });
-        Kwbase::new(Arc::new(mock), hosts).unwrap().stop(&stop_node()).await
-    };
+    let program = write_fake_kwbase(dir.path());
+
     let back = MARKED.replace("true,false", "false,false");
     let moved = MARKED.replace("n4:26257", "n5:26257");
     let refilled = empty.replace(",0,", ",3,");
@@ -401,7 +423,8 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
         (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
         (None, &empty, PortErrorKind::Unreachable, "a remaining member did not report the status of node 4"),
     ] {
-        let error = stop(status, count).await.unwrap_err();
+        let error = stop_with_replies(&program, status, count).await.unwrap_err();
+
         assert_eq!(error.kind(), kind, "{}", error.chain());
         let text = error.to_string();
         assert!(
@@ -410,7 +433,8 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
         );
         assert!(!std::path::Path::new(&format!("{program}.quit")).exists(), "{words}");
     }
-    stop(Some(MARKED), &empty).await.unwrap();
+
+    stop_with_replies(&program, Some(MARKED), &empty).await.unwrap();
     let quit = std::fs::read_to_string(format!("{program}.quit")).unwrap();
     assert_eq!(quit, "quit --drain-wait=45000ms --host=n4:26257 --insecure\n");
 }
@@ -420,53 +444,67 @@ const LISTENS: &str = "T\0L00000000:6691\0Kproc-looked yes\0E\0";
 /// The same for a host that does not listen on that port.
 const NOTHING: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
 
+fn unreachable_host() -> Result<CommandOutput, PortError> {
+    Err(PortError::new(PortErrorKind::Unreachable, "no"))
+}
+
+/// Stops node 4, given the output of `kwbase quit` on n1 and the result of inspecting n4.
+async fn stop_given(
+    quit: CommandOutput,
+    inspection: Result<CommandOutput, PortError>,
+) -> Result<(), PortError> {
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().withf(|host, _| host.as_str() == "n1").return_once(move |_, _| Ok(quit));
+    mock.expect_run().withf(|host, _| host.as_str() == "n4").return_once(move |_, _| inspection);
+    kwbase(mock).stop(&stop_request()).await
+}
+
 #[tokio::test]
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
-    let refused = || observed("27-http-drain/06-quit-again-5-down.txt");
-    let stop = async |output: CommandOutput, host_reply: Result<CommandOutput, PortError>| {
-        let mut mock = MockHostTransport::new();
-        mock.expect_run().withf(|host, _| host.as_str() == "n1").return_once(move |_, _| Ok(output));
-        mock.expect_run().withf(|host, _| host.as_str() == "n4").return_once(move |_, _| host_reply);
-        kwbase(mock).stop(&stop_node()).await
-    };
-    stop(refused(), Ok(ended(0, NOTHING, ""))).await.unwrap();
-    let far = ended(
+    let refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
+
+    stop_given(refused(), Ok(exited(0, NOTHING, ""))).await.unwrap();
+
+    // A timeout proves nothing.
+    let far = exited(
         1,
         "",
         "ERROR: cannot dial server.\n\ndial tcp 10.0.0.4:26257: i/o timeout\nFailed running \"quit\"\n",
     );
-    let away = || Err(PortError::new(PortErrorKind::Unreachable, "no"));
-    assert_eq!(stop(far, away()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+    assert_eq!(stop_given(far, unreachable_host()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+
     // The stop fails if the node's host still shows a listener, or is unreachable.
-    for host_reply in [Ok(ended(0, LISTENS, "")), away()] {
-        let error = stop(refused(), host_reply).await.unwrap_err();
+    for host_reply in [Ok(exited(0, LISTENS, "")), unreachable_host()] {
+        let error = stop_given(refused(), host_reply).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Unreachable);
         let words = "node 4 was not stopped, and host n4 does not say that its process has ended: let n4:26257 be reached";
         assert!(error.to_string().contains(words), "{error}");
     }
 
+    // A drain needs a running node.
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(move |_, _| Ok(refused()));
-    assert_eq!(kwbase(mock).drain(&stop_node()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+    assert_eq!(kwbase(mock).drain(&stop_request()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+
+    // If the node has no host to inspect, the refused connection is enough.
     let mut mock = MockHostTransport::new();
     mock.expect_run().times(1).return_once(move |_, _| Ok(refused()));
-    kwbase(mock).stop(&StopNode { host: None, ..stop_node() }).await.unwrap();
+    kwbase(mock).stop(&StopNode { host: None, ..stop_request() }).await.unwrap();
 }
 
 #[tokio::test]
 async fn reads_the_process_state_from_the_nodes_own_host() {
-    let away = || Err(PortError::new(PortErrorKind::Unreachable, "no"));
     for (answer, state) in [
-        (Ok(ended(0, LISTENS, "")), ProcessState::Running),
-        (Ok(ended(0, NOTHING, "")), ProcessState::Stopped),
+        (Ok(exited(0, LISTENS, "")), ProcessState::Running),
+        (Ok(exited(0, NOTHING, "")), ProcessState::Stopped),
         // If the host is unreachable, no connection test from another host is used instead.
-        (away(), ProcessState::Unknown),
+        (unreachable_host(), ProcessState::Unknown),
     ] {
         let mut mock = MockHostTransport::new();
         mock.expect_run().withf(|host, _| host.as_str() == "n4").times(1).return_once(move |_, _| answer);
         let kwbase = kwbase(mock);
         assert!(kwbase.looks_on(&"n4".into()) && !kwbase.looks_on(&"n9".into()));
-        assert_eq!(kwbase.process(&stop_node()).await.unwrap(), state);
+        assert_eq!(kwbase.process(&stop_request()).await.unwrap(), state);
     }
 }
 
@@ -478,20 +516,20 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
         (Ok(PortState::NoAnswer), ProcessState::Unknown),
         (Err(PortError::new(PortErrorKind::Unreachable, "no")), ProcessState::Unknown),
     ] {
-        let answer = || answer.clone();
         for host in [None, Some(HostName::from("n9")), Some("n4".into())] {
             let mut mock = MockHostTransport::new();
             // The host reports no socket table, as on a system other than Linux.
-            mock.expect_run().returning(|_, _| Ok(ended(0, "E\0", "")));
-            let host_reply = answer();
+            mock.expect_run().returning(|_, _| Ok(exited(0, "E\0", "")));
+            let host_reply = answer.clone();
             mock.expect_probe()
                 .withf(|host, address, _| host.as_str() == "n1" && address.as_str() == "n4:26257")
                 .times(1)
                 .return_once(move |_, _, _| host_reply);
-            assert_eq!(kwbase(mock).process(&StopNode { host, ..stop_node() }).await.unwrap(), state);
+            assert_eq!(kwbase(mock).process(&StopNode { host, ..stop_request() }).await.unwrap(), state);
         }
     }
-    let nowhere = StopNode { host: None, via: gateway(None), ..stop_node() };
+
+    let nowhere = StopNode { host: None, via: gateway(None), ..stop_request() };
     assert_eq!(kwbase(MockHostTransport::new()).process(&nowhere).await.unwrap(), ProcessState::Unknown);
 }
 
@@ -514,11 +552,14 @@ fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
 #[tokio::test]
 async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     let mut mock = MockHostTransport::new();
+    // `S` is the store, and `L` a listening port in hexadecimal. 0x6699 is none of the node's ports.
     let answer = format!(
         "Kclock 5.1\0Kuser ops\0Sabsent\0Kversion-state 0\0Kversion {VERSION}\0T\0L00000000:6699\0E\0Kclock 5.2\0Z0\0"
     );
-    expect_inspection(&mut mock, ended(0, &answer, ""));
+    expect_inspection(&mut mock, exited(0, &answer, ""));
+
     let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
+
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores.len(), 1);
     assert_eq!(facts.stores[0].path, "/var/lib/kaiwudb");
@@ -533,9 +574,12 @@ async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
 #[tokio::test]
 async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
     let mut mock = MockHostTransport::new();
+    // `N` is a file in the store, and `L` a listening port in hexadecimal (0x1F90 = 8080).
     let answer = "Sdir\0Nkwbase.start_mode\0NCURRENT\0Nkwbase.start_mode\0Kversion-state absent\0T\0L00000000:1F90\0E\0Z0\0";
-    expect_inspection(&mut mock, ended(0, answer, ""));
+    expect_inspection(&mut mock, exited(0, answer, ""));
+
     let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
+
     let names = ["kwbase.start_mode", "CURRENT"].map(String::from).to_vec();
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::InUse(names)));
     assert_eq!(facts.listening, Fact::Known(vec!["n4:8080".into()]));
@@ -544,11 +588,12 @@ async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
 
 #[tokio::test]
 async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
-    for answer in [ended(1, "", "boom"), ended(0, "Sabsent\0E\0", ""), ended(0, "something else\n", "")] {
+    for answer in [exited(1, "", "boom"), exited(0, "Sabsent\0E\0", ""), exited(0, "something else\n", "")] {
         let mut mock = MockHostTransport::new();
         expect_inspection(&mut mock, answer);
         // Without a socket table in the reply, the ports are probed.
         mock.expect_probe().times(3).returning(|_, _, _| Ok(PortState::NoAnswer));
+
         let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
         assert!(facts.stores[0].content.known().is_none());
         assert!(facts.build.known().is_none() && facts.listening.known().is_none());
@@ -565,6 +610,7 @@ async fn reach_probes_each_address_from_the_host() {
             _ => Err(PortError::new(PortErrorKind::Unreachable, "no such name")),
         }
     });
+
     let to = ["n1:26257", "n2:26257"].map(Address::from);
     let found = kwbase(mock).reach(&"n4".into(), &to, DEADLINE).await.unwrap();
     assert_eq!(found[0], Fact::Known(PortState::Open));
@@ -576,58 +622,51 @@ async fn inspecting_an_unreachable_or_unconfigured_host_fails() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::Unreachable, "no route")));
     assert_eq!(kwbase(mock).inspect(&"n4".into()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+
     let unknown = kwbase(MockHostTransport::new()).inspect(&"n9".into()).await;
     assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Config);
 }
 
-#[tokio::test]
-async fn inspects_a_container_through_its_exec_prefix() {
+/// Returns an adapter for the container c1. It asserts that the inspection enters the container, and replies
+/// with `answer`.
+fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
     let mut inside = host("c1");
     inside.exec_prefix = ["docker", "exec", "-i", "kw"].map(String::from).to_vec();
     inside.output_file = Some("/var/log/kw.start.log".into());
     inside.security = Security::Certs { certs_dir: "/kaiwudb/certs".into() };
     inside.env = [("LD_LIBRARY_PATH".to_owned(), "/kaiwudb/lib".to_owned())].into();
-    let look = |answer: CommandOutput| {
-        let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(|_, c| {
-            // The inspection starts on the machine, and enters the container from there.
-            assert_eq!(c.argv[..2], ["sh", "-c"]);
-            let way = ["docker", "exec", "-i", "kw", "env", "LD_LIBRARY_PATH=/kaiwudb/lib", "sh", "-c"];
-            // The prefix follows the names of the container engines and of the container to search for.
-            assert_eq!(c.argv[9..17], way);
-            // Locks are read on the machine, but the store directories are resolved inside the container.
-            let way = "docker exec -i kw env 'LD_LIBRARY_PATH=/kaiwudb/lib' sh -c ";
-            assert!(
-                c.argv[8].starts_with(way) && c.argv[8].ends_with(" sh /var/lib/kaiwudb"),
-                "{}",
-                c.argv[8]
-            );
-            // The directory for the output of a start is on the machine.
-            assert_eq!(c.argv[7], "/var/log");
-            assert_eq!(
-                c.argv[18..],
-                [
-                    "sh",
-                    "kwbase",
-                    "/kaiwudb/certs",
-                    "",
-                    "c1",
-                    "1",
-                    "/var/lib/kaiwudb",
-                    "/var/lib/kaiwudb/tsdb"
-                ]
-            );
-            assert!(c.env.is_empty());
-            Ok(answer)
-        });
-        Kwbase::new(Arc::new(mock), [inside.clone()]).unwrap()
-    };
+
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().times(1).return_once(|_, c| {
+        // The inspection starts on the machine, and enters the container from there.
+        assert_eq!(c.argv[..2], ["sh", "-c"]);
+        let way = ["docker", "exec", "-i", "kw", "env", "LD_LIBRARY_PATH=/kaiwudb/lib", "sh", "-c"];
+        // The prefix follows the names of the container engines and of the container to search for.
+        assert_eq!(c.argv[9..17], way);
+        // Locks are read on the machine, but the store directories are resolved inside the container.
+        let way = "docker exec -i kw env 'LD_LIBRARY_PATH=/kaiwudb/lib' sh -c ";
+        assert!(c.argv[8].starts_with(way) && c.argv[8].ends_with(" sh /var/lib/kaiwudb"), "{}", c.argv[8]);
+        // The directory for the output of a start is on the machine.
+        assert_eq!(c.argv[7], "/var/log");
+        assert_eq!(
+            c.argv[18..],
+            ["sh", "kwbase", "/kaiwudb/certs", "", "c1", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"]
+        );
+        assert!(c.env.is_empty());
+        Ok(answer)
+    });
+    Kwbase::new(Arc::new(mock), [inside]).unwrap()
+}
+
+#[tokio::test]
+async fn inspects_a_container_through_its_exec_prefix() {
     let outer = "Kclock 1.0\0Kuser ops\0Kunit-state absent\0";
     let inner = format!(
         "Sdir\0Kversion-state 0\0Kversion {VERSION}\0C+ca.crt\0C+client.root.crt\0C-client.root.key\0Kcerts absent\0T\0L00000000:6A7B\0L00000000:1F90\0"
     );
-    let answer = ended(0, &format!("{outer}{inner}E\0Kclock 1.1\0Z0\0"), "");
-    let facts = look(answer).inspect(&"c1".into()).await.unwrap();
+
+    let answer = exited(0, &format!("{outer}{inner}E\0Kclock 1.1\0Z0\0"), "");
+    let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
     // The ports are those of the container (0x6A7B = 27259, 0x1F90 = 8080).
     assert_eq!(facts.listening, Fact::Known(vec!["c1:8080".into()]));
     assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(false), true));
@@ -635,8 +674,8 @@ async fn inspects_a_container_through_its_exec_prefix() {
 
     // If the container is not running, the machine's facts are known, and those from inside are unknown.
     let answer =
-        ended(0, &format!("{outer}Kclock 1.1\0Z1\0"), "Error response from daemon: No such container: kw\n");
-    let facts = look(answer).inspect(&"c1".into()).await.unwrap();
+        exited(0, &format!("{outer}Kclock 1.1\0Z1\0"), "Error response from daemon: No such container: kw\n");
+    let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
     for why in
         [facts.build.why_unknown(), facts.stores[0].content.why_unknown(), facts.listening.why_unknown()]
     {
@@ -650,32 +689,36 @@ async fn inspects_a_container_through_its_exec_prefix() {
     assert!(machine.processes.known().is_none() && machine.certificates.known().is_none());
 
     // If the command inside the container is interrupted, its partial output is discarded.
-    let answer = ended(0, &format!("{outer}{inner}Kclock 1.1\0Z137\0"), "");
-    let facts = look(answer).inspect(&"c1".into()).await.unwrap();
+    let answer = exited(0, &format!("{outer}{inner}Kclock 1.1\0Z137\0"), "");
+    let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
     assert!(facts.build.known().is_none() && facts.stores[0].content.known().is_none());
     assert!(facts.listening.known().is_none());
+}
+
+/// Inspects a fully configured host, and returns the configuration that the facts include.
+async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
+    let mut mock = MockHostTransport::new();
+    let answer = "Kclock 1.0\0Kuser ops\0Kclock 1.1\0Z1\0";
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, answer, "no")));
+    mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
+
+    let mut host = host("n4");
+    host.security = Security::Certs { certs_dir: "/certs".into() };
+    host.ts_store = vec!["/ts".into()];
+    host.advertise_addr = Some("10.0.0.4".into());
+    host.locality = Some("region=a".into());
+    host.owner = owner;
+    host.exec_prefix = prefix.iter().map(ToString::to_string).collect();
+    host.output_file = Some("/var/log/kw.start.log".into());
+
+    let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
+    kwbase.inspect(&"n4".into()).await.unwrap().machine.unwrap().described
 }
 
 /// The plan must compare a unit with the same configuration as the start does. That includes the stores, but
 /// not the time-series directories, although those are inspected like stores.
 #[tokio::test]
 async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
-    let looks = async |owner: Owner, prefix: &[&str]| {
-        let mut mock = MockHostTransport::new();
-        let answer = "Kclock 1.0\0Kuser ops\0Kclock 1.1\0Z1\0";
-        mock.expect_run().return_once(move |_, _| Ok(ended(0, answer, "no")));
-        mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
-        let mut host = host("n4");
-        host.security = Security::Certs { certs_dir: "/certs".into() };
-        host.ts_store = vec!["/ts".into()];
-        host.advertise_addr = Some("10.0.0.4".into());
-        host.locality = Some("region=a".into());
-        host.owner = owner;
-        host.exec_prefix = prefix.iter().map(ToString::to_string).collect();
-        host.output_file = Some("/var/log/kw.start.log".into());
-        let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
-        kwbase.inspect(&"n4".into()).await.unwrap().machine.unwrap().described
-    };
     let unit = Owner::Systemd { unit: "kw".into() };
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
     let whole = Described {
@@ -685,42 +728,49 @@ async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
         listen_addr: Some("n4:26257".into()),
         locality: Some("region=a".into()),
     };
-    assert_eq!(looks(Owner::Quit, &[]).await, None);
-    assert_eq!(looks(unit, &[]).await, Some(whole.clone()));
-    assert_eq!(looks(container(), &["docker", "exec", "-i", "kw"]).await, Some(whole.clone()));
+
+    assert_eq!(described_for(Owner::Quit, &[]).await, None);
+    assert_eq!(described_for(unit, &[]).await, Some(whole.clone()));
+    assert_eq!(described_for(container(), &["docker", "exec", "-i", "kw"]).await, Some(whole.clone()));
+
     // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
     // compared.
     let without = Described { stores: Vec::new(), certs_dir: None, ..whole };
-    assert_eq!(looks(container(), &[]).await, Some(without));
+    assert_eq!(described_for(container(), &[]).await, Some(without));
+}
+
+/// Inspects a machine that has the address 10.0.0.8, but is configured to listen on 10.0.0.7.
+async fn unbindable_addresses(owner: Owner, prefix: &[&str]) -> Vec<Address> {
+    let mut mock = MockHostTransport::new();
+    let answer = "Kclock 1.0\0Sabsent\0Kversion-state absent\0Kaddress 127.0.0.0/8\0Kaddress 10.0.0.8/32\0E\0Kclock 1.1\0Z0\0";
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, answer, "")));
+    mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
+
+    let mut host = host("n7");
+    host.listen_addr = Some("10.0.0.7:26257".into());
+    host.advertise_addr = Some("192.0.2.1:26257".into());
+    host.sql_addr = Some("[::]:26258".into());
+    host.http_addr = Some("n7:8080".into());
+    host.brpc_addr = Some("10.0.0.8:27257".into());
+    host.owner = owner;
+    host.exec_prefix = prefix.iter().map(ToString::to_string).collect();
+
+    let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
+    let machine = kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap();
+    machine.cannot_bind().into_iter().cloned().collect::<Vec<_>>()
 }
 
 /// An advertised address may be behind NAT, but a listen address must belong to the machine.
 #[tokio::test]
 async fn finds_listen_addresses_that_the_machine_does_not_have() {
-    let looks = async |owner: Owner, prefix: &[&str]| {
-        let mut mock = MockHostTransport::new();
-        let answer = "Kclock 1.0\0Sabsent\0Kversion-state absent\0Kaddress 127.0.0.0/8\0Kaddress 10.0.0.8/32\0E\0Kclock 1.1\0Z0\0";
-        mock.expect_run().return_once(move |_, _| Ok(ended(0, answer, "")));
-        mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
-        let mut host = host("n7");
-        host.listen_addr = Some("10.0.0.7:26257".into());
-        host.advertise_addr = Some("192.0.2.1:26257".into());
-        host.sql_addr = Some("[::]:26258".into());
-        host.http_addr = Some("n7:8080".into());
-        host.brpc_addr = Some("10.0.0.8:27257".into());
-        host.owner = owner;
-        host.exec_prefix = prefix.iter().map(ToString::to_string).collect();
-        let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
-        let machine = kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap();
-        machine.cannot_bind().into_iter().cloned().collect::<Vec<_>>()
-    };
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
     let foreign = [Address::new("10.0.0.7:26257")];
-    assert_eq!(looks(Owner::Quit, &[]).await, foreign);
-    assert_eq!(looks(Owner::Systemd { unit: "kw".into() }, &[]).await, foreign);
-    assert_eq!(looks(container(), &["docker", "exec", "-i", "kw"]).await, foreign);
+
+    assert_eq!(unbindable_addresses(Owner::Quit, &[]).await, foreign);
+    assert_eq!(unbindable_addresses(Owner::Systemd { unit: "kw".into() }, &[]).await, foreign);
+    assert_eq!(unbindable_addresses(container(), &["docker", "exec", "-i", "kw"]).await, foreign);
     // Without an `exec_prefix`, the container's addresses were not inspected.
-    assert_eq!(looks(container(), &[]).await, []);
+    assert_eq!(unbindable_addresses(container(), &[]).await, []);
 }
 
 /// Gateways without a configured host are skipped, because no command can have run there.
@@ -735,66 +785,67 @@ async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
     mock.expect_run()
         .withf(|host, _| host.as_str() == "n1")
         .times(1)
-        .return_once(|_, _| Ok(ended(0, "P17\0E\0", "")));
+        .return_once(|_, _| Ok(exited(0, "P17\0E\0", "")));
+
     let found = kwbase(mock).mark_under_way(&mark(&[None, Some("n1"), Some("n9")])).await.unwrap();
     assert!(found.unwrap().contains("host n1 (process 17)"));
+
     let error = kwbase(MockHostTransport::new()).mark_under_way(&mark(&[None])).await.unwrap_err();
     assert!(error.to_string().contains("no host with kwbase is known"), "{error}");
+}
+
+/// Returns the port conflicts of a host that listens on 10.0.0.7:26257, after applying `change`.
+async fn port_clashes(build: &str, change: impl FnOnce(&mut KwbaseHost)) -> Vec<String> {
+    let mut mock = MockHostTransport::new();
+    let answer = format!(
+        "Kclock 1.0\0Sabsent\0Kversion-state 0\0Kversion KaiwuDB Version: {build}\0E\0Kclock 1.1\0Z0\0"
+    );
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, &answer, "")));
+    mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
+
+    let mut host = host("n7");
+    host.listen_addr = Some("10.0.0.7:26257".into());
+    host.http_addr = None;
+    change(&mut host);
+
+    let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
+    kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap().clashes
 }
 
 /// Two listen addresses of a node may conflict. Addresses that are not configured have KWDB's defaults.
 #[tokio::test]
 async fn detects_two_address_flags_of_one_node_that_share_a_port() {
-    type Change = fn(&mut KwbaseHost);
-    let clashes = async |build: &str, change: Change| {
-        let mut mock = MockHostTransport::new();
-        let answer = format!(
-            "Kclock 1.0\0Sabsent\0Kversion-state 0\0Kversion KaiwuDB Version: {build}\0E\0Kclock 1.1\0Z0\0"
-        );
-        mock.expect_run().return_once(move |_, _| Ok(ended(0, &answer, "")));
-        mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
-        let mut host = host("n7");
-        (host.listen_addr, host.http_addr) = (Some("10.0.0.7:26257".into()), None);
-        change(&mut host);
-        let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
-        kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap().clashes
-    };
     const V3: &str = "V3.2.1";
     let none: [String; 0] = [];
-    assert_eq!(clashes(V3, |_| {}).await, none);
-    assert_eq!(clashes(V3, |h| h.brpc_addr = Some("10.0.0.8:26257".into())).await, none);
+    assert_eq!(port_clashes(V3, |_| {}).await, none);
+    assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some("10.0.0.8:26257".into())).await, none);
+
     let brpc = "--listen-addr and --brpc-addr have port 26257";
     for same in ["10.0.0.7:26257", ":26257", "0.0.0.0:26257", "[::]:26257"] {
-        let mut found = Vec::new();
-        for build in [V3, "V2.2.1"] {
-            let change: Change = match same {
-                "10.0.0.7:26257" => |h| h.brpc_addr = Some("10.0.0.7:26257".into()),
-                ":26257" => |h| h.brpc_addr = Some(":26257".into()),
-                "0.0.0.0:26257" => |h| h.brpc_addr = Some("0.0.0.0:26257".into()),
-                _ => |h| h.brpc_addr = Some("[::]:26257".into()),
-            };
-            found.push(clashes(build, change).await);
-        }
+        assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some(same.into())).await, [brpc], "{same}");
         // Older releases have no brpc.
-        assert_eq!(found, [vec![brpc.to_owned()], Vec::new()], "{same}");
+        assert_eq!(port_clashes("V2.2.1", |h| h.brpc_addr = Some(same.into())).await, none, "{same}");
     }
-    let http = clashes(V3, |h| h.listen_addr = Some("10.0.0.7:8080".into())).await;
+
+    let http = port_clashes(V3, |h| h.listen_addr = Some("10.0.0.7:8080".into())).await;
     assert_eq!(http, ["--listen-addr and --http-addr have port 8080"]);
-    let sql = clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
+    let sql = port_clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
     assert_eq!(sql, ["--sql-addr and --brpc-addr have port 27257"]);
-    assert_eq!(clashes(V3, |h| h.http_addr = Some(":0".into())).await, none);
+    assert_eq!(port_clashes(V3, |h| h.http_addr = Some(":0".into())).await, none);
+
     // A unit supplies its own command line, so the configured addresses are not checked.
-    let unit: Change = |h| {
+    let unit = |h: &mut KwbaseHost| {
         h.listen_addr = Some("10.0.0.7:8080".into());
         h.owner = Owner::Systemd { unit: "kw".into() };
     };
-    assert_eq!(clashes(V3, unit).await, none);
+    assert_eq!(port_clashes(V3, unit).await, none);
 }
 
 #[test]
 fn constructor_validates_hosts_and_accepts_a_dyn_transport() {
     let twice = Kwbase::new(Arc::new(MockHostTransport::new()), ["n1", "n1"].map(host)).unwrap_err();
     assert_eq!(twice.to_string(), "host n1: name: appears twice; give each host a name of its own");
+
     let mut broken = host("n1");
     broken.stores.clear();
     assert!(Kwbase::new(Arc::new(MockHostTransport::new()), [broken]).is_err());

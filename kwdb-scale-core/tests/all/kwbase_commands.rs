@@ -79,6 +79,7 @@ fn builds_a_start_command_with_every_option() {
     }"#;
     let host: KwbaseHost = serde_json::from_str(text).unwrap();
     host.validate().unwrap();
+
     assert_eq!(host.rpc_address(), Some(Address::new("kw4.example:26257")));
     assert_eq!(host.sql_address(), Some(Address::new("kw4.example:26300")));
     let entry = host.inventory_entry().unwrap().1;
@@ -88,14 +89,17 @@ fn builds_a_start_command_with_every_option() {
         ["26257", "26300", "27300"].map(|p| Some(Address::new(format!("kw4.example:{p}"))))
     );
     assert_eq!(host.data_directories(), ["/data/a", "/data/b c", "/data/d=e", "/ts", "/ts2", "/ts3"]);
+
     let fewer = KwbaseHost { ts_store: vec!["/ts".into()], ..host.clone() };
     let refused = fewer.start(&StartMode::MultiReplica, &seeds(), None).unwrap_err().to_string();
     assert!(
         refused.contains("1 directories for time-series data") && refused.contains("3 stores"),
         "{refused}"
     );
+
     let line = host.start(&StartMode::MultiReplica, &seeds(), None).unwrap();
     insta::assert_snapshot!(snapshot(&[line]));
+
     let again: KwbaseHost = serde_json::from_str(&serde_json::to_string(&host).unwrap()).unwrap();
     assert_eq!(again, host);
 }
@@ -120,6 +124,7 @@ fn passes_brpc_addr_only_since_v3() {
         let line = insecure().start(&StartMode::MultiReplica, &seeds(), version).unwrap();
         line.argv().iter().find(|a| a.starts_with("--brpc-addr")).cloned()
     };
+
     assert_eq!(flag(Some(Version::new(2, 2, 2))), None);
     assert_eq!(flag(Some(Version::new(3, 0, 0))).as_deref(), Some("--brpc-addr=:27257"));
     assert_eq!(flag(None).as_deref(), Some("--brpc-addr=:27257"));
@@ -151,6 +156,7 @@ fn rejects_commands_with_missing_or_malformed_arguments() {
         let join: Vec<Address> = join.iter().copied().map(Address::from).collect();
         host.start(&mode, &join, None).unwrap_err()
     };
+
     let no_join = CommandError::NoJoin { host: HostName::new("n4") };
     assert_eq!(start(StartMode::MultiReplica, &[]), no_join);
     // The join list has only the node's own address, with and without the default port.
@@ -159,12 +165,14 @@ fn rejects_commands_with_missing_or_malformed_arguments() {
         start(StartMode::MultiReplica, &["a:1,b:2"]),
         CommandError::Address { what: "--join", .. }
     ));
+
     assert_eq!(start(StartMode::SingleNode, &["a:1"]), CommandError::StartMode(StartMode::SingleNode));
     let odd = StartMode::Unknown("start-x".into());
     assert_eq!(start(odd.clone(), &["a:1"]), CommandError::StartMode(odd));
 
     assert_eq!(host.node_decommission(&gateway, &[], Wait::None), Err(CommandError::NoNodes("decommission")));
     assert_eq!(host.node_recommission(&gateway, &[]), Err(CommandError::NoNodes("recommission")));
+
     for address in ["", ":26257", "a b:1", "a:x", "-a:1", "::1"] {
         let error = host.quit(&Address::new(address), None).unwrap_err();
         assert!(matches!(error, CommandError::Address { what: "--host", .. }), "{address}: {error}");
@@ -209,6 +217,7 @@ fn invalid_host_configuration_reports_field_reason_and_cure() {
         }),
         ("output_file: is inside a store", |h| h.output_file = Some("/var/lib/kaiwudb/start.log".into())),
     ];
+
     for (expected, spoil) in cases {
         let mut host = insecure();
         spoil(&mut host);
@@ -235,6 +244,7 @@ fn passes_environment_variables_to_the_command() {
     let plain = host.version().command(Duration::from_secs(1));
     assert_eq!(plain.env.get("KWBASE_SCAN_INTERVAL").map(String::as_str), Some("5m"));
     assert_eq!((plain.deadline, plain.stdin), (Duration::from_secs(1), None));
+
     host.exec_prefix = ["docker", "exec", "-i", "kw"].map(String::from).to_vec();
     let inside = host.version().command(Duration::from_secs(1));
     assert!(inside.env.is_empty());

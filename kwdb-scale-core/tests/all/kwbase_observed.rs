@@ -18,12 +18,12 @@ struct Recording {
     output: CommandOutput,
 }
 
-fn observed() -> PathBuf {
+fn recordings_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed")
 }
 
 fn recording(name: &str) -> Recording {
-    let text = std::fs::read_to_string(observed().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let text = std::fs::read_to_string(recordings_dir().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
     let (head, rest) = text.split_once("--- stdout\n").unwrap_or_else(|| panic!("{name} is no recording"));
     let (stdout, rest) = rest.rsplit_once("--- stderr\n").unwrap();
     let (stderr, code) = rest.rsplit_once("--- exit code: ").unwrap();
@@ -38,20 +38,20 @@ fn recording(name: &str) -> Recording {
     }
 }
 
-fn stdout(name: &str) -> String {
+fn recorded_stdout(name: &str) -> String {
     recording(name).output.stdout
 }
 
 fn all_files() -> BTreeSet<String> {
     let mut files = BTreeSet::new();
-    let mut dirs = vec![observed()];
+    let mut dirs = vec![recordings_dir()];
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 dirs.push(path);
             } else {
-                files.insert(path.strip_prefix(observed()).unwrap().to_str().unwrap().to_owned());
+                files.insert(path.strip_prefix(recordings_dir()).unwrap().to_str().unwrap().to_owned());
             }
         }
     }
@@ -107,11 +107,44 @@ fn first_fields(text: &str) -> Vec<u32> {
     text.lines().filter_map(|l| l.split([',', '\t']).next()?.parse().ok()).collect()
 }
 
+fn assert_status_parses(file: &str, recorded: &Recording) {
+    let text = &recorded.output.stdout;
+    let rows = parse::node_status(text).unwrap_or_else(|e| panic!("{file}: {e}"));
+    let ids: Vec<u32> = rows.iter().map(|row| row.node_id.0).collect();
+    assert_eq!(ids, first_fields(text), "{file}");
+
+    let asks_for = |flag: &str| recorded.command.contains(flag) || recorded.command.contains("--all");
+    for row in &rows {
+        assert!(row.address.is_some() && row.build.is_some() && row.is_live.is_some(), "{file}");
+        assert!(row.started_at.is_some() && row.updated_at >= row.started_at, "{file}");
+        assert_eq!(row.is_decommissioning.is_some(), asks_for("--decommission"), "{file}");
+        assert_eq!(row.ranges_underreplicated.is_some(), asks_for("--ranges"), "{file}");
+    }
+}
+
+fn assert_progress_tables_parse(file: &str, verb: &str, text: &str) {
+    let out = parse::decommission(text).unwrap_or_else(|e| panic!("{file}: {e}"));
+    let ids: Vec<u32> = out.tables.iter().flatten().map(|s| s.node.0).collect();
+
+    assert_eq!(out.tables.len(), text.matches("is_live").count(), "{file}");
+    assert_eq!(ids, first_fields(text), "{file}");
+    assert_eq!(out.no_more_data, text.contains("No more data"), "{file}");
+    assert!(out.last().iter().all(|s| s.decommissioning == (verb == "decommission")), "{file}");
+}
+
+/// Returns the word after `kwbase`, or after `kwbase node`.
+fn verb_of(command: &str) -> &str {
+    let words: Vec<&str> = command.split_whitespace().skip_while(|word| *word != "kwbase").skip(1).collect();
+    if words[0] == "node" { words[1] } else { words[0] }
+}
+
 #[test]
 fn every_recording_parses_or_is_a_listed_exception() {
     let mut failing = failures();
     let mut for_people: BTreeSet<&str> = NOT_FOR_MACHINES.iter().copied().collect();
-    let (mut statuses, mut marks) = (0, 0);
+    let mut statuses = 0;
+    let mut marks = 0;
+
     for file in all_files() {
         if STARTS.contains(&file.as_str()) {
             continue;
@@ -120,24 +153,23 @@ fn every_recording_parses_or_is_a_listed_exception() {
         if file.ends_with(".csv") || file.starts_with("help/") {
             continue;
         }
-        let r = recording(&file);
-        if r.command.starts_with("kwbase sql") && r.output.end.success() {
+        let recorded = recording(&file);
+        if recorded.command.starts_with("kwbase sql") && recorded.output.end.success() {
             continue;
         }
-        let words: Vec<&str> = r.command.split_whitespace().skip_while(|w| *w != "kwbase").skip(1).collect();
-        let node_command = words.first() == Some(&"node");
-        let verb = if node_command { words[1] } else { words[0] };
-        let text = &r.output.stdout;
+        let verb = verb_of(&recorded.command);
+        let text = &recorded.output.stdout;
 
         if let Some(kind) = failing.remove(file.as_str()) {
-            assert!(!r.output.end.success());
-            let error = classify(&HostName::new("n1"), verb, &r.output);
+            assert!(!recorded.output.end.success());
+            let error = classify(&HostName::new("n1"), verb, &recorded.output);
             assert_eq!(error.kind(), kind, "{file}: {}", error.chain());
             continue;
         }
+
         // Exit code 124 means that the recorder's timeout ended the command. Its partial output must still
         // parse.
-        assert!(matches!(r.output.end, CommandEnd::Exit(0 | 124)), "{file} fails and is not listed");
+        assert!(matches!(recorded.output.end, CommandEnd::Exit(0 | 124)), "{file} fails and is not listed");
         if for_people.remove(file.as_str()) {
             let parsed = if verb == "ls" {
                 parse::node_ls(text).map(drop)
@@ -147,30 +179,15 @@ fn every_recording_parses_or_is_a_listed_exception() {
             assert!(parsed.is_err(), "{file} was understood all the same: {parsed:?}");
             continue;
         }
+
         match verb {
             "status" => {
-                let rows = parse::node_status(text).unwrap_or_else(|e| panic!("{file}: {e}"));
-                let ids: Vec<u32> = rows.iter().map(|r| r.node_id.0).collect();
-                assert_eq!(ids, first_fields(text), "{file}");
-                for row in &rows {
-                    let base = [row.address.is_some(), row.build.is_some(), row.is_live.is_some()];
-                    assert_eq!(base, [true; 3], "{file}");
-                    assert!(row.started_at.is_some() && row.updated_at >= row.started_at, "{file}");
-                    let decommission = r.command.contains("--decommission") || r.command.contains("--all");
-                    assert_eq!(row.is_decommissioning.is_some(), decommission, "{file}");
-                    let ranges = r.command.contains("--ranges") || r.command.contains("--all");
-                    assert_eq!(row.ranges_underreplicated.is_some(), ranges, "{file}");
-                }
+                assert_status_parses(&file, &recorded);
                 statuses += 1;
             }
             "ls" => assert_eq!(parse::node_ls(text).unwrap(), [1, 2, 3].map(NodeId), "{file}"),
             "decommission" | "recommission" => {
-                let out = parse::decommission(text).unwrap_or_else(|e| panic!("{file}: {e}"));
-                assert_eq!(out.tables.len(), text.matches("is_live").count(), "{file}");
-                let ids: Vec<u32> = out.tables.iter().flatten().map(|s| s.node.0).collect();
-                assert_eq!(ids, first_fields(text), "{file}");
-                assert_eq!(out.no_more_data, text.contains("No more data"), "{file}");
-                assert!(out.last().iter().all(|s| s.decommissioning == (verb == "decommission")), "{file}");
+                assert_progress_tables_parse(&file, verb, text);
                 marks += 1;
             }
             "drain" | "quit" => {
@@ -181,6 +198,7 @@ fn every_recording_parses_or_is_a_listed_exception() {
             other => panic!("{file}: nothing reads '{other}'"),
         }
     }
+
     assert!(failing.is_empty(), "not there: {failing:?}");
     assert!(for_people.is_empty(), "not there: {for_people:?}");
     assert_eq!((statuses, marks), (97, 15));
@@ -188,7 +206,7 @@ fn every_recording_parses_or_is_a_listed_exception() {
 
 #[test]
 fn parses_every_column_of_node_status() {
-    let rows = parse::node_status(&stdout("20-status-3/--all.csv.txt")).unwrap();
+    let rows = parse::node_status(&recorded_stdout("20-status-3/--all.csv.txt")).unwrap();
     let row = &rows[1];
     assert_eq!(row.node_id, NodeId(2));
     assert_eq!(row.address, Some(Address::new("127.0.0.1:26258")));
@@ -217,15 +235,16 @@ fn parses_every_column_of_node_status() {
 
 #[test]
 fn csv_and_tsv_parse_to_the_same_rows() {
-    let csv = parse::node_status(&stdout("20-status-3/format-csv.txt")).unwrap();
-    let tsv = parse::node_status(&stdout("20-status-3/format-tsv.txt")).unwrap();
+    let csv = parse::node_status(&recorded_stdout("20-status-3/format-csv.txt")).unwrap();
+    let tsv = parse::node_status(&recorded_stdout("20-status-3/format-tsv.txt")).unwrap();
     assert_eq!(csv, tsv);
     assert_eq!(csv[0].gossiped_replicas, None);
 }
 
 #[test]
 fn a_removed_node_stays_in_the_decommission_view() {
-    let rows = parse::node_status(&stdout("43-decommission-finish/14-status4-decommission.txt")).unwrap();
+    let rows =
+        parse::node_status(&recorded_stdout("43-decommission-finish/14-status4-decommission.txt")).unwrap();
     let row = &rows[0];
     assert_eq!((row.is_available, row.is_live), (Some(false), Some(false)));
     assert_eq!((row.is_decommissioning, row.is_draining), (Some(true), Some(true)));
@@ -234,13 +253,15 @@ fn a_removed_node_stays_in_the_decommission_view() {
 #[test]
 fn parses_decommission_progress_tables_and_the_final_message() {
     let out =
-        parse::decommission(&stdout("43-decommission-finish/01-decommission-4-wait-all-csv.txt")).unwrap();
+        parse::decommission(&recorded_stdout("43-decommission-finish/01-decommission-4-wait-all-csv.txt"))
+            .unwrap();
     let replicas: Vec<u64> = out.tables.iter().map(|t| t[0].replicas).collect();
     assert_eq!(replicas, [4, 3, 2, 1, 0]);
     assert!(out.no_more_data);
 
     let marked =
-        parse::decommission(&stdout("40-decommission-none/01-decommission-4-wait-none.txt")).unwrap();
+        parse::decommission(&recorded_stdout("40-decommission-none/01-decommission-4-wait-none.txt"))
+            .unwrap();
     let expected = DecommissionStatus {
         node: NodeId(4),
         is_live: true,
@@ -252,10 +273,12 @@ fn parses_decommission_progress_tables_and_the_final_message() {
     assert!(!marked.no_more_data);
 
     let both =
-        parse::decommission(&stdout("62-five-nodes/09-decommission-4-and-5-wait-all-via-node5.txt")).unwrap();
+        parse::decommission(&recorded_stdout("62-five-nodes/09-decommission-4-and-5-wait-all-via-node5.txt"))
+            .unwrap();
     assert_eq!(both.last().iter().map(|s| (s.node.0, s.replicas)).collect::<Vec<_>>(), [(4, 0), (5, 0)]);
 
-    let hanging = parse::decommission(&stdout("44-three-nodes/01-decommission-3-wait-all.txt")).unwrap();
+    let hanging =
+        parse::decommission(&recorded_stdout("44-three-nodes/01-decommission-3-wait-all.txt")).unwrap();
     assert_eq!((hanging.tables.len(), hanging.last()[0].replicas, hanging.no_more_data), (1, 79, false));
 }
 
@@ -269,6 +292,7 @@ fn parses_warnings_without_treating_them_as_errors() {
         parsed_stderr("40-decommission-none/05-recommission-4-again.txt").warnings,
         ["node 4 is not decommissioned"]
     );
+
     let quit = parsed_stderr("43-decommission-finish/09-quit-4.txt");
     assert!(quit.log[0].contains("cannot reuse client connection"), "{quit:?}");
     assert_eq!((quit.error, quit.warnings.len()), (None, 0));
@@ -281,12 +305,14 @@ fn parses_message_sqlstate_and_hint_of_an_error() {
     assert_eq!(drained.error.as_deref(), Some("server is not accepting clients"));
     assert_eq!(drained.sqlstate.as_deref(), Some("57P01"));
     assert_eq!(drained.failed.as_deref(), Some("node status"));
+
     let twice = parsed_stderr("02-init-again.txt");
     assert_eq!(
         twice.error.as_deref(),
         Some("rpc error: code = Unknown desc = cluster has already been initialized")
     );
     assert_eq!(twice.hint.as_deref(), Some("Please ensure all your start commands are using --join."));
+
     let dial = parsed_stderr("20-status-3/unreachable.txt").error.unwrap();
     assert!(
         dial.starts_with("cannot dial server.\n") && dial.ends_with("connect: connection refused"),
@@ -297,14 +323,16 @@ fn parses_message_sqlstate_and_hint_of_an_error() {
 #[test]
 fn error_messages_are_one_line_and_their_source_has_the_details() {
     for (file, _) in failures() {
-        let r = recording(file);
-        let error = classify(&HostName::new("n1"), "node status", &r.output);
+        let recorded = recording(file);
+        let error = classify(&HostName::new("n1"), "node status", &recorded.output);
+
         let text = error.to_string();
         assert!(!text.contains('\n') && text.starts_with("kwbase node status on n1: "), "{text}");
-        let parsed_stderr = output::diagnostics(&r.output.stderr).error.unwrap();
+        let parsed_stderr = output::diagnostics(&recorded.output.stderr).error.unwrap();
         let first = parsed_stderr.lines().next().unwrap().to_owned();
         assert!(error.chain().contains(&first), "{file}: {}", error.chain());
     }
+
     let partial = recording("62-five-nodes/01-decommission-4-and-99-wait-none.txt");
     let error = classify(&HostName::new("n1"), "node decommission", &partial.output);
     assert!(error.to_string().contains("may still have been marked"), "{error}");
@@ -314,7 +342,7 @@ fn error_messages_are_one_line_and_their_source_has_the_details() {
 #[test]
 fn successful_start_output_is_no_failure_and_its_banner_is_hidden() {
     for file in STARTS {
-        let text = std::fs::read_to_string(observed().join(file)).unwrap();
+        let text = std::fs::read_to_string(recordings_dir().join(file)).unwrap();
         assert_eq!(output::start_failure(&text), None, "{file}");
         let shown = output::last_lines(&text, 8);
         assert!(!shown.contains("INSECURE MODE") && !shown.contains("no confidentiality"), "{shown}");
@@ -327,6 +355,7 @@ fn tolerates_reordered_added_and_missing_columns() {
     // banner and CRLF.
     let text = "Welcome to host n1\r\n\"is_live\",status,started_at,\"id\",address,locality\r\n\
                 true,fine,2026-11-23 12:54:11+00:00,7,NULL,\"region=a,zone=b\"\r\n";
+
     let rows = parse::node_status(text).unwrap();
     assert_eq!(rows.len(), 1);
     assert_eq!((rows[0].node_id, rows[0].is_live), (NodeId(7), Some(true)));
@@ -339,10 +368,13 @@ fn tolerates_reordered_added_and_missing_columns() {
 fn rejects_malformed_or_incomplete_output() {
     let no_header = parse::node_status("ERROR: no\n").unwrap_err();
     assert!(matches!(no_header, ParseError::NoHeader { .. }));
+
     let short = parse::node_status("id,address,is_live\n1,a:1,true\n2,b:1\n").unwrap_err();
     assert_eq!(short, ParseError::Fields { line: 3, fields: 2, columns: 3 });
+
     let word = parse::node_status("id,is_live\n1,perhaps\n").unwrap_err();
     assert!(matches!(word, ParseError::Value { line: 2, column: "is_live", .. }), "{word}");
+
     // An unknown replica count is an error, not zero.
     let head = "id,is_live,replicas,is_decommissioning,is_draining\n";
     let null = parse::decommission(&format!("{head}4,true,NULL,true,false\n")).unwrap_err();
@@ -350,6 +382,7 @@ fn rejects_malformed_or_incomplete_output() {
     let gone =
         parse::decommission("id,is_live,is_decommissioning,is_draining\n4,true,true,false\n").unwrap_err();
     assert_eq!(gone, ParseError::Missing { line: 2, column: "replicas" });
+
     assert!(parse::node_ls("").is_err());
     assert!(output::version("kwbase\n").is_err());
 }

@@ -9,7 +9,7 @@ use kwdb_scale_core::request::{Finish, Goal, Options, Redistribution};
 use kwdb_scale_core::schema::ReadError;
 use support::{Cluster, plan, reach, replace, scale_in, scale_out};
 
-fn made(cluster: &Cluster, operation: Goal, options: Options) -> Plan {
+fn plan_for(cluster: &Cluster, operation: Goal, options: Options) -> Plan {
     let mut request = cluster.request(operation);
     request.options = options;
     plan(&cluster.observe(), &request, &Policy::default())
@@ -26,14 +26,14 @@ fn text(plan: &Plan) -> String {
 fn plan_texts_match_the_snapshots() {
     let five = Cluster::new(5);
     let during = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
-    insta::assert_snapshot!("scale_out_by_two", text(&made(&five, scale_out(&[6, 7]), during)));
+    insta::assert_snapshot!("scale_out_by_two", text(&plan_for(&five, scale_out(&[6, 7]), during)));
     insta::assert_snapshot!(
         "scale_in_of_two",
-        text(&made(&Cluster::new(6), scale_in(&[5, 6]), Options::default()))
+        text(&plan_for(&Cluster::new(6), scale_in(&[5, 6]), Options::default()))
     );
     let drained = Options { drain: true, finish: Finish::LeaveDrained, ..Options::default() };
-    insta::assert_snapshot!("scale_in_left_drained", text(&made(&five, scale_in(&[5]), drained)));
-    insta::assert_snapshot!("replace", text(&made(&five, replace(&[2], &[6]), Options::default())));
+    insta::assert_snapshot!("scale_in_left_drained", text(&plan_for(&five, scale_in(&[5]), drained)));
+    insta::assert_snapshot!("replace", text(&plan_for(&five, replace(&[2], &[6]), Options::default())));
 }
 
 #[test]
@@ -41,25 +41,28 @@ fn a_later_scale_in_stops_a_node_that_was_left_drained() {
     let mut five = Cluster::new(5);
     five.mark(5);
     five.empty(5);
-    let stop = made(&five, scale_in(&[5]), Options::default());
+
+    let stop = plan_for(&five, scale_in(&[5]), Options::default());
     assert_eq!((stop.members_before, stop.members_after), (4, 4));
     let steps: Vec<&str> = stop.steps.iter().map(|s| s.name()).collect();
     assert_eq!(steps, ["mark", "await-empty", "stop", "verify"]);
+
     let leave = Options { finish: Finish::LeaveDrained, ..Options::default() };
-    assert!(made(&five, scale_in(&[5]), leave).is_empty(), "it is so already");
+    assert!(plan_for(&five, scale_in(&[5]), leave).is_empty(), "it is so already");
 }
 
 #[test]
 fn a_fulfilled_request_gives_an_empty_plan() {
-    let plan = made(&Cluster::new(4), reach(&[1, 2, 3, 4]), Options::default());
+    let plan = plan_for(&Cluster::new(4), reach(&[1, 2, 3, 4]), Options::default());
     assert!(plan.is_empty(), "{plan}");
 }
 
 #[test]
 fn the_same_input_gives_byte_identical_plans() {
     let cluster = Cluster::new(5);
-    let first = made(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap();
-    assert_eq!(first, made(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap());
+    let first = plan_for(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap();
+    assert_eq!(first, plan_for(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap());
+
     // An observation that was saved as JSON and read back gives the same plan.
     let file = serde_json::to_string(&cluster.observe()).unwrap();
     let read: Observation = serde_json::from_str(&file).unwrap();
@@ -69,12 +72,14 @@ fn the_same_input_gives_byte_identical_plans() {
 
 #[test]
 fn plan_json_round_trips_and_edits_are_detected() {
-    let plan = made(&Cluster::new(5), scale_in(&[5]), Options::default());
+    let plan = plan_for(&Cluster::new(5), scale_in(&[5]), Options::default());
     let json = plan.to_json().unwrap();
     assert_eq!(Plan::from_json(&json).unwrap(), plan);
+
     let edited = json.replace("\"members_after\":4", "\"members_after\":3");
     assert_ne!(edited, json);
     assert!(matches!(Plan::from_json(&edited), Err(PlanError::Changed { .. })));
+
     let newer = json.replace("kwdb-scale.plan/v1", "kwdb-scale.plan/v2");
     assert!(matches!(Plan::from_json(&newer), Err(PlanError::Read(ReadError::Schema { .. }))));
 }
@@ -82,8 +87,9 @@ fn plan_json_round_trips_and_edits_are_detected() {
 #[test]
 fn diff_shows_removed_and_added_lines() {
     let cluster = Cluster::new(6);
-    let one = made(&cluster, scale_in(&[6]), Options::default());
-    let two = made(&cluster, scale_in(&[5, 6]), Options::default());
+    let one = plan_for(&cluster, scale_in(&[6]), Options::default());
+    let two = plan_for(&cluster, scale_in(&[5, 6]), Options::default());
+
     assert_eq!(diff(&one, &one), "");
     let lines = diff(&one, &two);
     assert!(lines.contains("-   take h6 (node 6) out of the cluster (6 → 5 members)"), "{lines}");

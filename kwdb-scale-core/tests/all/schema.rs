@@ -19,7 +19,7 @@ use kwdb_scale_core::execute::{
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
-use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, KeyMatch, ScriptFacts};
+use kwdb_scale_core::host_facts::{self as facts, DirectoryHold, DirectoryUser, KeyMatch, ScriptFacts};
 use kwdb_scale_core::installation::InstallAction;
 use kwdb_scale_core::observation::{Observation, Reach, Service};
 use kwdb_scale_core::owner::{Described, Owner, StartLine};
@@ -52,7 +52,7 @@ fn uri(name: &str) -> String {
 }
 
 /// Makes a schema strict, so that every object forbids the properties that it does not list.
-fn close(value: &mut Value, root: bool) {
+fn make_strict(value: &mut Value, root: bool) {
     match value {
         Value::Object(map) => {
             if map.contains_key("properties") && !map.contains_key("additionalProperties") {
@@ -65,15 +65,15 @@ fn close(value: &mut Value, root: bool) {
             }
             for (key, child) in map.iter_mut() {
                 if !(root && key == "oneOf") {
-                    close(child, false);
+                    make_strict(child, false);
                 } else if let Value::Array(branches) = child {
                     for branch in branches {
-                        close(&mut branch["properties"], false);
+                        make_strict(&mut branch["properties"], false);
                     }
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|i| close(i, false)),
+        Value::Array(items) => items.iter_mut().for_each(|i| make_strict(i, false)),
         _ => {}
     }
 }
@@ -86,7 +86,7 @@ static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|
         for name in NAMES {
             let mut schema = schema(name);
             if strict {
-                close(&mut schema, true);
+                make_strict(&mut schema, true);
             }
             builder = builder.add(uri(name), schema).unwrap();
         }
@@ -107,7 +107,7 @@ fn faults(name: &str, value: &Value, strict: bool) -> Vec<String> {
 }
 
 #[track_caller]
-fn fits(name: &str, value: &Value) {
+fn assert_valid(name: &str, value: &Value) {
     for strict in [false, true] {
         let faults = faults(name, value, strict);
         assert!(faults.is_empty(), "strict {strict}: {faults:#?}\n{value:#}");
@@ -115,13 +115,21 @@ fn fits(name: &str, value: &Value) {
 }
 
 #[track_caller]
-fn misfits(name: &str, value: &Value) {
+fn assert_invalid(name: &str, value: &Value) {
     assert!(!faults(name, value, false).is_empty(), "fits {name}: {value:#}");
 }
 
+/// Asserts that `value` is valid, and that it really has a field that the schema does not list.
+#[track_caller]
+fn assert_valid_despite_unknown_field(name: &str, value: &Value) {
+    assert_eq!(faults(name, value, false), Vec::<String>::new());
+    assert!(!faults(name, value, true).is_empty(), "the strict form would let anything pass");
+}
+
 /// Returns plans that together contain every kind of step, goal and finding.
-fn plans() -> Vec<Plan> {
+fn sample_plans() -> Vec<Plan> {
     let mut plans: Vec<Plan> = fixture::all().into_iter().map(|(_, world)| world.plan).collect();
+
     let retries = [
         Some(Retry::After(SignedDuration::from_secs(90))),
         Some(Retry::WhenFactChanges("members".into())),
@@ -135,23 +143,28 @@ fn plans() -> Vec<Plan> {
         plans[i].findings.push(Finding { retry, ..finding });
         plans[i].findings.push(Finding::new("another", severity, "bare"));
     }
+
     for install in [Install::LikeAnyMember, Install::Like(host(1))] {
         let mut plan = fixture::scale_out().plan;
         plan.request.operation = plan.request.operation.with(ExtraOptions::default().install(Some(install)));
         plans.push(plan);
     }
+
     let odd = &mut plans[2];
     let mut options = ExtraOptions::default().streams(Streams::Ignore);
-    (options.hooks, options.take_over) = ([Hook::Joined, Hook::Leaving, Hook::Removed].into(), true);
+    options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
+    options.take_over = true;
     odd.request.operation = odd.request.operation.with(options);
     odd.steps.push(Step::Hook { hook: Hook::Leaving, node: NodeId(4).into() });
     odd.steps.extend([Step::Enable { host: host(5) }, fixture::install(5)]);
+
     odd.gateways[0].host = None;
     odd.leaving[0].host = None;
     odd.request.inventory.hosts.get_mut(&host(1)).unwrap().sql_address = Some(address(501));
     odd.request.inventory.hosts.get_mut(&host(1)).unwrap().brpc_address = Some(address(502));
     odd.request.inventory.authority_elsewhere = true;
     odd.policy.min_disk_percent = 80;
+
     for (i, class) in
         [NodeClass::Leaving, NodeClass::Removed, NodeClass::Dead, NodeClass::Unknown].into_iter().enumerate()
     {
@@ -161,14 +174,15 @@ fn plans() -> Vec<Plan> {
     }
     odd.fingerprint.refused.insert("a-check".into());
     odd.fingerprint.zones.get_mut("RANGE meta").unwrap().num_replicas = Fact::unknown("NULL");
+
     for plan in &mut plans {
         plan.id = plan.content_id().unwrap();
     }
     plans
 }
 
-fn observations() -> Vec<Observation> {
-    let mut all: Vec<Observation> = fixture::all().into_iter().map(|(_, world)| world.observation).collect();
+/// Returns a cluster whose rows have unusual values and NULLs.
+fn unusual_cluster() -> fixture::Cluster {
     let mut cluster = fixture::Cluster::new(4, &StartMode::from("start-something-new"));
     cluster.jobs.push(JobRow {
         job_id: 7,
@@ -182,11 +196,17 @@ fn observations() -> Vec<Observation> {
     cluster.ranges[1].kind = RangeKind::Unknown;
     cluster.ranges[2].table_id = Some(53);
     cluster.ranges[2].learners.push(fixture::store(4));
+
     cluster.liveness[1].expiration = None;
     cluster.liveness[2].draining = None;
     cluster.stores[0].capacity = None;
     cluster.stores[1].updated_at = None;
     cluster.nodes.remove(3);
+    cluster
+}
+
+/// Returns hosts that together have every kind of fact.
+fn sample_hosts() -> BTreeMap<kwdb_scale_core::topology::HostName, Fact<HostFacts>> {
     let mut hosts = BTreeMap::from([(host(5), fixture::free_host(5)), (host(6), Fact::unknown("no route"))]);
     for (n, content) in [
         (7, Fact::Known(StoreContent::Absent)),
@@ -210,65 +230,85 @@ fn observations() -> Vec<Observation> {
             hosts.insert(host(n), Fact::Known(facts));
         }
     }
-    if let (Fact::Known(mut full), Fact::Known(mut empty)) = (fixture::free_host(6), fixture::free_host(7)) {
-        use kwdb_scale_core::host_facts as facts;
-        let mut complete = machine::machine("/data/n6");
-        complete.certificates = Fact::Known(Some(machine::certificates(now(), &["n6"])));
-        let mut kept = machine::process("/data/n6");
-        (kept.unit, kept.container) = (Some("kw.service".into()), Some("0123abcd".into()));
-        complete.processes = Fact::Known(vec![kept]);
-        complete.clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
-        complete.output_fault = Some("the directory /var/log/kw is not there".into());
-        complete.leftovers = Fact::Known(vec![facts::Leftover {
-            path: "/tmp/kaiwudb_certs".into(),
-            mode: 0o755,
-            owner: "root".into(),
-        }]);
-        complete.peers =
-            Fact::Known(Some(facts::Peers { addresses: vec!["n1".into()], ssh_port: None, ssh_user: None }));
-        complete.container = Fact::Known(Some(facts::Container {
-            engine: "docker".into(),
-            state: "running".into(),
-            image: "kwdb".into(),
-            returns: Some("unit kw.service owns it".into()),
-            starts: Some(StartLine {
-                start_mode: Some(StartMode::MultiReplica),
-                join: vec!["n1".into()],
-                stores: vec!["/data".into()],
-                insecure: true,
-                certs_dir: Some("/certs".into()),
-                address: Some("n7:26257".into()),
-                locality: Some("region=a".into()),
-                has_variables: true,
-            }),
-        }));
-        complete.writable[0].rights =
-            Some(facts::Rights { mode: 0o755, owner: "root".into(), group: "root".into() });
-        complete.owner = Owner::Container { engine: "docker".into(), name: "kwdb6".into() };
-        complete.described = Some(Described {
+
+    for (n, like, machine) in [(10, 6, complete_machine()), (11, 7, bare_machine())] {
+        if let Fact::Known(mut facts) = fixture::free_host(like) {
+            facts.machine = Some(Box::new(machine));
+            hosts.insert(host(n), Fact::Known(facts));
+        }
+    }
+    hosts
+}
+
+fn complete_machine() -> facts::Machine {
+    let mut complete = machine::machine("/data/n6");
+    complete.certificates = Fact::Known(Some(machine::certificates(now(), &["n6"])));
+    let mut kept = machine::process("/data/n6");
+    kept.unit = Some("kw.service".into());
+    kept.container = Some("0123abcd".into());
+    complete.processes = Fact::Known(vec![kept]);
+    complete.clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
+    complete.output_fault = Some("the directory /var/log/kw is not there".into());
+    complete.leftovers = Fact::Known(vec![facts::Leftover {
+        path: "/tmp/kaiwudb_certs".into(),
+        mode: 0o755,
+        owner: "root".into(),
+    }]);
+    complete.peers =
+        Fact::Known(Some(facts::Peers { addresses: vec!["n1".into()], ssh_port: None, ssh_user: None }));
+
+    complete.container = Fact::Known(Some(facts::Container {
+        engine: "docker".into(),
+        state: "running".into(),
+        image: "kwdb".into(),
+        returns: Some("unit kw.service owns it".into()),
+        starts: Some(StartLine {
+            start_mode: Some(StartMode::MultiReplica),
+            join: vec!["n1".into()],
             stores: vec!["/data".into()],
+            insecure: true,
             certs_dir: Some("/certs".into()),
             address: Some("n7:26257".into()),
-            listen_addr: Some("0.0.0.0:26257".into()),
             locality: Some("region=a".into()),
-        });
-        complete.authority_key = Some(facts::AuthorityKey {
-            path: "/srv/ca/ca.key".into(),
-            sha256: Fact::Known(None),
-            mode: Some(0o644),
-        });
-        complete.binds = vec!["10.0.0.7:26257".into()];
-        let mut bare = machine::machine("/data/n7");
-        bare.addresses = Fact::unknown("the host has no /proc/net/fib_trie");
-        bare.installed = Fact::Known(None);
-        bare.unit = Fact::Known(None);
-        bare.certificates = Fact::unknown("it may not be read");
-        bare.clock = Fact::unknown("no clock");
-        bare.file_systems[0].space = Fact::unknown("df did not answer");
-        (full.machine, empty.machine) = (Some(Box::new(complete)), Some(Box::new(bare)));
-        hosts.extend([(host(10), Fact::Known(full)), (host(11), Fact::Known(empty))]);
-    }
-    let mut observed = cluster.observe(hosts);
+            has_variables: true,
+        }),
+    }));
+
+    complete.writable[0].rights =
+        Some(facts::Rights { mode: 0o755, owner: "root".into(), group: "root".into() });
+    complete.owner = Owner::Container { engine: "docker".into(), name: "kwdb6".into() };
+    complete.described = Some(Described {
+        stores: vec!["/data".into()],
+        certs_dir: Some("/certs".into()),
+        address: Some("n7:26257".into()),
+        listen_addr: Some("0.0.0.0:26257".into()),
+        locality: Some("region=a".into()),
+    });
+
+    complete.authority_key = Some(facts::AuthorityKey {
+        path: "/srv/ca/ca.key".into(),
+        sha256: Fact::Known(None),
+        mode: Some(0o644),
+    });
+    complete.binds = vec!["10.0.0.7:26257".into()];
+    complete
+}
+
+fn bare_machine() -> facts::Machine {
+    let mut bare = machine::machine("/data/n7");
+    bare.addresses = Fact::unknown("the host has no /proc/net/fib_trie");
+    bare.installed = Fact::Known(None);
+    bare.unit = Fact::Known(None);
+    bare.certificates = Fact::unknown("it may not be read");
+    bare.clock = Fact::unknown("no clock");
+    bare.file_systems[0].space = Fact::unknown("df did not answer");
+    bare
+}
+
+fn sample_observations() -> Vec<Observation> {
+    let mut all: Vec<Observation> = fixture::all().into_iter().map(|(_, world)| world.observation).collect();
+
+    let mut observed = unusual_cluster().observe(sample_hosts());
     let connections = [
         (Service::Rpc, Fact::Known(PortState::Open)),
         (Service::Sql, Fact::Known(PortState::Closed)),
@@ -277,6 +317,7 @@ fn observations() -> Vec<Observation> {
     ];
     let way = |(service, state)| Reach { from: host(5), to: address(1), service, state };
     observed.reach = connections.into_iter().map(way).collect();
+
     let authorities = [
         Fact::Known(fixture::authority()),
         Fact::Known(AuthorityFacts {
@@ -293,6 +334,7 @@ fn observations() -> Vec<Observation> {
         Fact::unknown("no route"),
     ];
     all.extend(authorities.map(|authority| Observation { authority: Some(authority), ..observed.clone() }));
+
     let means = [
         Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: false },
         Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: true },
@@ -300,6 +342,7 @@ fn observations() -> Vec<Observation> {
         Means::CommandLine { why: "refused".into(), refused: Some("0f".repeat(32)) },
     ];
     all.extend(means.map(|means| Observation { means: Some(means), ..observed.clone() }));
+
     let scripts = [
         Fact::Known(ScriptFacts {
             unusable: vec![],
@@ -335,6 +378,7 @@ fn observations() -> Vec<Observation> {
         scripted.hosts.insert(host(5), Fact::Known(facts));
         all.push(scripted);
     }
+
     all.push(observed);
     // An observation without any replies.
     all.push(Observation::build(&address(1), &[], BTreeMap::new()));
@@ -352,7 +396,7 @@ fn certification() -> Certification {
     }
 }
 
-fn acts() -> Vec<Act> {
+fn sample_acts() -> Vec<Act> {
     vec![
         Act::SetSetting { name: "a".into(), value: "false".into(), old: Some("true".into()) },
         Act::SetSetting { name: "a".into(), value: "false".into(), old: None },
@@ -398,7 +442,7 @@ fn acts() -> Vec<Act> {
     ]
 }
 
-fn ends() -> Vec<End> {
+fn sample_ends() -> Vec<End> {
     let reasons = variants::<StopReason>();
     let mut ends = vec![End::Done(vec!["proven".into()]), End::Undone(Vec::new())];
     ends.extend(reasons.iter().map(|reason| {
@@ -412,15 +456,16 @@ fn ends() -> Vec<End> {
     ends
 }
 
-fn records() -> Vec<Record> {
+fn sample_records() -> Vec<Record> {
     let mut results =
         vec![ActResult::Done("ok".into()), ActResult::Counted(BTreeMap::from([(NodeId(4), 0)]))];
     results.extend(variants::<PortErrorKind>().iter().map(|kind| ActResult::Failed {
         kind: serde_json::from_value(json!(kind)).unwrap(),
         message: "m".into(),
     }));
+
     let mut records: Vec<Record> =
-        plans().into_iter().map(|plan| Record::Begun { plan: Box::new(plan) }).collect();
+        sample_plans().into_iter().map(|plan| Record::Begun { plan: Box::new(plan) }).collect();
     records.extend([
         Record::Admitted,
         Record::Resumed,
@@ -444,17 +489,18 @@ fn records() -> Vec<Record> {
         Record::HookEnded { hook: Hook::Removed, node: NodeId(4), error: Some("e".into()) },
         Record::ResumedBy { by: "ops@bastion".into(), seen: Some(Timestamp::UNIX_EPOCH) },
     ]);
-    records.extend(acts().into_iter().map(|act| Record::Intent { step: 0, act }));
+
+    records.extend(sample_acts().into_iter().map(|act| Record::Intent { step: 0, act }));
     records.extend(results.into_iter().map(|result| Record::Outcome { step: 1, result }));
     records.push(Record::Joined { host: host(5), node: NodeId(10) });
     records.push(Record::StepDone { step: 2, note: "proven".into() });
     records.extend([Cancel::Leave, Cancel::Undo].map(|how| Record::CancelAsked { how }));
     records.push(Record::Yielded { to: vec![NodeId(5)] });
-    records.extend(ends().into_iter().map(|end| Record::Ended { end }));
+    records.extend(sample_ends().into_iter().map(|end| Record::Ended { end }));
     records
 }
 
-fn events() -> Vec<Progress> {
+fn sample_events() -> Vec<Progress> {
     let mut events = vec![
         Progress::StepStarted { step: 1, of: 4, what: "w".into() },
         Progress::Replicas { left: 40, of: 55, per_minute: 12.5, eta: Some(SignedDuration::from_secs(192)) },
@@ -470,8 +516,8 @@ fn events() -> Vec<Progress> {
         Progress::TimeSeriesBytes { left: 1 << 30, of: 1 << 40, is_upper_bound: false },
         Progress::StepDone { step: 1, note: "n".into() },
     ];
-    events.extend(acts().into_iter().map(|act| Progress::Acting { act }));
-    events.extend(ends().into_iter().map(|end| Progress::Ended { end }));
+    events.extend(sample_acts().into_iter().map(|act| Progress::Acting { act }));
+    events.extend(sample_ends().into_iter().map(|end| Progress::Ended { end }));
     events
 }
 
@@ -480,15 +526,15 @@ fn journal_lines() -> Vec<Value> {
         let record = JournalRecord { seq: i as u64 + 1, at: now(), record };
         serde_json::from_str(&journal::encode(&record).unwrap()).unwrap()
     };
-    records().into_iter().enumerate().map(line).collect()
+    sample_records().into_iter().enumerate().map(line).collect()
 }
 
-fn values<T: serde::Serialize>(items: &[T]) -> Vec<Value> {
+fn json_values<T: serde::Serialize>(items: &[T]) -> Vec<Value> {
     items.iter().map(|i| serde_json::to_value(i).unwrap()).collect()
 }
 
 fn event_lines() -> Vec<Value> {
-    events().iter().map(|e| serde_json::from_str(&e.to_json().unwrap()).unwrap()).collect()
+    sample_events().iter().map(|e| serde_json::from_str(&e.to_json().unwrap()).unwrap()).collect()
 }
 
 /// Returns the names of an enum's variants, parsed from serde's error for an unknown variant.
@@ -505,7 +551,7 @@ fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
 
 /// Returns the names of the variants in the schema at `pointer`, which is an `enum`, or a `oneOf` of strings
 /// and tagged objects.
-fn branches(name: &str, pointer: &str) -> BTreeSet<String> {
+fn schema_variants(name: &str, pointer: &str) -> BTreeSet<String> {
     let schema = schema(name);
     let place = schema.pointer(pointer).unwrap_or_else(|| panic!("{name} has no {pointer}"));
     let text = |v: &Value| v.as_str().unwrap().to_owned();
@@ -531,6 +577,7 @@ fn schemas_are_valid_and_describe_every_property() {
         let schema = schema(name);
         assert_eq!(jsonschema::meta::validate(&schema).map_err(|e| e.to_string()), Ok(()), "{name}");
         assert!(schema["description"].is_string());
+
         let mut undescribed = Vec::new();
         undescribed_properties(&schema, name, &mut undescribed);
         assert!(undescribed.is_empty(), "{undescribed:#?}");
@@ -560,96 +607,129 @@ fn undescribed_properties(value: &Value, at: &str, found: &mut Vec<String>) {
 
 #[test]
 fn plans_match_their_schema() {
-    for plan in plans() {
+    for plan in sample_plans() {
         let text = plan.to_json().unwrap();
-        fits("plan", &serde_json::from_str(&text).unwrap());
+        assert_valid("plan", &serde_json::from_str(&text).unwrap());
         assert_eq!(Plan::from_json(&text).unwrap(), plan);
     }
 }
 
 #[test]
 fn observations_match_their_schema() {
-    values(&observations()).iter().for_each(|v| fits("observation", v));
-}
-
-#[test]
-fn journal_lines_match_their_schema() {
-    journal_lines().iter().for_each(|v| fits("journal", v));
-}
-
-#[test]
-fn events_match_their_schema() {
-    event_lines().iter().for_each(|v| fits("event", v));
-    for event in events() {
-        assert_eq!(Progress::from_json(&event.to_json().unwrap()).unwrap(), event);
+    for observation in json_values(&sample_observations()) {
+        assert_valid("observation", &observation);
     }
 }
 
 #[test]
+fn journal_lines_match_their_schema() {
+    for line in journal_lines() {
+        assert_valid("journal", &line);
+    }
+}
+
+#[test]
+fn events_match_their_schema() {
+    for line in event_lines() {
+        assert_valid("event", &line);
+    }
+    for event in sample_events() {
+        assert_eq!(Progress::from_json(&event.to_json().unwrap()).unwrap(), event);
+    }
+}
+
+#[track_caller]
+fn assert_schema_has_variants(of_type: BTreeSet<String>, name: &str, pointer: &str) {
+    assert_eq!(of_type, schema_variants(name, pointer), "{name}{pointer}");
+}
+
+#[test]
 fn variants_of_types_and_schemas_agree() {
-    let agree = |types: BTreeSet<String>, name: &str, pointer: &str| {
-        assert_eq!(types, branches(name, pointer), "{name}{pointer}");
-    };
-    agree(variants::<Step>(), "plan", "/$defs/step");
-    agree(variants::<Goal>(), "plan", "/$defs/request/properties/operation");
-    agree(
+    assert_schema_has_variants(variants::<Step>(), "plan", "/$defs/step");
+    assert_schema_has_variants(variants::<Goal>(), "plan", "/$defs/request/properties/operation");
+    assert_schema_has_variants(
         variants::<Redistribution>(),
         "plan",
         "/$defs/request/properties/options/properties/redistribution",
     );
-    agree(variants::<OldData>(), "plan", "/$defs/request/properties/options/properties/old_data");
-    agree(variants::<Finish>(), "plan", "/$defs/finish");
-    agree(variants::<Certificates>(), "plan", "/$defs/request/properties/options/properties/certificates");
-    agree(variants::<Pace>(), "plan", "/$defs/request/properties/options/properties/pace");
-    agree(variants::<NodeRef>(), "plan", "/$defs/node_ref");
-    agree(variants::<Severity>(), "plan", "/$defs/finding/properties/severity");
-    agree(variants::<Retry>(), "plan", "/$defs/finding/properties/retry");
-    agree(variants::<kwdb_scale_core::assess::OperationKind>(), "plan", "/properties/change/properties/kind");
-    agree(variants::<NodeClass>(), "plan", "/$defs/node_class");
-    agree(variants::<NodeClass>(), "observation", "/$defs/node_class");
-    agree(variants::<Service>(), "observation", "/$defs/reach/properties/service");
-    agree(variants::<RangeKind>(), "observation", "/$defs/range/properties/kind");
-    agree(variants::<Act>(), "journal", "/$defs/act");
-    agree(variants::<ActResult>(), "journal", "/$defs/act_result");
-    agree(variants::<Record>(), "journal", "/$defs/record");
-    agree(variants::<End>(), "journal", "/$defs/end");
-    agree(variants::<Progress>(), "event", "");
-    let failed = branches("journal", "/$defs/act_result/oneOf/2/properties/failed/properties/kind");
+    assert_schema_has_variants(
+        variants::<OldData>(),
+        "plan",
+        "/$defs/request/properties/options/properties/old_data",
+    );
+    assert_schema_has_variants(variants::<Finish>(), "plan", "/$defs/finish");
+    assert_schema_has_variants(
+        variants::<Certificates>(),
+        "plan",
+        "/$defs/request/properties/options/properties/certificates",
+    );
+    assert_schema_has_variants(
+        variants::<Pace>(),
+        "plan",
+        "/$defs/request/properties/options/properties/pace",
+    );
+    assert_schema_has_variants(variants::<NodeRef>(), "plan", "/$defs/node_ref");
+    assert_schema_has_variants(variants::<Severity>(), "plan", "/$defs/finding/properties/severity");
+    assert_schema_has_variants(variants::<Retry>(), "plan", "/$defs/finding/properties/retry");
+    assert_schema_has_variants(
+        variants::<kwdb_scale_core::assess::OperationKind>(),
+        "plan",
+        "/properties/change/properties/kind",
+    );
+    assert_schema_has_variants(variants::<NodeClass>(), "plan", "/$defs/node_class");
+
+    assert_schema_has_variants(variants::<NodeClass>(), "observation", "/$defs/node_class");
+    assert_schema_has_variants(variants::<Service>(), "observation", "/$defs/reach/properties/service");
+    assert_schema_has_variants(variants::<RangeKind>(), "observation", "/$defs/range/properties/kind");
+
+    assert_schema_has_variants(variants::<Act>(), "journal", "/$defs/act");
+    assert_schema_has_variants(variants::<ActResult>(), "journal", "/$defs/act_result");
+    assert_schema_has_variants(variants::<Record>(), "journal", "/$defs/record");
+    assert_schema_has_variants(variants::<End>(), "journal", "/$defs/end");
+    assert_schema_has_variants(variants::<Progress>(), "event", "");
+
+    let failed = schema_variants("journal", "/$defs/act_result/oneOf/2/properties/failed/properties/kind");
     assert_eq!(variants::<PortErrorKind>(), failed);
-    let reason = branches("journal", "/$defs/end/oneOf/2/properties/stopped/properties/reason");
+    let reason = schema_variants("journal", "/$defs/end/oneOf/2/properties/stopped/properties/reason");
     assert_eq!(variants::<StopReason>(), reason);
-    let how = branches("journal", "/$defs/record/oneOf/7/properties/cancel_asked/properties/how");
+    let how = schema_variants("journal", "/$defs/record/oneOf/7/properties/cancel_asked/properties/how");
     assert_eq!(variants::<Cancel>(), how);
+}
+
+fn variant_name(value: &Value) -> String {
+    match value {
+        Value::String(word) => word.clone(),
+        Value::Object(map) => match map.get("event") {
+            Some(event) => event.as_str().unwrap().to_owned(),
+            None => map.keys().next().unwrap().clone(),
+        },
+        other => panic!("{other}"),
+    }
+}
+
+fn variant_names(values: Vec<Value>) -> BTreeSet<String> {
+    values.iter().map(variant_name).collect()
 }
 
 /// Ensures that a variant cannot be added to a type and its schema without a sample value that tests it.
 #[test]
 fn sample_values_cover_every_variant() {
-    let tags = |values: Vec<Value>| -> BTreeSet<String> {
-        let tag = |v: &Value| match v {
-            Value::String(word) => word.clone(),
-            Value::Object(map) => match map.get("event") {
-                Some(event) => event.as_str().unwrap().to_owned(),
-                None => map.keys().next().unwrap().clone(),
-            },
-            other => panic!("{other}"),
-        };
-        values.iter().map(tag).collect()
-    };
-    let steps: Vec<Step> = plans().into_iter().flat_map(|p| p.steps).collect();
-    let operations: Vec<Goal> = plans().into_iter().map(|p| p.request.operation).collect();
-    assert_eq!(tags(values(&steps)), variants::<Step>());
-    assert_eq!(tags(values(&operations)), variants::<Goal>());
-    assert_eq!(tags(values(&acts())), variants::<Act>());
-    assert_eq!(tags(values(&ends())), variants::<End>());
-    assert_eq!(tags(values(&records())), variants::<Record>());
-    assert_eq!(tags(values(&events())), variants::<Progress>());
+    let steps: Vec<Step> = sample_plans().into_iter().flat_map(|p| p.steps).collect();
+    let operations: Vec<Goal> = sample_plans().into_iter().map(|p| p.request.operation).collect();
+
+    assert_eq!(variant_names(json_values(&steps)), variants::<Step>());
+    assert_eq!(variant_names(json_values(&operations)), variants::<Goal>());
+    assert_eq!(variant_names(json_values(&sample_acts())), variants::<Act>());
+    assert_eq!(variant_names(json_values(&sample_ends())), variants::<End>());
+    assert_eq!(variant_names(json_values(&sample_records())), variants::<Record>());
+    assert_eq!(variant_names(json_values(&sample_events())), variants::<Progress>());
 }
 
 #[test]
 fn unknown_fields_are_allowed() {
-    let new = || json!({"a newer": ["library", "wrote", "this"]});
-    let mut plan = serde_json::to_value(&plans()[2]).unwrap();
+    let future_value = || json!({"a newer": ["library", "wrote", "this"]});
+
+    let mut plan = serde_json::to_value(&sample_plans()[2]).unwrap();
     for place in [
         "",
         "/policy",
@@ -661,14 +741,13 @@ fn unknown_fields_are_allowed() {
         "/findings/0",
         "/fingerprint",
     ] {
-        plan.pointer_mut(place).unwrap()["future"] = new();
+        plan.pointer_mut(place).unwrap()["future"] = future_value();
     }
-    plan["steps"][0]["mark"]["future"] = new();
-    assert_eq!(faults("plan", &plan, false), Vec::<String>::new());
-    assert!(!faults("plan", &plan, true).is_empty(), "the strict form would let anything pass");
-    assert_eq!(serde_json::from_value::<Plan>(plan).unwrap(), plans()[2]);
+    plan["steps"][0]["mark"]["future"] = future_value();
+    assert_valid_despite_unknown_field("plan", &plan);
+    assert_eq!(serde_json::from_value::<Plan>(plan).unwrap(), sample_plans()[2]);
 
-    let first = &observations()[0];
+    let first = &sample_observations()[0];
     let mut observation = serde_json::to_value(first).unwrap();
     for place in [
         "",
@@ -678,37 +757,36 @@ fn unknown_fields_are_allowed() {
         "/ranges/known/0",
         "/other_views/0",
     ] {
-        observation.pointer_mut(place).unwrap()["future"] = new();
+        observation.pointer_mut(place).unwrap()["future"] = future_value();
     }
-    assert_eq!(faults("observation", &observation, false), Vec::<String>::new());
-    assert!(!faults("observation", &observation, true).is_empty());
+    assert_valid_despite_unknown_field("observation", &observation);
     assert_eq!(Observation::from_json(&observation.to_string()).unwrap(), *first);
 
     let mut line = journal_lines().pop().unwrap();
-    line["future"] = new();
-    assert_eq!(faults("journal", &line, false), Vec::<String>::new());
-    assert!(!faults("journal", &line, true).is_empty());
+    line["future"] = future_value();
+    assert_valid_despite_unknown_field("journal", &line);
 
     let mut event = event_lines().remove(0);
-    event["future"] = new();
-    assert_eq!(faults("event", &event, false), Vec::<String>::new());
-    assert!(!faults("event", &event, true).is_empty());
-    assert_eq!(Progress::from_json(&event.to_string()).unwrap(), events()[0]);
+    event["future"] = future_value();
+    assert_valid_despite_unknown_field("event", &event);
+    assert_eq!(Progress::from_json(&event.to_string()).unwrap(), sample_events()[0]);
 }
 
 #[test]
 fn another_major_version_is_refused() {
     let mut samples = BTreeMap::from([
-        ("plan", serde_json::to_value(&plans()[0]).unwrap()),
-        ("observation", serde_json::to_value(&observations()[0]).unwrap()),
+        ("plan", serde_json::to_value(&sample_plans()[0]).unwrap()),
+        ("observation", serde_json::to_value(&sample_observations()[0]).unwrap()),
         ("journal", journal_lines().remove(0)),
         ("event", event_lines().remove(0)),
     ]);
+
     for (name, value) in &mut samples {
-        fits(name, value);
+        assert_valid(name, value);
         value["schema"] = json!(format!("kwdb-scale.{name}/v2"));
-        misfits(name, value);
+        assert_invalid(name, value);
     }
+
     assert!(matches!(
         Plan::from_json(&samples["plan"].to_string()),
         Err(PlanError::Read(ReadError::Schema { .. }))
@@ -723,7 +801,7 @@ fn another_major_version_is_refused() {
 
 #[test]
 fn schemas_reject_invalid_documents() {
-    let good = serde_json::to_value(&plans()[2]).unwrap();
+    let good = serde_json::to_value(&sample_plans()[2]).unwrap();
     type Edit = fn(&mut Value);
     let wrong: [(&str, Edit); 8] = [
         ("no known ids", |v| drop(v.as_object_mut().unwrap().remove("known_ids"))),
@@ -735,17 +813,20 @@ fn schemas_reject_invalid_documents() {
         ("a mark of nobody", |v| v["steps"][0]["mark"]["nodes"] = json!([])),
         ("a fact both known and not", |v| v["fingerprint"]["cluster_id"]["unknown"] = json!("why")),
     ];
-    fits("plan", &good);
+
+    assert_valid("plan", &good);
     for (what, how) in wrong {
         let mut value = good.clone();
         how(&mut value);
         assert!(!faults("plan", &value, false).is_empty(), "{what} fits");
     }
-    let mut observation = serde_json::to_value(&observations()[0]).unwrap();
+
+    let mut observation = serde_json::to_value(&sample_observations()[0]).unwrap();
     observation["nodes"]["1"]["draining"] = json!(false);
-    misfits("observation", &observation);
+    assert_invalid("observation", &observation);
+
     let mut line = journal_lines().remove(0);
     line["sum"] = json!("");
-    misfits("journal", &line);
-    misfits("event", &json!({"event": "step_started", "step": 1}));
+    assert_invalid("journal", &line);
+    assert_invalid("event", &json!({"event": "step_started", "step": 1}));
 }

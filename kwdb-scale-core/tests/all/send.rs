@@ -7,22 +7,26 @@ use kwdb_scale_core::execute::{Cancel, ObserveOptions, Operation, Ports, observe
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{FactSource, NodeLifecycle};
 
-fn spawned<T: Send + 'static>(_: T) {}
-fn sent<T: Send>(_: T) {}
+fn assert_spawnable<T: Send + 'static>(_: T) {}
+fn assert_send<T: Send>(_: T) {}
 
 #[test]
 fn operations_can_be_spawned() {
+    // The closures are never called. The test is that they compile.
     let _run = |mut operation: Operation| {
-        spawned(operation.events());
-        spawned(operation.canceller());
-        spawned(async move { operation.run().await });
+        assert_spawnable(operation.events());
+        assert_spawnable(operation.canceller());
+        assert_spawnable(async move { operation.run().await });
     };
-    let _advance = |operation: &mut Operation| sent(operation.advance(Duration::from_secs(1)));
+
+    let _advance = |operation: &mut Operation| assert_send(operation.advance(Duration::from_secs(1)));
+
     let _whole = |plan: Plan, ports: Ports, undo: bool| {
-        spawned(async move {
-            let mut operation = match undo {
-                true => Operation::resume(ports).await?,
-                false => Operation::begin_with_consent(plan, ports, None).await?,
+        assert_spawnable(async move {
+            let mut operation = if undo {
+                Operation::resume(ports).await?
+            } else {
+                Operation::begin_with_consent(plan, ports, None).await?
             };
             if undo {
                 operation.canceller().cancel(Cancel::Undo);
@@ -30,7 +34,8 @@ fn operations_can_be_spawned() {
             Ok::<_, kwdb_scale_core::execute::ExecuteError>(operation.run().await)
         });
     };
+
     let _observe = |facts: &dyn FactSource, hosts: &dyn NodeLifecycle, options: &ObserveOptions| {
-        sent(observe(facts, Some(hosts), options));
+        assert_send(observe(facts, Some(hosts), options));
     };
 }

@@ -331,6 +331,11 @@ const FACTS: &[Break] = &[
     breaks("a store in use", scale_out, |w| if let Some(Fact::Known(f)) = w.observation.hosts.get_mut(&host(5)) { f.stores[0].content = Fact::Known(StoreContent::InUse(vec!["CURRENT".into()])); }, &["observed-store-free"]),
 ];
 
+#[track_caller]
+fn assert_breaks_no_rule(world: &World) {
+    assert!(world.broken().is_empty(), "{}", world.verdict());
+}
+
 #[test]
 fn valid_plans_break_no_rule() {
     for (name, world) in all() {
@@ -359,68 +364,68 @@ const GONE: &[Break] = &[
 
 #[test]
 fn harmless_variations_of_a_plan_break_no_rule() {
-    let mut w = scale_in();
+    let mut world = scale_in();
     // Excluding a leaving node is what KWDB's manual advises. Node 9 is already removed.
-    constrain(&mut w, "'[-region=NODE5, -region=NODE6]'");
-    constrain(&mut w, "'{+region=NODE9: 1}'");
-    constrain(&mut w, "'[+ssd]'");
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    constrain(&mut world, "'[-region=NODE5, -region=NODE6]'");
+    constrain(&mut world, "'{+region=NODE9: 1}'");
+    constrain(&mut world, "'[+ssd]'");
+    assert_breaks_no_rule(&world);
 
     // Two nodes satisfy this constraint both before and after the change.
-    let mut w = replace();
-    constrain(&mut w, "'[-region=NODE2, -region=NODE3]'");
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    let mut world = replace();
+    constrain(&mut world, "'[-region=NODE2, -region=NODE3]'");
+    assert_breaks_no_rule(&world);
 
     // The partition has no replica to move. The range on the leaving node belongs to another table with a
     // similar id.
-    let mut w = scale_in();
-    zones(&mut w).push(partition_row("'[+region=NODE5]'"));
-    if let Fact::Known(ranges) = &mut w.observation.ranges {
+    let mut world = scale_in();
+    zones(&mut world).push(partition_row("'[+region=NODE5]'"));
+    if let Fact::Known(ranges) = &mut world.observation.ranges {
         ranges.push(range_row(60, "/Table/60", &[1, 2, 3]));
         ranges.push(range_row(61, "/Table/600/1", &[1, 2, 5]));
     }
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    assert_breaks_no_rule(&world);
 
     // Only one of three members is live in gossip, so a single gateway is accepted.
-    let mut w = single_replica_out();
+    let mut world = single_replica_out();
     for n in [2, 3] {
-        node(&mut w, n).is_live = Fact::Known(false);
+        node(&mut world, n).is_live = Fact::Known(false);
     }
-    w.plan.gateways.truncate(1);
-    join_mut(&mut w, 1).0.truncate(1);
-    w.seal();
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    world.plan.gateways.truncate(1);
+    join_mut(&mut world, 1).0.truncate(1);
+    world.seal();
+    assert_breaks_no_rule(&world);
 
     // Node 9 was left drained: marked, empty, still running.
-    let mut w = scale_in();
-    node(&mut w, 9).class = NodeClass::Leaving;
-    node(&mut w, 9).replicas = Fact::Known(0);
-    let mut print = w.plan.fingerprint.nodes[&NodeId(1)].clone();
+    let mut world = scale_in();
+    node(&mut world, 9).class = NodeClass::Leaving;
+    node(&mut world, 9).replicas = Fact::Known(0);
+    let mut print = world.plan.fingerprint.nodes[&NodeId(1)].clone();
     print.class = NodeClass::Leaving;
-    w.plan.fingerprint.nodes.insert(NodeId(9), print);
-    w.seal();
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    world.plan.fingerprint.nodes.insert(NodeId(9), print);
+    world.seal();
+    assert_breaks_no_rule(&world);
 
     // A setting that is already off needs no step.
-    let mut w = single_replica_out();
-    w.plan.steps.remove(0);
-    w.plan.fingerprint.settings.insert(SETTING.into(), Fact::Known("false".into()));
-    w.seal();
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    let mut world = single_replica_out();
+    world.plan.steps.remove(0);
+    world.plan.fingerprint.settings.insert(SETTING.into(), Fact::Known("false".into()));
+    world.seal();
+    assert_breaks_no_rule(&world);
 
     // A dead member does not prevent a scale-out, and stores that were not inspected violate no rule.
-    let mut w = scale_out();
-    let n = node(&mut w, 4);
+    let mut world = scale_out();
+    let n = node(&mut world, 4);
     n.class = NodeClass::Dead;
     n.is_available = Fact::Known(false);
     n.start_mode = Fact::unknown("no descriptor");
-    let print = w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
+    let print = world.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
     print.class = NodeClass::Dead;
     print.start_mode = Fact::unknown("no descriptor");
-    members_mut(&mut w).0.pop();
-    w.observation.hosts.clear();
-    w.seal();
-    assert!(w.broken().is_empty(), "{}", w.verdict());
+    members_mut(&mut world).0.pop();
+    world.observation.hosts.clear();
+    world.seal();
+    assert_breaks_no_rule(&world);
 }
 
 #[test]
@@ -432,6 +437,7 @@ fn each_mutation_violates_exactly_the_expected_rules() {
         if world.seal {
             world.seal();
         }
+
         let expected: BTreeSet<&str> = case.fires.iter().copied().collect();
         if world.broken() != expected {
             wrong.push(format!("{}: expected {expected:?}, got{}", case.what, world.verdict()));
@@ -454,6 +460,7 @@ fn rules_that_need_an_observation_are_skipped_without_one() {
         let mut world = (case.base)();
         (case.how)(&mut world);
         world.seal();
+
         let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
         let internal: BTreeSet<&str> = rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
         assert!(violated.is_subset(&internal), "{}: {violated:?}", case.what);
@@ -463,8 +470,10 @@ fn rules_that_need_an_observation_are_skipped_without_one() {
 #[test]
 fn a_violation_names_step_and_source() {
     let mut world = replace();
+    // Put the stop before the wait until the node is empty.
     world.plan.steps.swap(3, 4);
     world.seal();
+
     let text: Vec<String> = check(&world.plan, None).iter().map(ToString::to_string).collect();
     assert_eq!(
         text,
@@ -481,7 +490,8 @@ fn a_violation_names_step_and_source() {
 fn checker_accepts_equivalent_spellings_of_an_address() {
     for (name, mut world) in all() {
         for host in world.plan.request.inventory.hosts.values_mut() {
-            let (ip, port) = (host.address.host().to_owned(), host.address.port().unwrap());
+            let ip = host.address.host().to_owned();
+            let port = host.address.port().unwrap();
             host.address = Address::new(format!("[::ffff:{ip}]:{port}"));
         }
         world.seal();

@@ -90,10 +90,11 @@ fn oddity() -> impl Strategy<Value = Oddity> {
     ]
 }
 
-fn bend(cluster: &mut Cluster, oddity: &Oddity) {
+fn apply_oddity(cluster: &mut Cluster, oddity: &Oddity) {
     let at = |n: u32| (n as usize).saturating_sub(1);
     let live = cluster.liveness.len() - 1;
     let fits = |n: u32| at(n) < live;
+
     match oddity {
         Oddity::Dead(n) if fits(*n) => {
             cluster.liveness[at(*n)].expiration = cluster.liveness[live].expiration;
@@ -215,7 +216,7 @@ struct Recipe {
 }
 
 /// Generates clusters of 3 to 8 nodes, each with up to `oddities` values of [`Oddity`].
-fn recipes(oddities: usize) -> impl Strategy<Value = Recipe> {
+fn recipes_with_oddities(oddities: usize) -> impl Strategy<Value = Recipe> {
     let mode = prop_oneof![4 => Just(StartMode::MultiReplica), 1 => Just(StartMode::SingleReplica)];
     (3..9_u32, mode, prop::collection::vec(oddity(), 0..=oddities), operation(), options()).prop_map(
         |(members, mode, odd, operation, options)| Recipe { members, mode, odd, operation, options },
@@ -224,7 +225,7 @@ fn recipes(oddities: usize) -> impl Strategy<Value = Recipe> {
 
 /// Generates repairs of one dead node. The oddities often concern that node too.
 fn repairs() -> impl Strategy<Value = Recipe> {
-    (recipes(3), 2..5_u32, any::<bool>()).prop_map(|(mut recipe, dead, has_new_host)| {
+    (recipes_with_oddities(3), 2..5_u32, any::<bool>()).prop_map(|(mut recipe, dead, has_new_host)| {
         let nodes = vec![NodeRef::Id(NodeId(dead))];
         recipe.operation = if has_new_host {
             Goal::ReplaceGone { nodes, hosts: vec![host(10)] }
@@ -239,7 +240,7 @@ fn repairs() -> impl Strategy<Value = Recipe> {
 
 /// Generates scale-ins of a marked node, which is either empty or taken over.
 fn removals_of_marked_nodes() -> impl Strategy<Value = Recipe> {
-    (recipes(2), 4..6_u32, any::<bool>()).prop_map(|(mut recipe, marked, is_empty)| {
+    (recipes_with_oddities(2), 4..6_u32, any::<bool>()).prop_map(|(mut recipe, marked, is_empty)| {
         let mut options = ExtraOptions::default();
         options.take_over = !is_empty;
         recipe.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(marked))] }.with(options);
@@ -258,12 +259,18 @@ fn names_of_hosts(request: &Request) -> BTreeSet<u32> {
 }
 
 /// Runs the planner on many clusters; returns how many plans of each kind the checker saw.
-fn run(recipes: impl Strategy<Value = Recipe>, count: u32) -> BTreeMap<String, usize> {
+fn check_plans_and_count_kinds(
+    recipes: impl Strategy<Value = Recipe>,
+    count: u32,
+) -> BTreeMap<String, usize> {
     let seen: RefCell<BTreeMap<String, usize>> = RefCell::default();
     let mut runner = TestRunner::new(property::config(count));
     let result = runner.run(&recipes, |recipe| {
         let mut cluster = Cluster::new(recipe.members, &recipe.mode);
-        recipe.odd.iter().for_each(|o| bend(&mut cluster, o));
+        for oddity in &recipe.odd {
+            apply_oddity(&mut cluster, oddity);
+        }
+
         let request =
             Request { operation: recipe.operation, inventory: inventory(1..=10), options: recipe.options };
         let looked_at = names_of_hosts(&request).into_iter().map(|n| (host(n), free_host(n))).collect();
@@ -277,6 +284,7 @@ fn run(recipes: impl Strategy<Value = Recipe>, count: u32) -> BTreeMap<String, u
         let made = plan(&observation, &request, &Policy::default());
         let outcome = made.as_ref().map_or_else(|_| "refused".to_owned(), |p: &Plan| kind(p).to_owned());
         *seen.borrow_mut().entry(outcome).or_default() += 1;
+
         if let Ok(made) = made {
             let violations = check(&made, Some(&observation));
             let text: String = violations.iter().map(|v| format!("\n  {v}")).collect();
@@ -301,7 +309,7 @@ fn kind(plan: &Plan) -> &'static str {
 
 #[test]
 fn plans_for_healthy_clusters_pass_the_checker() {
-    let seen = run(recipes(0), 600);
+    let seen = check_plans_and_count_kinds(recipes_with_oddities(0), 600);
     for kind in ["out", "in", "replace", "nothing", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
     }
@@ -310,7 +318,7 @@ fn plans_for_healthy_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
-    let seen = run(recipes(3), 3000);
+    let seen = check_plans_and_count_kinds(recipes_with_oddities(3), 3000);
     for kind in ["out", "in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
     }
@@ -319,7 +327,7 @@ fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn repairs_that_the_checks_accept_pass_the_checker() {
-    let seen = run(repairs(), 3000);
+    let seen = check_plans_and_count_kinds(repairs(), 3000);
     for kind in ["in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
     }
@@ -328,7 +336,7 @@ fn repairs_that_the_checks_accept_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
-    let seen = run(removals_of_marked_nodes(), 3000);
+    let seen = check_plans_and_count_kinds(removals_of_marked_nodes(), 3000);
     for kind in ["in", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
     }
@@ -343,7 +351,7 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
         operation: Goal::ScaleOut { hosts: vec![host(4)] },
         options: Options::default(),
     };
-    assert!(run(Just(recipe), 1).contains_key("refused"));
+    assert!(check_plans_and_count_kinds(Just(recipe), 1).contains_key("refused"));
 }
 
 #[test]

@@ -14,11 +14,14 @@ static WORLDS: LazyLock<Vec<(&str, World)>> = LazyLock::new(all);
 
 /// Walks through the steps and describes the first unsafe one. This oracle shares no code with the checker's
 /// rules.
-fn danger(plan: &Plan) -> Option<String> {
+fn first_unsafe_step(plan: &Plan) -> Option<String> {
     let leaving: BTreeSet<NodeId> = plan.change.remove.iter().copied().collect();
-    let (mut marked, mut empty, mut stopped) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut marked = BTreeSet::new();
+    let mut empty = BTreeSet::new();
+    let mut stopped = BTreeSet::new();
     let mut set = BTreeSet::new();
     let mut proven = false;
+
     for (i, step) in plan.steps.iter().enumerate() {
         let wrong = proven
             || match step {
@@ -49,10 +52,12 @@ fn danger(plan: &Plan) -> Option<String> {
                 }
                 _ => false,
             };
+
         if wrong {
             return Some(format!("step {i}, {}", step.name()));
         }
     }
+
     if marked != leaving || empty != leaving || (!plan.steps.is_empty() && !proven) {
         return Some("not all was done".into());
     }
@@ -114,14 +119,18 @@ proptest! {
     #![proptest_config(property::config(256))]
 
     #[test]
-    fn shuffled_plans_that_pass_the_checker_are_safe(which in prop_oneof![7 => 0..7_usize, 2 => Just(12)], edits in prop::collection::vec(edit(), 1..5)) {
+    fn shuffled_plans_that_pass_the_checker_are_safe(
+        which in prop_oneof![7 => 0..7_usize, 2 => Just(12)],
+        edits in prop::collection::vec(edit(), 1..5),
+    ) {
         let (name, mut world) = WORLDS[which].clone();
         for edit in &edits {
             apply(&mut world.plan.steps, edit);
         }
         world.seal();
+
         if check(&world.plan, None).is_empty() {
-            prop_assert_eq!(danger(&world.plan), None, "{} after {:?}: {:?}", name, edits, world.plan.steps);
+            prop_assert_eq!(first_unsafe_step(&world.plan), None, "{} after {:?}: {:?}", name, edits, world.plan.steps);
         }
     }
 }
@@ -135,6 +144,7 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
             let stop = world.plan.steps.remove(stop);
             world.plan.steps.insert(at, stop);
             world.seal();
+
             let rules: Vec<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
             assert!(rules.contains(&"stop-after-empty"), "{rules:?}");
         }
@@ -144,12 +154,12 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
 #[test]
 fn oracle_accepts_valid_plans_and_rejects_those_missing_a_step() {
     for (name, world) in WORLDS.iter() {
-        assert_eq!(danger(&world.plan), None, "{name}");
+        assert_eq!(first_unsafe_step(&world.plan), None, "{name}");
         for a in 0..world.plan.steps.len() {
             let mut shorter = world.plan.clone();
             let gone = shorter.steps.remove(a);
             if matches!(gone, Step::Mark { .. } | Step::AwaitEmpty { .. } | Step::Verify { .. }) {
-                assert!(danger(&shorter).is_some(), "{name} without {gone:?}");
+                assert!(first_unsafe_step(&shorter).is_some(), "{name} without {gone:?}");
             }
         }
     }
