@@ -22,16 +22,81 @@ const FILES: [&str; 5] = ["ca.crt", "node.crt", "node.key", "client.root.crt", "
 /// State of the installation of certificates on one host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installed {
-    /// True for each of the node's and root's certificate that existed before the installation.
-    before: Option<(bool, bool)>,
+    /// The certificates that existed before the installation.
+    before: Option<HeldCertificates>,
     /// The installation was interrupted after its commit point.
-    half: bool,
+    is_half_done: bool,
     /// Temporary files are left behind.
-    left: bool,
+    has_leftovers: bool,
     /// The next installation will be interrupted.
-    cut: bool,
+    interrupts_next: bool,
     /// An installation created the certificate directory.
-    made: bool,
+    made_directory: bool,
+}
+
+impl Installed {
+    /// Notes what a host had before its first installation. Fails if this one is to be interrupted.
+    fn begin(&mut self, held: HeldCertificates) -> Result<(), PortError> {
+        if self.before.is_none() {
+            self.before = Some(held);
+            self.made_directory |= held.is_empty();
+        }
+
+        if self.interrupts_next {
+            self.interrupts_next = false;
+            self.is_half_done = true;
+            self.has_leftovers = true;
+            return Err(PortError::new(PortErrorKind::ConnectionLost, "the connection was lost"));
+        }
+        Ok(())
+    }
+
+    /// Returns how far the installation has replaced older certificates.
+    fn state(&self) -> CertificateState {
+        if self.is_half_done {
+            CertificateState::Half
+        } else if self.before.is_none_or(HeldCertificates::is_empty) {
+            CertificateState::Untouched
+        } else {
+            CertificateState::Installed
+        }
+    }
+}
+
+/// Which certificates a host has.
+#[derive(Clone, Copy, Debug)]
+struct HeldCertificates {
+    node: bool,
+    root: bool,
+}
+
+impl HeldCertificates {
+    const BOTH: Self = Self { node: true, root: true };
+
+    fn of(host: &SimHost) -> Self {
+        Self { node: host.node_certificate, root: host.root_certificate }
+    }
+
+    fn put_on(self, host: &mut SimHost) {
+        host.node_certificate = self.node;
+        host.root_certificate = self.root;
+    }
+
+    fn is_empty(self) -> bool {
+        !self.node && !self.root
+    }
+
+    /// Returns a message for each missing certificate.
+    fn faults(self) -> Vec<String> {
+        let mut faults = Vec::new();
+        if !self.node {
+            faults.push("node.crt is not there".to_owned());
+        }
+        if !self.root {
+            faults.push("client.root.crt is not there".to_owned());
+        }
+        faults
+    }
 }
 
 /// A `CertificateControl` that issues certificates of the cluster's CA to the simulated hosts.
@@ -43,9 +108,12 @@ impl SimCertificates {
         Self(world.clone())
     }
 
-    fn finish(&self, host: &HostName) {
-        self.0.edit_host(host, |h| (h.node_certificate, h.root_certificate) = (true, true));
-        self.0.installed(host, |i| (i.half, i.left) = (false, false));
+    fn complete_installation(&self, name: &HostName) {
+        self.0.edit_host(name, |host| HeldCertificates::BOTH.put_on(host));
+        self.0.with_installation(name, |installed| {
+            installed.is_half_done = false;
+            installed.has_leftovers = false;
+        });
     }
 }
 
@@ -65,16 +133,18 @@ impl CertificateControl for SimCertificates {
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError> {
         self.0.advance(CALL);
         let security = self.0.cluster().config().security.clone();
-        let Fact::Known(fingerprint_) = fingerprint(&security) else {
+        let Fact::Known(ca_fingerprint) = fingerprint(&security) else {
             return Err(PortError::new(PortErrorKind::Config, "the cluster is insecure"));
         };
+
         let mut trusted = BTreeMap::from([("the operator".to_owned(), fingerprint(&security))]);
         for host in members {
             trusted.insert(format!("host {host}"), fingerprint(&self.0.host(host)?.security));
         }
+
         Ok(AuthorityFacts {
             place: "host n1".to_owned(),
-            fingerprint: fingerprint_,
+            fingerprint: ca_fingerprint,
             not_after: self.0.now() + Duration::from_secs(10 * 365 * 86_400),
             can_sign: Fact::Known(true),
             key: None,
@@ -88,31 +158,26 @@ impl CertificateControl for SimCertificates {
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
         self.0.advance(CALL);
         let host = self.0.host(&job.host)?;
-        let installed = self.0.installed(&job.host, |i| i.clone());
-        let (node, root) = (host.node_certificate, host.root_certificate);
-        let empty = installed.made && !node && !root;
-        let missing = |there: bool, file: &str| (!there).then(|| format!("{file} is not there"));
-        let state = match (installed.half, installed.before) {
-            (true, _) => CertificateState::Half,
-            (false, Some((false, false)) | None) => CertificateState::Untouched,
-            (false, Some(_)) => CertificateState::Installed,
-        };
+        let installed = self.0.with_installation(&job.host, |installed| installed.clone());
+        let held = HeldCertificates::of(&host);
+
+        let mut leftovers = Vec::new();
+        if installed.has_leftovers {
+            leftovers.push(format!("/tmp/kwdb-scale-{} on host n1", job.tag));
+        }
+        if installed.made_directory && held.is_empty() && job.made.is_some() {
+            leftovers.push(host.certs_dir.clone());
+        }
+
+        let lacks_directory = held.is_empty() && !installed.made_directory;
         Ok(CertificateFacts {
             remains: Vec::new(),
             joining: None,
-            missing: (!node && !root && !installed.made).then(|| host.certs_dir.clone()),
-            state,
-            present: if node || root { FILES.map(str::to_owned).to_vec() } else { Vec::new() },
-            faults: [missing(node, "node.crt"), missing(root, "client.root.crt")]
-                .into_iter()
-                .flatten()
-                .collect(),
-            leftovers: installed
-                .left
-                .then(|| format!("/tmp/kwdb-scale-{} on host n1", job.tag))
-                .into_iter()
-                .chain((empty && job.made.is_some()).then(|| host.certs_dir.clone()))
-                .collect(),
+            missing: lacks_directory.then(|| host.certs_dir.clone()),
+            state: installed.state(),
+            present: if held.is_empty() { Vec::new() } else { FILES.map(str::to_owned).to_vec() },
+            faults: held.faults(),
+            leftovers,
             kept: format!("{}.old-{}", host.certs_dir, job.tag),
         })
     }
@@ -120,40 +185,35 @@ impl CertificateControl for SimCertificates {
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
         self.0.advance(CALL);
         let host = self.0.host(&job.host)?;
-        let cut = self.0.installed(&job.host, |i| {
-            i.made |= i.before.is_none() && !host.node_certificate && !host.root_certificate;
-            i.before.get_or_insert((host.node_certificate, host.root_certificate));
-            let cut = std::mem::take(&mut i.cut);
-            if cut {
-                (i.half, i.left) = (true, true);
-            }
-            cut
-        });
-        if cut {
-            return Err(PortError::new(PortErrorKind::ConnectionLost, "the connection was lost"));
-        }
-        self.finish(&job.host);
+
+        self.0.with_installation(&job.host, |installed| installed.begin(HeldCertificates::of(&host)))?;
+        self.complete_installation(&job.host);
         Ok(())
     }
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
         self.0.advance(CALL);
-        let before = self.0.installed(&job.host, |i| {
-            let made = i.made && job.made.is_none();
-            std::mem::replace(i, Installed { made, ..Installed::default() }).before
+
+        let before = self.0.with_installation(&job.host, |installed| {
+            let before = installed.before;
+            // The directory is removed only if the job says that it was made.
+            let made_directory = installed.made_directory && job.made.is_none();
+            *installed = Installed { made_directory, ..Installed::default() };
+            before
         });
+
         if let Some(before) = before {
-            self.0.edit_host(&job.host, |h| (h.node_certificate, h.root_certificate) = before);
+            self.0.edit_host(&job.host, |host| before.put_on(host));
         }
         Ok(())
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
         self.0.advance(CALL);
-        if self.0.installed(&job.host, |i| i.half) {
-            self.finish(&job.host);
+        if self.0.with_installation(&job.host, |installed| installed.is_half_done) {
+            self.complete_installation(&job.host);
         }
-        self.0.installed(&job.host, |i| i.left = false);
+        self.0.with_installation(&job.host, |installed| installed.has_leftovers = false);
         Ok(())
     }
 }
@@ -162,16 +222,19 @@ impl World {
     /// Interrupts the next installation of certificates on this host, leaving it half done and with temporary
     /// files.
     pub fn cut_certificates(&self, host: &HostName) {
-        self.installed(host, |i| i.cut = true);
+        self.with_installation(host, |installed| installed.interrupts_next = true);
     }
 
     /// Returns `true` if an installation created the host's certificate directory and it is now empty.
     pub fn certificates_left_empty(&self, host: &SimHost) -> bool {
-        self.installed(&host.name, |i| i.made) && !host.node_certificate && !host.root_certificate
+        self.with_installation(&host.name, |installed| installed.made_directory)
+            && HeldCertificates::of(host).is_empty()
     }
 
     /// Returns `true` if any host has a half-done installation of certificates, or temporary files of one.
     pub fn certificates_unfinished(&self) -> bool {
-        self.hosts().iter().any(|h| self.installed(&h.name, |i| i.half || i.left))
+        self.hosts().iter().any(|host| {
+            self.with_installation(&host.name, |installed| installed.is_half_done || installed.has_leftovers)
+        })
     }
 }

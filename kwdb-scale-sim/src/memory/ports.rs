@@ -21,7 +21,7 @@ use kwdb_scale_rpc::EnqueueError;
 
 use super::World;
 use super::silence::give_way;
-use crate::model::{Enqueue, EnqueueRun, Phase, QueryError, RpcError};
+use crate::model::{Enqueue, EnqueueRun, MarkChange, Phase, QueryError, RpcError};
 
 /// Virtual time that a query takes.
 const QUERY: Duration = Duration::from_millis(8);
@@ -40,7 +40,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 /// Returns a fake process id for the model's process `number`.
-fn pid(number: u64) -> u32 {
+pub(super) fn pid(number: u64) -> u32 {
     1000 + number as u32
 }
 
@@ -177,14 +177,14 @@ impl SettingsControl for SimSettings {
 
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
         self.connect(gateway).await?;
-        let done = self.0.cluster().set_setting(name, value);
-        done.map_err(|e| PortError::new(PortErrorKind::CommandFailed, e.to_string()))
+        let result = self.0.cluster().set_setting(name, value);
+        result.map_err(|refusal| PortError::new(PortErrorKind::CommandFailed, refusal.to_string()))
     }
 
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
         self.connect(gateway).await?;
-        let done = self.0.cluster().reset_setting(name);
-        done.map_err(|e| PortError::new(PortErrorKind::CommandFailed, e.to_string()))
+        let result = self.0.cluster().reset_setting(name);
+        result.map_err(|refusal| PortError::new(PortErrorKind::CommandFailed, refusal.to_string()))
     }
 }
 
@@ -203,16 +203,16 @@ impl SimControl {
         &self,
         via: &Address,
         nodes: &[NodeId],
-        mark: bool,
+        change: MarkChange,
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         Self::refuse_empty(nodes)?;
         self.world.advance(CALL);
-        if self.world.cluster().hold_call(via, nodes, mark) {
+        if self.world.cluster().hold_call(via, nodes, change) {
             return Err(self.world.time_out(via, deadline).await);
         }
 
-        let done = self.world.cluster().set_bit(via, nodes, mark);
+        let done = self.world.cluster().change_marks(via, nodes, change);
         finish_call(&self.world, via, done, deadline).await
     }
 
@@ -233,7 +233,7 @@ impl DecommissionControl for SimControl {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.set_mark(&via.address, nodes, true, deadline).await
+        self.set_mark(&via.address, nodes, MarkChange::Decommission, deadline).await
     }
 
     async fn recommission(
@@ -242,7 +242,7 @@ impl DecommissionControl for SimControl {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.set_mark(&via.address, nodes, false, deadline).await
+        self.set_mark(&via.address, nodes, MarkChange::Recommission, deadline).await
     }
 
     async fn status(
@@ -301,6 +301,7 @@ impl ReplicateQueue for SimControl {
             range: range.0,
             skip_should_queue: true,
         };
+
         let until = self.world.now() + deadline;
         self.world.connect_to_node(&via.address, deadline).await?;
         let begun = self.world.cluster().enqueue_range(&via.address, &job);
@@ -310,7 +311,9 @@ impl ReplicateQueue for SimControl {
         let mut request = Request { world: &self.world, runs };
         loop {
             self.world.let_time_pass(STEP).await;
-            request.runs.iter_mut().for_each(|run| self.world.cluster().enqueue_goes_on(run));
+            for run in &mut request.runs {
+                self.world.cluster().enqueue_goes_on(run);
+            }
             if request.runs.iter().all(|run| run.ended.is_some()) {
                 break;
             }
@@ -318,8 +321,9 @@ impl ReplicateQueue for SimControl {
                 return Err(PortError::new(PortErrorKind::Deadline, "the queue is not done with the range"));
             }
         }
-        let words = request.runs.iter().find_map(|run| run.ended.clone().filter(|words| !words.is_empty()));
-        words.map_or(Ok(Enqueued::Processed), |words| EnqueueError::new(&words).into_outcome())
+
+        let error = request.runs.iter().find_map(|run| run.ended.clone().filter(|error| !error.is_empty()));
+        error.map_or(Ok(Enqueued::Processed), |error| EnqueueError::new(&error).into_outcome())
     }
 }
 
@@ -331,7 +335,9 @@ struct Request<'a> {
 
 impl Drop for Request<'_> {
     fn drop(&mut self) {
-        self.runs.iter().for_each(|run| self.world.cluster().enqueue_left(run));
+        for run in &self.runs {
+            self.world.cluster().enqueue_left(run);
+        }
         self.world.requests().fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -347,20 +353,18 @@ impl NodeLifecycle for SimLifecycle {
     async fn inspect(&self, name: &HostName) -> Result<HostFacts, PortError> {
         let host = self.0.connect_to_host(name).await?;
         self.0.advance(CALL);
+
         let cluster = self.0.cluster();
-        let stores = host.stores.iter().map(|path| {
-            let found = cluster.store_files(&host.store_key(path));
-            let content = match found.is_empty() {
-                true => StoreContent::Absent,
-                false => StoreContent::InUse(found.into_iter().map(str::to_owned).collect()),
-            };
-            StoreFacts::new(path, Fact::Known(content))
-        });
-        let users = host.stores.iter().filter_map(|path| cluster.store_user(&host.store_key(path)));
-        let user = |number| DirectoryUser::new(DirectoryHold::Node, pid(number), "kaiwudb", "kwbase");
-        let users: Vec<DirectoryUser> = users.map(user).collect();
-        let own = [Some(&host.address), host.sql_address.as_ref(), host.http_address.as_ref()];
-        let listening = own.into_iter().flatten().filter(|a| cluster.listening(a)).cloned().collect();
+        let stores =
+            host.stores.iter().map(|path| store_facts(path, &cluster.store_files(&host.store_key(path))));
+        let users: Vec<DirectoryUser> = host
+            .stores
+            .iter()
+            .filter_map(|path| cluster.store_user(&host.store_key(path)))
+            .map(|number| DirectoryUser::new(DirectoryHold::Node, pid(number), "kaiwudb", "kwbase"))
+            .collect();
+        let listening = host.addresses().filter(|address| cluster.listening(address)).cloned().collect();
+
         let secure = host.security.is_secure();
         let mut facts = HostFacts::new(host.name.clone(), secure);
         facts.build = Fact::Known(host.build.clone().unwrap_or_else(|| cluster.config().version.clone()));
@@ -396,23 +400,11 @@ impl NodeLifecycle for SimLifecycle {
             let text = "cannot load certificates: no node certificate found";
             return Ok(StartOutcome::Failed(text.to_owned()));
         }
+
         let started = self.0.cluster().start_node(host.node_start(node.mode.clone(), node.join.clone()));
-        let ready_at = match started {
-            Ok(reply) => reply.ready_at,
-            Err(error) => return Ok(StartOutcome::Failed(error.to_string())),
-        };
-        let until = ready_at.min(self.0.now() + node.deadline);
-        loop {
-            let view = self.0.cluster().process(&host.address);
-            match view.map(|p| (p.phase, p.process)) {
-                Some((Phase::Exited { message, .. }, _)) => return Ok(StartOutcome::Failed(message)),
-                Some((Phase::Serving, _)) => return Ok(StartOutcome::Started),
-                Some((_, _)) if self.0.now() >= ready_at => return Ok(StartOutcome::Started),
-                Some((_, number)) if self.0.now() >= until => {
-                    return Ok(StartOutcome::StillStarting(pid(number)));
-                }
-                _ => self.0.advance(Duration::from_millis(50)),
-            }
+        match started {
+            Ok(reply) => Ok(await_start(&self.0, &host.address, reply.ready_at, node.deadline)),
+            Err(error) => Ok(StartOutcome::Failed(error.to_string())),
         }
     }
 
@@ -430,6 +422,7 @@ impl NodeLifecycle for SimLifecycle {
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let host = self.0.connect_to_host(&job.host).await?;
         self.0.advance(CALL);
+
         for directory in &job.directories {
             if !self.0.cluster().wipe_store(&host.store_key(&directory.path)) {
                 let message = format!("a process runs on {}; end it first", directory.path);
@@ -447,8 +440,9 @@ impl NodeLifecycle for SimLifecycle {
     ) -> Result<(), PortError> {
         let host = self.0.connect_to_host(host).await?;
         self.0.advance(CALL);
-        let first = host.stores.first().map(|path| host.store_key(path)).unwrap_or_default();
-        self.0.cluster().write_start_mode(&first, mode);
+
+        let first_store = host.stores.first().map(|path| host.store_key(path)).unwrap_or_default();
+        self.0.cluster().write_start_mode(&first_store, mode);
         Ok(())
     }
 
@@ -491,29 +485,58 @@ impl NodeLifecycle for SimLifecycle {
         self.0.advance(CALL);
         let BegunWork::Start(name) = begun else { return Ok(None) };
         let host = self.0.connect_to_host(name).await?;
-        let runs = match self.0.cluster().process(&host.address) {
+
+        let is_running = match self.0.cluster().process(&host.address) {
             Some(view) => !matches!(view.phase, Phase::Exited { .. }),
             None => false,
         };
-        Ok(runs.then(|| format!("the node that was started on host {name}")))
+        Ok(is_running.then(|| format!("the node that was started on host {name}")))
     }
 }
 
+fn store_facts(path: &str, files: &[&str]) -> StoreFacts {
+    let content = if files.is_empty() {
+        StoreContent::Absent
+    } else {
+        StoreContent::InUse(files.iter().copied().map(str::to_owned).collect())
+    };
+    StoreFacts::new(path, Fact::Known(content))
+}
+
+/// Advances time until a process serves or exits, its start command returns at `ready_at`, or `deadline` ends.
+fn await_start(world: &World, address: &Address, ready_at: Timestamp, deadline: Duration) -> StartOutcome {
+    let until = world.now() + deadline;
+    loop {
+        let view = world.cluster().process(address);
+        if let Some(view) = view {
+            match view.phase {
+                Phase::Exited { message, .. } => return StartOutcome::Failed(message),
+                Phase::Serving => return StartOutcome::Started,
+                _ if world.now() >= ready_at => return StartOutcome::Started,
+                _ if world.now() >= until => return StartOutcome::StillStarting(pid(view.process)),
+                _ => {}
+            }
+        }
+        world.advance(Duration::from_millis(50));
+    }
+}
+
+/// Repeats the `Drain` call until the node reports that it had nothing left to do.
 async fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
     let until = world.now() + node.deadline;
     loop {
         let begun = world.cluster().refuse_clients(&node.address);
         finish_call(world, &node.address, begun, node.deadline).await?;
 
-        let clients = world.cluster().drain_waits_until(&node.address);
-        let done = clients.unwrap_or_else(|| world.now()) + Duration::from_secs(1);
-        world.advance_to(done.min(until));
+        let clients_gone_at = world.cluster().drain_waits_until(&node.address);
+        let call_ends_at = clients_gone_at.unwrap_or_else(|| world.now()) + Duration::from_secs(1);
+        world.advance_to(call_ends_at.min(until));
         if world.now() >= until {
             return Err(world.time_out(&node.address, Duration::ZERO).await);
         }
 
-        let left = world.cluster().drain(&node.address);
-        if finish_call(world, &node.address, left, node.deadline).await? == 0 {
+        let work_done = world.cluster().drain(&node.address);
+        if finish_call(world, &node.address, work_done, node.deadline).await? == 0 {
             return Ok(());
         }
     }

@@ -24,13 +24,17 @@ type Act = Box<dyn FnOnce(&mut Cluster) + Send>;
 type Condition = Box<dyn Fn(&Cluster) -> bool + Send>;
 
 struct Scripted {
-    at: Option<Timestamp>,
-    when: Option<Condition>,
+    trigger: Trigger,
     act: Act,
 }
 
+enum Trigger {
+    At(Timestamp),
+    When(Condition),
+}
+
 /// Interval at which the script's conditions are evaluated.
-const LOOK: Duration = Duration::from_millis(500);
+const CONDITION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A machine on which a node may run.
 #[derive(Clone, Debug)]
@@ -97,7 +101,7 @@ impl SimHost {
             locality: self.locality.clone(),
             mode,
             join,
-            stores: self.stores.iter().map(|s| self.store_key(s)).collect(),
+            stores: self.stores.iter().map(|path| self.store_key(path)).collect(),
             build: self.build.clone(),
             security: self.security.clone(),
         }
@@ -109,11 +113,13 @@ impl SimHost {
             Security::Insecure => kwbase::Security::Insecure,
             Security::Ca(_) => kwbase::Security::Certs { certs_dir: self.certs_dir.clone() },
         };
+
         let mut host = KwbaseHost::new(self.name.clone(), security);
         host.stores = self.stores.iter().map(StoreSpec::new).collect();
         host.listen_addr = Some(self.address.clone());
         host.sql_addr = self.sql_address.clone();
         host.http_addr = self.http_address.clone();
+
         // The model has no brpc, so any port that no simulated node uses will do.
         let port = self.address.port().unwrap_or_default().saturating_add(1000);
         host.brpc_addr = Some(Address::new(format!("{}:{port}", self.address.host())));
@@ -121,12 +127,19 @@ impl SimHost {
         host
     }
 
+    /// Returns the RPC, SQL and HTTP addresses that are set for its node.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        [Some(&self.address), self.sql_address.as_ref(), self.http_address.as_ref()].into_iter().flatten()
+    }
+
+    /// Returns what a `kwbase` command finds on this host.
     pub(crate) fn client_env(&self) -> ClientEnv {
         let mut certs = BTreeMap::new();
         if let Security::Ca(ca) = &self.security {
             let clients = if self.root_certificate { vec!["root".to_owned()] } else { Vec::new() };
             certs.insert(self.certs_dir.clone(), Certs { ca: Some(ca.clone()), clients });
         }
+
         ClientEnv {
             certs,
             default_certs: None,
@@ -214,7 +227,8 @@ impl World {
     pub fn started_with(config: Config, mode: StartMode, nodes: u16) -> Self {
         let security = config.security.clone();
         let world = Self::new(config);
-        let hosts = (1..=nodes).map(|n| SimHost { security: security.clone(), ..SimHost::numbered(n) });
+        let hosts =
+            (1..=nodes).map(|number| SimHost { security: security.clone(), ..SimHost::numbered(number) });
         world.start_all(&mode, hosts.collect());
         world
     }
@@ -222,36 +236,45 @@ impl World {
     /// Starts nodes on `hosts` one after the other, so that the n-th host gets the n-th id, initialises the
     /// cluster through the first, and waits until nothing is under-replicated (at most ten minutes).
     pub fn start_all(&self, mode: &StartMode, hosts: Vec<SimHost>) {
-        let join: Vec<Address> = hosts.iter().map(|h| h.address.clone()).collect();
-        for (i, host) in hosts.into_iter().enumerate() {
+        let join: Vec<Address> = hosts.iter().map(|host| host.address.clone()).collect();
+        for (position, host) in hosts.into_iter().enumerate() {
             let start = host.node_start(mode.clone(), join.clone());
             let address = host.address.clone();
             self.add_host(host);
             if self.cluster().start_node(start).is_err() {
                 continue;
             }
-            let waits = if i == 0 { Phase::Waiting } else { Phase::Serving };
-            for _ in 0..100 {
-                self.advance(Duration::from_millis(100));
-                if self.cluster().process(&address).is_some_and(|p| p.phase == waits) {
-                    break;
-                }
-            }
-            if i == 0 {
+
+            if position == 0 {
+                self.await_phase(&address, &Phase::Waiting);
                 // This fails if the node had no join list, since it has then initialised itself.
                 let _ = self.cluster().init(&address);
                 self.advance(Duration::from_millis(100));
+            } else {
+                self.await_phase(&address, &Phase::Serving);
             }
         }
-        let many = matches!(mode, StartMode::MultiReplica);
+
+        let replicates = matches!(mode, StartMode::MultiReplica);
         for _ in 0..600 {
             self.advance(Duration::from_secs(1));
-            if !many || self.cluster().under_replicated() == 0 {
+            if !replicates || self.cluster().under_replicated() == 0 {
                 break;
             }
         }
+
         // Wait until gossip has reached every gateway and every node has written its status.
         self.advance(Duration::from_secs(15));
+    }
+
+    /// Advances time until the process at `address` is in `phase`, for at most ten seconds.
+    fn await_phase(&self, address: &Address, phase: &Phase) {
+        for _ in 0..100 {
+            self.advance(Duration::from_millis(100));
+            if self.cluster().process(address).is_some_and(|process| process.phase == *phase) {
+                return;
+            }
+        }
     }
 
     /// Locks the model of the cluster. Drop the guard before any `await` or other use of the world, which would deadlock.
@@ -290,13 +313,20 @@ impl World {
             if now >= until {
                 return;
             }
-            let script = lock(&self.inner.script);
-            let times = script.iter().filter_map(|s| s.at).filter(|t| *t > now);
-            let look = script.iter().any(|s| s.when.is_some()).then(|| now + LOOK);
-            let next = times.chain(look).min().map_or(until, |t| t.min(until));
-            drop(script);
+
+            let next = self.next_script_time(now).map_or(until, |time| time.min(until));
             self.cluster().advance_to(next);
         }
+    }
+
+    /// Returns the first time after `now` at which a scripted event may become due.
+    fn next_script_time(&self, now: Timestamp) -> Option<Timestamp> {
+        let script = lock(&self.inner.script);
+        let times = script.iter().map(|event| match event.trigger {
+            Trigger::At(time) => time,
+            Trigger::When(_) => now + CONDITION_INTERVAL,
+        });
+        times.filter(|time| *time > now).min()
     }
 
     /// Makes the world age by a second for each second of tokio's time, for as long as it exists.
@@ -332,13 +362,16 @@ impl World {
         });
     }
 
+    /// Runs and removes each scripted event that is due.
     fn run_script(&self, now: Timestamp) {
         loop {
             let mut script = lock(&self.inner.script);
-            let due = script.iter().position(|s| {
-                s.at.is_some_and(|t| t <= now) || s.when.as_ref().is_some_and(|w| w(&self.cluster()))
+            let due = script.iter().position(|event| match &event.trigger {
+                Trigger::At(time) => *time <= now,
+                Trigger::When(condition) => condition(&self.cluster()),
             });
             let Some(due) = due else { return };
+
             let scripted = script.remove(due);
             drop(script);
             (scripted.act)(&mut self.cluster());
@@ -364,10 +397,14 @@ impl World {
 
     /// Starts the node of a host again on its existing stores. Returns `false` if the host never had a node, or if it cannot start.
     pub fn restart(&self, host: &str) -> bool {
+        if self.node_on(host).is_none() {
+            return false;
+        }
+        let Ok(host) = self.host(&host.into()) else { return false };
+        let Some(mode) = self.cluster().start_mode().cloned() else { return false };
+
         let join = self.hosts().into_iter().map(|host| host.address).collect();
-        let mode = self.node_on(host).and_then(|_| self.cluster().start_mode().cloned());
-        let start = self.host(&host.into()).ok().zip(mode).map(|(host, mode)| host.node_start(mode, join));
-        start.is_some_and(|start| self.cluster().start_node(start).is_ok())
+        self.cluster().start_node(host.node_start(mode, join)).is_ok()
     }
 
     /// Cuts the node of a host off from the other nodes. Returns `false` if the host is unknown.
@@ -405,7 +442,7 @@ impl World {
 
     /// Schedules `act` to run at `time`.
     pub fn at(&self, time: Timestamp, act: impl FnOnce(&mut Cluster) + Send + 'static) {
-        lock(&self.inner.script).push(Scripted { at: Some(time), when: None, act: Box::new(act) });
+        lock(&self.inner.script).push(Scripted { trigger: Trigger::At(time), act: Box::new(act) });
     }
 
     /// Runs `act` once, as soon as `condition` holds. The condition is checked every half second of virtual
@@ -415,7 +452,7 @@ impl World {
         condition: impl Fn(&Cluster) -> bool + Send + 'static,
         act: impl FnOnce(&mut Cluster) + Send + 'static,
     ) {
-        let scripted = Scripted { at: None, when: Some(Box::new(condition)), act: Box::new(act) };
+        let scripted = Scripted { trigger: Trigger::When(Box::new(condition)), act: Box::new(act) };
         lock(&self.inner.script).push(scripted);
     }
 
@@ -439,10 +476,12 @@ impl World {
 
     /// Returns an inventory of all hosts.
     pub fn inventory(&self) -> Inventory {
-        let host = |h: SimHost| {
-            (h.name, InventoryHost { address: h.address, sql_address: h.sql_address, brpc_address: None })
-        };
-        Inventory { hosts: self.hosts().into_iter().map(host).collect(), ..Inventory::default() }
+        let hosts = self.hosts().into_iter().map(|host| {
+            let entry =
+                InventoryHost { address: host.address, sql_address: host.sql_address, brpc_address: None };
+            (host.name, entry)
+        });
+        Inventory { hosts: hosts.collect(), ..Inventory::default() }
     }
 
     /// Returns the id of the node that runs, or last ran, on a host.
@@ -457,10 +496,12 @@ impl World {
         }
     }
 
-    pub(crate) fn installed<R>(&self, host: &HostName, edit: impl FnOnce(&mut Installed) -> R) -> R {
+    /// Reads or changes the state of the installation of certificates on a host.
+    pub(crate) fn with_installation<R>(&self, host: &HostName, edit: impl FnOnce(&mut Installed) -> R) -> R {
         edit(lock(&self.inner.certificates).entry(host.clone()).or_default())
     }
 
+    /// Locks the contents of the hosts' files, by host and path.
     pub(crate) fn files(&self) -> MutexGuard<'_, BTreeMap<(HostName, String), Vec<u8>>> {
         lock(&self.inner.files)
     }
@@ -493,9 +534,10 @@ impl World {
 
     /// Returns a fact source with every host as a seed.
     pub fn facts(&self) -> SimFacts {
+        // Shorter names come first, so that `n2` precedes `n10`.
         let mut hosts = self.hosts();
-        hosts.sort_by_key(|h| (h.name.as_str().len(), h.name.clone()));
-        SimFacts::new(self, hosts.iter().map(|h| h.sql().clone()).collect())
+        hosts.sort_by_key(|host| (host.name.as_str().len(), host.name.clone()));
+        SimFacts::new(self, hosts.iter().map(|host| host.sql().clone()).collect())
     }
 
     /// Returns a transport that runs command lines on the hosts.

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kwdb_scale_core::rows::RangeKind;
-use kwdb_scale_core::topology::{NodeId, StoreId};
+use kwdb_scale_core::topology::{Locality, NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
 use super::pool::StoreStatus;
-use super::state::Member;
+use super::state::{ROUTINE_PRIORITY, Range, Store};
 use super::time::nanos;
+use super::zones::Constraint;
 
 /// The next action that a range needs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -24,6 +25,7 @@ pub(crate) enum Action {
     Remove(StoreId),
     /// Remove a surplus replica. None is on a dead or decommissioning store.
     RemoveExtra,
+    /// Nothing is wrong, but a replica or the lease may move for balance.
     Consider,
 }
 
@@ -35,10 +37,44 @@ impl Action {
             Self::Replace(_) => 5_000,
             Self::Remove(_) => 1_000,
             Self::RemoveExtra => 100,
-            Self::Consider => 1,
+            Self::Consider => ROUTINE_PRIORITY,
             Self::None => 0,
         }
     }
+}
+
+/// Who has a range processed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Initiator {
+    /// The replicate queue of the leaseholder.
+    Queue,
+    /// An `EnqueueRange` request, which runs beside that queue.
+    Request,
+}
+
+impl Initiator {
+    /// Returns the store whose queue has to wait for a copy that `holder` starts.
+    fn waiting_queue(self, holder: StoreId) -> Option<StoreId> {
+        match self {
+            Self::Queue => Some(holder),
+            Self::Request => None,
+        }
+    }
+}
+
+/// The outcome of one action on a range.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Processed {
+    CopyStarted,
+    NothingCopied,
+}
+
+/// How much a range gains from one of its replicas. Earlier fields count first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ReplicaWorth {
+    meets_constraints: bool,
+    diversity: u64,
+    is_lightly_loaded: bool,
 }
 
 /// Fraction of disk usage above which a store refuses a missing replica. The limit for rebalancing follows.
@@ -47,42 +83,41 @@ const FULL_FOR_REBALANCE: f64 = 0.925;
 
 impl Cluster {
     /// Gives `store` the lease of a range whose leaseholder is no longer live.
-    pub(crate) fn takeover_by(&mut self, range: usize, store: StoreId) {
-        self.touch(range);
-        let Some(r) = self.ranges.get(range) else { return };
-        if r.leaseholder.is_none_or(|h| !self.store_live(h)) && r.voters.contains(&store) {
-            self.takeover(range, Some(store));
-        }
-    }
+    pub(crate) fn take_lease_if_expired(&mut self, index: usize, store: StoreId) {
+        self.touch(index);
 
-    /// Returns `Some` if the range needs a new replica. The inner value is the store whose replica it
-    /// replaces, if any.
-    pub(crate) fn needs_place(&self, range: usize) -> Option<Option<StoreId>> {
-        match self.action(range) {
-            Action::Add => Some(None),
-            Action::Replace(old) => Some(Some(old)),
-            _ => None,
+        let Some(range) = self.ranges.get(index) else { return };
+        let has_live_holder = range.leaseholder.is_some_and(|holder| self.store_live(holder));
+        if !has_live_holder && range.voters.contains(&store) {
+            self.take_over_lease(index, Some(store));
         }
     }
 
     /// Returns `true` if the replicate queue of `store` has work for the range (`shouldQueue`). The two
     /// settings that exclude time-series ranges apply only here, so they have no effect on a range that is
     /// queued for another reason.
-    pub(crate) fn should_queue(&self, range: usize, store: StoreId) -> bool {
-        let Some(r) = self.ranges.get(range) else { return false };
-        let lenient = self.policies.get(r.policy).is_some_and(|p| p.lenient);
-        let held_back = |setting| r.kind == RangeKind::TimeSeries && !lenient && !self.flag(setting);
-        match self.action_by(range, store) {
-            Action::None => self.is_copied_by_request(range),
-            Action::Replace(old) | Action::Remove(old) if self.status_by(store, old) == StoreStatus::Dead => {
-                !held_back("kv.allocator.ts_store_dead_rebalance.enabled")
+    pub(crate) fn should_queue(&self, index: usize, store: StoreId) -> bool {
+        let Some(range) = self.ranges.get(index) else { return false };
+        match self.next_action_seen_by(index, store) {
+            Action::None => self.is_copied_by_request(index),
+            Action::Replace(old) | Action::Remove(old)
+                if self.status_seen_by(store, old) == StoreStatus::Dead =>
+            {
+                !self.is_held_back_by(range, "kv.allocator.ts_store_dead_rebalance.enabled")
             }
             Action::Consider => {
-                !held_back("kv.allocator.ts_consider_rebalance.enabled")
-                    && (self.rebalance_targets(range).is_some() || self.lease_move(range, store).is_some())
+                !self.is_held_back_by(range, "kv.allocator.ts_consider_rebalance.enabled")
+                    && (self.rebalance_targets(index).is_some()
+                        || self.lease_rebalance_target(index, store).is_some())
             }
             _ => true,
         }
+    }
+
+    /// Returns `true` for a time-series range while `setting` is off. Partitions by hash points ignore it.
+    fn is_held_back_by(&self, range: &Range, setting: &str) -> bool {
+        let has_hash_points = self.policies.get(range.policy).is_some_and(|policy| policy.lenient);
+        range.kind == RangeKind::TimeSeries && !has_hash_points && !self.is_setting_on(setting)
     }
 
     /// Returns `true` if a snapshot is in flight that was started by an `EnqueueRange` request rather than by
@@ -90,175 +125,216 @@ impl Cluster {
     fn is_copied_by_request(&self, range: usize) -> bool {
         self.ranges
             .get(range)
-            .and_then(|r| r.change)
+            .and_then(|range| range.change)
             .is_some_and(|change| change.queue.is_none() && self.now < change.arrives)
     }
 
     /// Runs a store's replicate queue in order of priority, until it is empty or has started a copy.
-    pub(crate) fn work(&mut self, process: usize, store: StoreId) {
-        if !self.works(process) || !self.store_up(store) || self.is_mpp() {
+    pub(crate) fn run_replicate_queue(&mut self, process: usize, id: StoreId) {
+        if !self.is_working_node(process) || !self.store_up(id) || self.is_mpp() {
             return;
         }
+
         loop {
-            let Some(s) = self.store_mut(store).filter(|s| s.busy.is_none()) else { return };
-            let Some(range) = s.queue.pop() else { return };
-            s.purgatory.remove(&range);
+            let Some(store) = self.store_mut(id).filter(|store| store.busy.is_none()) else { return };
+            let Some(range) = store.queue.pop() else { return };
+            store.purgatory.remove(&range);
+
             if self.is_copied_by_request(range) {
                 // The queue treats the learner as abandoned. The receiver still stays busy until the snapshot
                 // ends.
-                self.abandon(range);
+                self.abandon_learner(range);
             }
-            if self.process_range(range, store, false) {
+            if self.process_range(range, id, Initiator::Queue) == Processed::CopyStarted {
                 return;
             }
         }
     }
 
-    /// Performs the range's next action. Returns `true` if that starts a copy, which blocks the store's queue
-    /// unless `by_hand` says that a request started it.
-    pub(crate) fn process_range(&mut self, range: usize, store: StoreId, by_hand: bool) -> bool {
-        let Some(r) = self.ranges.get_mut(range).filter(|r| r.leaseholder == Some(store)) else {
-            return false;
-        };
-        r.lease_lapsed = false;
-        match self.action(range) {
-            Action::None => false,
+    /// Performs the range's next action, provided that `holder` has its lease.
+    pub(crate) fn process_range(&mut self, range: usize, holder: StoreId, initiator: Initiator) -> Processed {
+        if self.leaseholder_of(range) != Some(holder) {
+            return Processed::NothingCopied;
+        }
+        if let Some(range) = self.ranges.get_mut(range) {
+            range.lease_lapsed = false;
+        }
+
+        match self.next_action(range) {
+            Action::Add => return self.add_or_replace(range, holder, None, initiator),
+            Action::Replace(old) => return self.add_or_replace(range, holder, Some(old), initiator),
+            Action::Consider => return self.consider_rebalance(range, holder, initiator),
             Action::RemoveLearner(learner) => {
                 self.drop_learner(range, learner);
-                self.enqueue(range, store, 1);
-                false
+                self.enqueue(range, holder, ROUTINE_PRIORITY);
             }
-            Action::Add => self.add_or_replace(range, store, None, by_hand),
-            Action::Replace(old) => self.add_or_replace(range, store, Some(old), by_hand),
-            Action::Remove(old) => {
-                self.remove_or_hand_over(range, store, old);
-                false
-            }
+            Action::Remove(old) => self.remove_or_hand_over(range, holder, old),
             Action::RemoveExtra => {
-                if let Some(old) = self.least_wanted(range, store) {
-                    self.remove_or_hand_over(range, store, old);
+                if let Some(old) = self.pick_surplus_replica(range, holder) {
+                    self.remove_or_hand_over(range, holder, old);
                 }
-                false
             }
-            Action::Consider => {
-                let rebalance = self.rebalance_targets(range);
-                if let Some((from, to)) =
-                    rebalance.and_then(|(from, to)| Some((from, self.select_good(&to)?)))
-                {
-                    // If the leaseholder's replica is to move, transfer the lease first. The new leaseholder
-                    // queues the range (`considerRebalance`).
-                    if let Some(holder) = self.lease_target(range, store).filter(|_| from == store) {
-                        self.set_lease(range, Some(holder));
-                        if self.should_queue(range, holder) {
-                            self.enqueue(range, holder, Action::Consider.priority());
-                        }
-                        return false;
-                    }
-                    self.begin_change(range, to, Some(from), (!by_hand).then_some(store));
-                    return true;
-                }
-                if let Some(to) = self.lease_move(range, store) {
-                    self.set_lease(range, Some(to));
-                }
-                false
-            }
+            Action::None => {}
         }
+        Processed::NothingCopied
+    }
+
+    /// Moves a replica of a healthy range, or else its lease, to improve the balance (`considerRebalance`).
+    fn consider_rebalance(&mut self, range: usize, holder: StoreId, initiator: Initiator) -> Processed {
+        let Some((from, to)) = self.pick_rebalance(range) else {
+            if let Some(new_holder) = self.lease_rebalance_target(range, holder) {
+                self.set_lease(range, Some(new_holder));
+            }
+            return Processed::NothingCopied;
+        };
+
+        // If the leaseholder's replica is to move, transfer the lease first. The new leaseholder queues the
+        // range.
+        if from == holder
+            && let Some(new_holder) = self.lease_target(range, holder)
+        {
+            self.set_lease(range, Some(new_holder));
+            if self.should_queue(range, new_holder) {
+                self.enqueue(range, new_holder, Action::Consider.priority());
+            }
+            return Processed::NothingCopied;
+        }
+
+        self.begin_change(range, to, Some(from), initiator.waiting_queue(holder));
+        Processed::CopyStarted
+    }
+
+    /// Picks the source and the target of a move that improves the balance.
+    fn pick_rebalance(&mut self, range: usize) -> Option<(StoreId, StoreId)> {
+        let (from, targets) = self.rebalance_targets(range)?;
+        let to = self.pick_emptier_of_two(&targets)?;
+        Some((from, to))
     }
 
     /// Removes the replica on `old`. A leaseholder cannot remove itself, so it transfers the lease and the
     /// new leaseholder queues the range.
-    fn remove_or_hand_over(&mut self, range: usize, store: StoreId, old: StoreId) {
-        if old != store {
+    fn remove_or_hand_over(&mut self, range: usize, holder: StoreId, old: StoreId) {
+        if old != holder {
             self.remove_voter(range, old);
             self.note_if_weakened(range, old);
-            self.enqueue(range, store, 1);
-        } else if let Some(to) = self.lease_target(range, store) {
-            self.set_lease(range, Some(to));
-            self.enqueue(range, to, Action::Remove(old).priority());
+            self.enqueue(range, holder, ROUTINE_PRIORITY);
+        } else if let Some(new_holder) = self.lease_target(range, holder) {
+            self.set_lease(range, Some(new_holder));
+            self.enqueue(range, new_holder, Action::Remove(old).priority());
         }
     }
 
     /// Picks the replica to remove from an over-replicated range (`RemoveTarget`). Only stores that the
     /// leaseholder considers live are candidates, so a store that has been down for less than
     /// `server.time_until_store_dead` keeps its replica.
-    fn least_wanted(&mut self, range: usize, holder: StoreId) -> Option<StoreId> {
-        let r = self.ranges.get(range)?;
-        let up = r.voters.iter().filter(|s| self.store_up(**s)).count();
-        // The remaining replicas must include an up-to-date quorum. This is checked before liveness.
-        let any = up > quorum(r.voters.len() - 1);
-        let live = |s: &StoreId| self.status_by(holder, *s) == StoreStatus::Available;
-        let candidates: Vec<StoreId> =
-            r.voters.iter().copied().filter(|s| any || !self.store_up(*s)).filter(live).collect();
-        let mean = candidates.iter().map(|s| self.count(*s)).sum::<usize>() / candidates.len().max(1);
-        let others = |s: StoreId| r.voters.iter().copied().filter(|o| *o != s).collect::<Vec<_>>();
-        let worth = |s: StoreId| {
-            let others = others(s);
-            (self.meets_constraints(range, s, &others), self.diversity(s, &others), self.count(s) <= mean)
+    fn pick_surplus_replica(&mut self, index: usize, holder: StoreId) -> Option<StoreId> {
+        let range = self.ranges.get(index)?;
+        let candidates = self.removable_voters(range, holder);
+        let total_load: usize = candidates.iter().map(|store| self.load_of(*store)).sum();
+        let mean_load = total_load / candidates.len().max(1);
+
+        let worth_of = |store: StoreId| {
+            let others = range.voters_except(store);
+            ReplicaWorth {
+                meets_constraints: self.meets_constraints(index, store, &others),
+                diversity: self.diversity(store, &others),
+                is_lightly_loaded: self.load_of(store) <= mean_load,
+            }
         };
-        let scored: Vec<_> = candidates.into_iter().map(|s| (worth(s), s)).collect();
-        let least = scored.iter().map(|(worth, _)| *worth).min()?;
+        let least_worth = candidates.iter().map(|store| worth_of(*store)).min()?;
         let mut worst: Vec<StoreId> =
-            scored.into_iter().filter(|(worth, _)| *worth == least).map(|(_, s)| s).collect();
+            candidates.into_iter().filter(|store| worth_of(*store) == least_worth).collect();
+
+        // Take the fuller of two random stores.
         self.rng.shuffle(&mut worst);
-        worst.into_iter().take(2).max_by_key(|s| (self.count(*s), *s))
+        worst.into_iter().take(2).max_by_key(|store| (self.load_of(*store), *store))
     }
 
-    fn add_or_replace(&mut self, range: usize, store: StoreId, old: Option<StoreId>, by_hand: bool) -> bool {
-        if old == Some(store) {
-            // A leaseholder cannot remove itself. Transfer the lease, and the new leaseholder continues.
-            if let Some(holder) = self.lease_target(range, store) {
-                self.set_lease(range, Some(holder));
-                self.enqueue(range, holder, Action::Replace(store).priority());
-                return false;
-            }
+    fn removable_voters(&self, range: &Range, holder: StoreId) -> Vec<StoreId> {
+        // The remaining replicas must include an up-to-date quorum. This is checked before liveness.
+        let voters_up = range.voters.iter().filter(|store| self.store_up(**store)).count();
+        let can_spare_any = voters_up > quorum(range.voters.len() - 1);
+
+        self.voters_seen_as(range, holder, StoreStatus::Available)
+            .filter(|store| can_spare_any || !self.store_up(*store))
+            .collect()
+    }
+
+    /// Returns the voters that have this status, as `viewer` sees them.
+    fn voters_seen_as(
+        &self,
+        range: &Range,
+        viewer: StoreId,
+        status: StoreStatus,
+    ) -> impl Iterator<Item = StoreId> {
+        range.voters.iter().copied().filter(move |store| self.status_seen_by(viewer, *store) == status)
+    }
+
+    /// Starts a copy for a new replica, which replaces `old` if that is given.
+    fn add_or_replace(
+        &mut self,
+        range: usize,
+        holder: StoreId,
+        old: Option<StoreId>,
+        initiator: Initiator,
+    ) -> Processed {
+        // A leaseholder cannot remove itself. Transfer the lease, and the new leaseholder continues.
+        if old == Some(holder)
+            && let Some(new_holder) = self.lease_target(range, holder)
+        {
+            self.set_lease(range, Some(new_holder));
+            self.enqueue(range, new_holder, Action::Replace(holder).priority());
+            return Processed::NothingCopied;
         }
-        let place = if old.is_none() && self.is_fragile(range) { None } else { self.place(range, old) };
-        let Some(to) = place else {
-            if self.stores.iter().any(|s| s.throttled_until > self.now) {
-                // A throttled store does not put the range in purgatory. The scanner queues it again.
-                return false;
-            }
-            // No store can take the replica. The range waits in purgatory, which shows on only one gauge.
-            if let Some(s) = self.store_mut(store) {
-                s.purgatory.insert(range);
-            }
-            return false;
-        };
-        self.begin_change(range, to, old, (!by_hand).then_some(store));
-        true
+
+        if let Some(target) = self.pick_target(range, old) {
+            self.begin_change(range, target, old, initiator.waiting_queue(holder));
+            return Processed::CopyStarted;
+        }
+
+        // No store can take the replica. The range waits in purgatory, which shows on only one gauge. While a
+        // store is throttled, it waits for the scanner instead.
+        let is_any_throttled = self.stores.iter().any(|store| store.throttled_until > self.now);
+        if !is_any_throttled && let Some(holder) = self.store_mut(holder) {
+            holder.purgatory.insert(range);
+        }
+        Processed::NothingCopied
     }
 
     /// Returns the range's next action, as its leaseholder sees it.
-    pub(crate) fn action(&self, range: usize) -> Action {
-        let holder = self.ranges.get(range).and_then(|r| r.leaseholder);
-        holder.map_or(Action::None, |holder| self.action_by(range, holder))
+    pub(crate) fn next_action(&self, range: usize) -> Action {
+        let holder = self.leaseholder_of(range);
+        holder.map_or(Action::None, |holder| self.next_action_seen_by(range, holder))
     }
 
     /// Returns the range's next action as the store `viewer` sees it, in the allocator's order
     /// (`computeAction`).
-    fn action_by(&self, range: usize, viewer: StoreId) -> Action {
-        let Some(r) = self.ranges.get(range) else { return Action::None };
-        if r.change.is_some() {
+    fn next_action_seen_by(&self, index: usize, viewer: StoreId) -> Action {
+        let Some(range) = self.ranges.get(index) else { return Action::None };
+        if range.change.is_some() {
             return Action::None;
         }
-        if let Some(learner) = r.learners.first() {
+        if let Some(learner) = range.learners.first() {
             return Action::RemoveLearner(*learner);
         }
-        if !self.has_quorum(r) {
+        if !self.has_quorum(range) {
             return Action::None;
         }
-        let (need, have) = (self.need(range) as usize, r.voters.len());
+
+        let need = self.replicas_needed_by(index) as usize;
+        let have = range.voters.len();
         if have < need {
             return Action::Add;
         }
-        let with = |wanted: &[StoreStatus]| {
-            let wanted = wanted.to_vec();
-            r.voters.iter().copied().filter(move |s| wanted.contains(&self.status_by(viewer, *s)))
-        };
-        if with(&[StoreStatus::Available, StoreStatus::Leaving]).count() < quorum(have) {
+
+        let available = self.voters_seen_as(range, viewer, StoreStatus::Available).count();
+        let leaving: Vec<StoreId> = self.voters_seen_as(range, viewer, StoreStatus::Leaving).collect();
+        if available + leaving.len() < quorum(have) {
             return Action::None;
         }
-        match with(&[StoreStatus::Dead]).next().or_else(|| with(&[StoreStatus::Leaving]).next()) {
+
+        let first_dead = self.voters_seen_as(range, viewer, StoreStatus::Dead).next();
+        match first_dead.or(leaving.first().copied()) {
             Some(store) if have == need => Action::Replace(store),
             Some(store) => Action::Remove(store),
             None if have > need => Action::RemoveExtra,
@@ -266,236 +342,320 @@ impl Cluster {
         }
     }
 
-    fn owner(&self, store: StoreId) -> Option<&Member> {
-        self.node_of(store).and_then(|n| self.member(n))
-    }
-
     pub(crate) fn is_leaving(&self, store: StoreId) -> bool {
-        self.owner(store).is_some_and(|m| m.liveness.decommissioning)
+        self.owner_of(store).is_some_and(|member| member.liveness.decommissioning)
     }
 
     /// Returns `true` if the store's liveness has been expired for longer than
     /// `server.time_until_store_dead`.
     pub(crate) fn is_dead(&self, store: StoreId) -> bool {
         let limit = nanos(self.time_until_store_dead());
-        self.owner(store).is_some_and(|m| m.liveness.expiration.saturating_add(limit) < self.now)
+        self.owner_of(store).is_some_and(|member| member.liveness.expiration.saturating_add(limit) < self.now)
     }
 
     /// Returns `true` if adding a replica would give an even count, with no store available for the next one
     /// ("avoid up-replicating to fragile quorum", replicate_queue.go).
-    pub(crate) fn is_fragile(&self, range: usize) -> bool {
-        let Some(r) = self.ranges.get(range) else { return false };
-        let with_one_more = r.voters.len() + 1;
-        if with_one_more >= self.need(range) as usize || !with_one_more.is_multiple_of(2) {
+    pub(crate) fn would_be_fragile(&self, index: usize) -> bool {
+        let Some(range) = self.ranges.get(index) else { return false };
+        let with_one_more = range.voters.len() + 1;
+        if with_one_more >= self.replicas_needed_by(index) as usize || !with_one_more.is_multiple_of(2) {
             return false;
         }
-        let nodes: BTreeSet<NodeId> =
-            self.candidates(range, None).into_iter().filter_map(|(_, s)| self.node_of(s)).collect();
-        nodes.len() < 2
+
+        let free_nodes: BTreeSet<NodeId> = self
+            .candidate_targets(index, None)
+            .into_iter()
+            .filter_map(|(_, store)| self.node_of(store))
+            .collect();
+        free_nodes.len() < 2
     }
 
-    fn count(&self, store: StoreId) -> usize {
-        self.store(store).map_or(0, |s| s.replicas.len())
+    /// Returns the number of replicas on a store.
+    fn load_of(&self, store: StoreId) -> usize {
+        self.store(store).map_or(0, |store| store.replicas.len())
     }
 
-    /// Returns `true` if a store accepts new replicas. `full` is the limit of its disk usage.
-    fn is_open(&self, store: StoreId, full: f64) -> bool {
-        let Some(m) = self.owner(store) else { return false };
-        let used = self.store(store).map_or(0, |s| s.disk_bytes(self.now)) + self.config.store_foreign;
-        m.liveness.expiration > self.now
-            && !m.liveness.decommissioning
-            && !m.liveness.draining
+    fn mean_load(&self, stores: &[StoreId]) -> f64 {
+        let total: usize = stores.iter().map(|store| self.load_of(*store)).sum();
+        total as f64 / stores.len().max(1) as f64
+    }
+
+    /// Returns `true` if a store accepts new replicas. `max_usage` is a fraction of its disk.
+    fn accepts_replicas(&self, store: StoreId, max_usage: f64) -> bool {
+        let Some(member) = self.owner_of(store) else { return false };
+        let used =
+            self.store(store).map_or(0, |store| store.disk_bytes(self.now)) + self.config.store_foreign;
+
+        member.liveness.expiration > self.now
+            && !member.liveness.decommissioning
+            && !member.liveness.draining
             && self.store_up(store)
-            && (used as f64) < self.config.store_capacity as f64 * full
+            && (used as f64) < self.config.store_capacity as f64 * max_usage
     }
 
     /// Picks a store for a new replica, which replaces `old` if that is given.
-    fn place(&mut self, range: usize, old: Option<StoreId>) -> Option<StoreId> {
-        let places = self.places(range, old);
-        self.select_good(&places)
+    fn pick_target(&mut self, range: usize, old: Option<StoreId>) -> Option<StoreId> {
+        if old.is_none() && self.would_be_fragile(range) {
+            return None;
+        }
+
+        let targets = self.best_targets(range, old);
+        self.pick_emptier_of_two(&targets)
     }
 
     /// Picks two stores at random and returns the one with fewer replicas. The randomness keeps ranges from
     /// all using the same set of stores.
-    fn select_good(&mut self, stores: &[StoreId]) -> Option<StoreId> {
+    fn pick_emptier_of_two(&mut self, stores: &[StoreId]) -> Option<StoreId> {
         let mut stores = stores.to_vec();
         self.rng.shuffle(&mut stores);
-        stores.into_iter().take(2).min_by_key(|s| (self.count(*s), *s))
+        stores.into_iter().take(2).min_by_key(|store| (self.load_of(*store), *store))
     }
 
     /// Returns the candidate stores that tie for the best diversity.
-    pub(crate) fn places(&self, range: usize, old: Option<StoreId>) -> Vec<StoreId> {
-        let open = self.candidates(range, old);
-        let best = open.iter().map(|(diversity, _)| *diversity).max();
-        open.into_iter().filter(|(diversity, _)| Some(*diversity) == best).map(|(_, s)| s).collect()
-    }
-
-    /// Returns every store that can take a replica, with its diversity.
-    fn candidates(&self, range: usize, old: Option<StoreId>) -> Vec<(u64, StoreId)> {
-        let Some(r) = self.ranges.get(range) else { return Vec::new() };
-        let stay: Vec<StoreId> = r.voters.iter().copied().filter(|s| Some(*s) != old).collect();
-        let taken: Vec<NodeId> =
-            r.voters.iter().chain(&r.learners).filter_map(|s| self.node_of(*s)).collect();
-        self.stores
-            .iter()
-            .filter(|s| !taken.contains(&s.node) && self.is_open(s.id, FULL_FOR_REPAIR))
-            .filter(|s| s.throttled_until <= self.now)
-            .filter(|s| self.meets_constraints(range, s.id, &stay))
-            .map(|s| (self.diversity(s.id, &stay), s.id))
+    pub(crate) fn best_targets(&self, range: usize, old: Option<StoreId>) -> Vec<StoreId> {
+        let candidates = self.candidate_targets(range, old);
+        let best = candidates.iter().map(|(diversity, _)| *diversity).max();
+        candidates
+            .into_iter()
+            .filter(|(diversity, _)| Some(*diversity) == best)
+            .map(|(_, store)| store)
             .collect()
     }
 
-    /// Returns `true` if the zone's constraints allow a replica on `store`, given the replicas on `stay`.
-    fn meets_constraints(&self, range: usize, store: StoreId, stay: &[StoreId]) -> bool {
-        let policy = self.ranges.get(range).and_then(|r| self.policies.get(r.policy));
-        let Some(policy) = policy.filter(|p| !p.constraints.is_empty()) else { return true };
-        let fits = |c: &super::zones::Constraint, s: StoreId| {
-            self.owner(s).is_some_and(|m| c.allows(&m.locality, self.attributes.get(&m.address)))
-        };
-        let possible = |c: &super::zones::Constraint| {
-            self.stores.iter().any(|s| self.is_open(s.id, FULL_FOR_REPAIR) && fits(c, s.id))
-        };
-        let binding: Vec<_> = policy.constraints.iter().filter(|c| !policy.lenient || possible(c)).collect();
-        if !binding.iter().filter(|c| c.replicas.is_none()).all(|c| fits(c, store)) {
-            return false;
-        }
-        // While any constraint with a replica count is unmet, the store must satisfy one of those.
-        let open: Vec<_> = binding
+    /// Returns every store that can take a replica, with its diversity.
+    fn candidate_targets(&self, index: usize, old: Option<StoreId>) -> Vec<(u64, StoreId)> {
+        let Some(range) = self.ranges.get(index) else { return Vec::new() };
+        let staying: Vec<StoreId> =
+            range.voters.iter().copied().filter(|store| Some(*store) != old).collect();
+        let taken_nodes: Vec<NodeId> = range.replicas().filter_map(|store| self.node_of(store)).collect();
+
+        self.stores
             .iter()
-            .filter(|c| c.replicas.is_some_and(|n| (stay.iter().filter(|s| fits(c, **s)).count() as u32) < n))
-            .collect();
-        open.is_empty() || open.iter().any(|c| fits(c, store))
+            .filter(|store| {
+                !taken_nodes.contains(&store.node) && self.accepts_replicas(store.id, FULL_FOR_REPAIR)
+            })
+            .filter(|store| store.throttled_until <= self.now)
+            .filter(|store| self.meets_constraints(index, store.id, &staying))
+            .map(|store| (self.diversity(store.id, &staying), store.id))
+            .collect()
+    }
+
+    /// Returns `true` if the zone's constraints allow a replica on `store`, given the replicas on `staying`.
+    fn meets_constraints(&self, range: usize, store: StoreId, staying: &[StoreId]) -> bool {
+        let Some(policy) = self.policy_of(range) else { return true };
+
+        let mut unmet: Vec<&Constraint> = Vec::new();
+        for constraint in &policy.constraints {
+            if policy.lenient && !self.can_be_satisfied(constraint) {
+                continue;
+            }
+
+            if let Some(wanted) = constraint.replicas {
+                let placed = staying.iter().filter(|other| self.satisfies(**other, constraint)).count();
+                if placed < wanted as usize {
+                    unmet.push(constraint);
+                }
+            } else if !self.satisfies(store, constraint) {
+                return false;
+            }
+        }
+
+        // While any constraint with a replica count is unmet, the store must satisfy one of those.
+        unmet.is_empty() || unmet.iter().any(|constraint| self.satisfies(store, constraint))
+    }
+
+    fn satisfies(&self, store: StoreId, constraint: &Constraint) -> bool {
+        let Some(member) = self.owner_of(store) else { return false };
+        constraint.allows(&member.locality, self.attributes.get(&member.address))
+    }
+
+    fn can_be_satisfied(&self, constraint: &Constraint) -> bool {
+        self.stores.iter().any(|store| {
+            self.accepts_replicas(store.id, FULL_FOR_REPAIR) && self.satisfies(store.id, constraint)
+        })
     }
 
     /// Scores how much a store's locality differs from those of the others, in thousandths (`DiversityScore`,
     /// roachpb/metadata.go).
     fn diversity(&self, store: StoreId, others: &[StoreId]) -> u64 {
-        let Some(own) = self.owner(store) else { return 0 };
-        let mut total = 0;
-        for other in others.iter().filter_map(|s| self.owner(*s)) {
-            let (a, b) = (own.locality.tiers(), other.locality.tiers());
-            let shortest = a.len().min(b.len()) as u64;
-            let same = a.iter().zip(b).take_while(|(x, y)| x.1 == y.1).count() as u64;
-            if same < shortest {
-                total += 1000 * (shortest - same) / shortest;
-            } else if a.len() != b.len() {
-                total += 1000 / (shortest + 1);
-            }
-        }
+        let Some(owner) = self.owner_of(store) else { return 0 };
+
+        let other_owners = others.iter().filter_map(|other| self.owner_of(*other));
+        let total: u64 = other_owners.map(|other| locality_distance(&owner.locality, &other.locality)).sum();
         total / (others.len() as u64).max(1)
+    }
+
+    /// Like `diversity`, but does not compare the store with the stores of its own node.
+    fn diversity_from_other_nodes(&self, store: StoreId, others: &[StoreId]) -> u64 {
+        let mut elsewhere = others.to_vec();
+        elsewhere.retain(|other| self.node_of(*other) != self.node_of(store));
+        self.diversity(store, &elsewhere)
     }
 
     /// Finds a move that improves a range's diversity or balances replica counts. Returns the source and the
     /// possible targets.
-    fn rebalance_targets(&self, range: usize) -> Option<(StoreId, Vec<StoreId>)> {
-        let r = self.ranges.get(range)?;
+    fn rebalance_targets(&self, index: usize) -> Option<(StoreId, Vec<StoreId>)> {
+        let range = self.ranges.get(index)?;
+
         // The live replicas must still form a quorum after one replica is added.
-        let holder = r.leaseholder?;
-        let live = r.voters.iter().filter(|s| self.status_by(holder, **s) == StoreStatus::Available).count();
-        if r.voters.len() > 1 && live < quorum(r.voters.len() + 1) {
+        let live = self.voters_seen_as(range, range.leaseholder?, StoreStatus::Available).count();
+        if range.voters.len() > 1 && live < quorum(range.voters.len() + 1) {
             return None;
         }
+
+        let stores = self.stores.iter().map(|store| store.id);
         let open: Vec<StoreId> =
-            self.stores.iter().map(|s| s.id).filter(|s| self.is_open(*s, FULL_FOR_REBALANCE)).collect();
-        if open.len() <= r.voters.len() {
+            stores.filter(|store| self.accepts_replicas(*store, FULL_FOR_REBALANCE)).collect();
+        if open.len() <= range.voters.len() {
             return None;
         }
-        if let Some(found) = self.conforming_move(range, &open) {
-            return Some((found.0, vec![found.1]));
+
+        match self.conforming_move(index, &open) {
+            Some((from, to)) => Some((from, vec![to])),
+            None => self.spreading_move(index, &open),
         }
-        let taken: Vec<NodeId> =
-            r.voters.iter().chain(&r.learners).filter_map(|s| self.node_of(*s)).collect();
-        let mut voters = r.voters.clone();
-        voters.sort_by_key(|s| std::cmp::Reverse((self.count(*s), *s)));
-        let mut for_balance = None;
-        // Each replica is compared only with the most diverse stores that could replace it (`rebalanceCandidates`, allocator_scorer.go).
-        for from in voters {
-            let stay: Vec<StoreId> = r.voters.iter().copied().filter(|s| *s != from).collect();
-            let is_free = |s: StoreId| {
-                self.node_of(s).is_some_and(|n| !taken.contains(&n))
-                    && self.meets_constraints(range, s, &stay)
-            };
-            let score = |s: StoreId| {
-                let others: Vec<StoreId> =
-                    stay.iter().copied().filter(|o| self.node_of(*o) != self.node_of(s)).collect();
-                (self.diversity(s, &others), s)
-            };
-            let scores: Vec<(u64, StoreId)> = open.iter().copied().map(score).collect();
-            let held = self.diversity(from, &stay);
-            let best =
-                scores.iter().filter(|(_, s)| is_free(*s)).map(|(score, _)| *score).fold(held, u64::max);
-            let comparable: Vec<StoreId> =
-                scores.iter().filter(|(score, _)| *score == best).map(|(_, s)| *s).collect();
-            let free = comparable.iter().copied().filter(|s| is_free(*s));
-            if best > held {
-                return Some((from, free.collect()));
+    }
+
+    /// Finds a move to one of the `open` stores that improves the diversity, or else one that evens out the
+    /// load (`rebalanceCandidates`, allocator_scorer.go). Returns the source and the possible targets.
+    fn spreading_move(&self, index: usize, open: &[StoreId]) -> Option<(StoreId, Vec<StoreId>)> {
+        let range = self.ranges.get(index)?;
+        let mut fullest_first = range.voters.clone();
+        fullest_first.sort_by_key(|store| std::cmp::Reverse((self.load_of(*store), *store)));
+
+        let mut move_for_load: Option<(StoreId, Vec<StoreId>)> = None;
+        for from in fullest_first {
+            // Each replica is compared only with the most diverse stores that could replace it.
+            let staying = range.voters_except(from);
+            let diversity_at = |store: &StoreId| self.diversity_from_other_nodes(*store, &staying);
+            let mut targets = self.allowed_targets(index, open, &staying);
+            let current = self.diversity(from, &staying);
+            let best = targets.iter().map(diversity_at).fold(current, u64::max);
+
+            let mut peers: Vec<StoreId> =
+                open.iter().copied().filter(|store| diversity_at(store) == best).collect();
+            targets.retain(|store| peers.contains(store));
+            if best > current {
+                return Some((from, targets));
             }
-            let has_zones = comparable.len() < open.len();
-            let counted = comparable.iter().filter(|s| !has_zones || !stay.contains(s));
-            let mean =
-                counted.clone().map(|s| self.count(*s)).sum::<usize>() as f64 / counted.count().max(1) as f64;
-            let slack = (mean * self.rebalance_threshold()).max(2.0);
-            let high = self.count(from) as f64;
-            // The limits are whole numbers (`shouldRebalance`, allocator_scorer.go).
-            let (most, least) = ((mean + slack).ceil(), (mean - slack).floor());
-            let worth = |low: f64| (high > most && low + 1.0 <= mean) || (low < least && high > mean);
-            let to: Vec<StoreId> = free.filter(|s| worth(self.count(*s) as f64)).collect();
-            for_balance = for_balance.or((!to.is_empty()).then_some((from, to)));
-            if !has_zones {
+
+            // The load is evened out among the stores that are equally diverse.
+            let localities_matter = peers.len() < open.len();
+            if localities_matter {
+                peers.retain(|store| !staying.contains(store));
+            }
+            let mean_load = self.mean_load(&peers);
+            targets.retain(|to| self.evens_out_load(from, *to, mean_load));
+            if move_for_load.is_none() && !targets.is_empty() {
+                move_for_load = Some((from, targets));
+            }
+
+            // If all stores are alike, only the fullest voter is worth moving.
+            if !localities_matter {
                 break;
             }
         }
-        for_balance
+        move_for_load
+    }
+
+    /// Returns the `open` stores that meet the range's constraints, and whose node has no replica of it.
+    fn allowed_targets(&self, index: usize, open: &[StoreId], staying: &[StoreId]) -> Vec<StoreId> {
+        let Some(range) = self.ranges.get(index) else { return Vec::new() };
+        let taken_nodes: Vec<NodeId> = range.replicas().filter_map(|store| self.node_of(store)).collect();
+
+        open.iter()
+            .copied()
+            .filter(|store| self.node_of(*store).is_some_and(|node| !taken_nodes.contains(&node)))
+            .filter(|store| self.meets_constraints(index, *store, staying))
+            .collect()
+    }
+
+    /// Returns `true` if moving a replica relieves an overfull store, or fills an underfull one.
+    fn evens_out_load(&self, from: StoreId, to: StoreId, mean_load: f64) -> bool {
+        // The limits are whole numbers (`shouldRebalance`, allocator_scorer.go).
+        let slack = (mean_load * self.rebalance_threshold()).max(2.0);
+        let overfull_above = (mean_load + slack).ceil();
+        let underfull_below = (mean_load - slack).floor();
+
+        let source_load = self.load_of(from) as f64;
+        let target_load = self.load_of(to) as f64;
+        let relieves_source = source_load > overfull_above && target_load + 1.0 <= mean_load;
+        let fills_target = target_load < underfull_below && source_load > mean_load;
+        relieves_source || fills_target
     }
 
     /// Finds a move from a store that violates the constraints to one that satisfies them.
-    fn conforming_move(&self, range: usize, open: &[StoreId]) -> Option<(StoreId, StoreId)> {
-        let r = self.ranges.get(range)?;
-        self.policies.get(r.policy).filter(|p| !p.constraints.is_empty())?;
-        let taken: Vec<NodeId> = r.voters.iter().filter_map(|s| self.node_of(*s)).collect();
-        r.voters.iter().find_map(|from| {
-            let stay: Vec<StoreId> = r.voters.iter().copied().filter(|s| s != from).collect();
-            if self.meets_constraints(range, *from, &stay) {
-                return None;
+    fn conforming_move(&self, index: usize, open: &[StoreId]) -> Option<(StoreId, StoreId)> {
+        let range = self.ranges.get(index)?;
+        if self.policy_of(index)?.constraints.is_empty() {
+            return None;
+        }
+
+        for &from in &range.voters {
+            let staying = range.voters_except(from);
+            if self.meets_constraints(index, from, &staying) {
+                continue;
             }
-            let free = |s: &&StoreId| self.node_of(**s).is_some_and(|n| !taken.contains(&n));
-            let fits = open.iter().filter(free).filter(|s| self.meets_constraints(range, **s, &stay));
-            fits.min_by_key(|s| (self.count(**s), **s)).map(|to| (*from, *to))
-        })
+
+            let targets = self.allowed_targets(index, open, &staying);
+            if let Some(to) = targets.into_iter().min_by_key(|store| (self.load_of(*store), *store)) {
+                return Some((from, to));
+            }
+        }
+        None
     }
 
     /// Returns the store to which a lease should move to balance lease counts
     /// (`shouldTransferLeaseWithoutStats` and `TransferLeaseTarget`, allocator.go).
-    fn lease_move(&self, range: usize, holder: StoreId) -> Option<StoreId> {
-        let open: Vec<&super::state::Store> =
-            self.stores.iter().filter(|s| self.is_open(s.id, 1.0)).collect();
-        let mean = open.iter().map(|s| s.leases).sum::<u32>() as f64 / open.len().max(1) as f64;
+    fn lease_rebalance_target(&self, range: usize, holder: StoreId) -> Option<StoreId> {
+        let open: Vec<&Store> =
+            self.stores.iter().filter(|store| self.accepts_replicas(store.id, 1.0)).collect();
+        let mean = open.iter().map(|store| store.leases).sum::<u32>() as f64 / open.len().max(1) as f64;
         let slack = (mean * 0.05).max(5.0);
-        let to = self.lease_target(range, holder)?;
-        let (high, low) = (self.store(holder)?.leases as f64, self.store(to)?.leases as f64);
-        let is_overfull = high > (mean + slack).ceil();
-        let is_underfull = high > mean && low < (mean - slack).ceil();
-        ((is_overfull || is_underfull) && low < mean - 0.5).then_some(to)
+
+        let target = self.lease_target(range, holder)?;
+        let holder_leases = self.store(holder)?.leases as f64;
+        let target_leases = self.store(target)?.leases as f64;
+
+        let is_holder_overfull = holder_leases > (mean + slack).ceil();
+        let is_target_underfull = holder_leases > mean && target_leases < (mean - slack).ceil();
+        ((is_holder_overfull || is_target_underfull) && target_leases < mean - 0.5).then_some(target)
     }
 
     /// Queues every range in purgatory again. If there were any, repeats this in a minute.
     pub(crate) fn retry_purgatories(&mut self) {
-        let stores: Vec<StoreId> = self.stores.iter().map(|s| s.id).collect();
-        let mut any = false;
-        for store in stores {
-            let waiting: Vec<usize> =
-                self.store(store).map(|s| s.purgatory.iter().copied().collect()).unwrap_or_default();
-            any |= !waiting.is_empty();
-            for range in waiting {
-                self.enqueue(range, store, Action::Add.priority());
-            }
+        let mut waiting: Vec<(usize, StoreId)> = Vec::new();
+        for store in &self.stores {
+            waiting.extend(store.purgatory.iter().map(|range| (*range, store.id)));
         }
-        if any {
-            self.events.push(self.now + nanos(Duration::from_secs(60)), Event::Purgatory);
+        if waiting.is_empty() {
+            return;
         }
+
+        for (range, store) in waiting {
+            self.enqueue(range, store, Action::Add.priority());
+        }
+        self.events.push(self.now + nanos(Duration::from_secs(60)), Event::Purgatory);
     }
 }
 
 fn quorum(replicas: usize) -> usize {
     replicas / 2 + 1
+}
+
+/// Scores how early two localities part: 1000 if their first tiers differ, and 0 if no tier does.
+fn locality_distance(left: &Locality, right: &Locality) -> u64 {
+    let pairs = left.tiers().iter().zip(right.tiers());
+    let compared = pairs.len() as u64;
+    let shared =
+        pairs.take_while(|((_, left_value), (_, right_value))| left_value == right_value).count() as u64;
+
+    if shared < compared {
+        1000 * (compared - shared) / compared
+    } else if left.tiers().len() != right.tiers().len() {
+        // The additional tiers count as one that differs.
+        1000 / (compared + 1)
+    } else {
+        0
+    }
 }

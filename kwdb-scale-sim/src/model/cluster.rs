@@ -12,7 +12,7 @@ use super::config::Config;
 use super::network::Network;
 use super::settings::ReadSettings;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};
-use super::time::{self, Nanos, Queue, Rng, nanos};
+use super::time::{self, MILLISECOND, Nanos, Queue, Rng, nanos};
 use super::types::ZoneTarget;
 use super::zones::{Policy, ZoneConfig};
 
@@ -33,8 +33,10 @@ pub(crate) enum Event {
     Work { process: usize, store: StoreId },
     /// A replica change finishes.
     Finish { range: usize, number: u64 },
-    /// A store gossips its counts.
-    GossipStore { process: usize, store: StoreId, periodic: bool },
+    /// A store gossips its counts, because they have changed.
+    GossipStore { process: usize, store: StoreId },
+    /// A store gossips its counts, because its period is over.
+    PeriodicGossip { process: usize, store: StoreId },
     /// All stores retry the ranges for which they found no target.
     Purgatory,
     /// The data of a moved replica is deleted.
@@ -145,6 +147,7 @@ impl Cluster {
             abandoned: Default::default(),
             config,
         };
+
         cluster.read_settings = ReadSettings::of(&cluster.settings);
         cluster.refresh_policies();
         cluster
@@ -195,7 +198,8 @@ impl Cluster {
         time::to_timestamp(self.config.base_time, at)
     }
 
-    pub(crate) fn after(&mut self, delay: (Duration, Duration), event: Event) {
+    /// Schedules an event after a random delay between two bounds.
+    pub(crate) fn schedule_after(&mut self, delay: (Duration, Duration), event: Event) {
         let at = self.now + self.rng.between(delay);
         self.events.push(at, event);
     }
@@ -217,11 +221,28 @@ impl Cluster {
     }
 
     pub(crate) fn node_of(&self, store: StoreId) -> Option<NodeId> {
-        self.store(store).map(|s| s.node)
+        Some(self.store(store)?.node)
+    }
+
+    pub(crate) fn owner_of(&self, store: StoreId) -> Option<&Member> {
+        self.member(self.node_of(store)?)
+    }
+
+    pub(crate) fn leaseholder_of(&self, range: usize) -> Option<StoreId> {
+        self.ranges.get(range)?.leaseholder
+    }
+
+    pub(crate) fn policy_of(&self, range: usize) -> Option<&Policy> {
+        self.policies.get(self.ranges.get(range)?.policy)
+    }
+
+    /// Returns the id of the node that a process runs as, once it has joined.
+    pub(crate) fn node_run_by(&self, process: usize) -> Option<NodeId> {
+        self.processes.get(process)?.node
     }
 
     /// The process of a node, if the other nodes can reach it.
-    pub(crate) fn process_of(&self, node: NodeId) -> Option<&Process> {
+    pub(crate) fn reachable_process(&self, node: NodeId) -> Option<&Process> {
         let process = self.processes.get(self.member(node)?.process as usize)?;
         (process.is_node() && !process.hangs() && process.stale_gossip.is_none()).then_some(process)
     }
@@ -229,27 +250,27 @@ impl Cluster {
     /// Returns `true` if the store's process is running, and neither frozen nor cut off. Raft depends on this, not on
     /// liveness.
     pub(crate) fn store_up(&self, store: StoreId) -> bool {
-        self.node_of(store).is_some_and(|n| self.process_of(n).is_some())
+        self.node_of(store).is_some_and(|node| self.reachable_process(node).is_some())
     }
 
     /// Returns `true` if the node's liveness record has not expired. The allocator and the gauges depend on
     /// this.
     pub(crate) fn node_live(&self, node: NodeId) -> bool {
-        self.member(node).is_some_and(|m| m.liveness.expiration > self.now)
+        self.member(node).is_some_and(|member| member.liveness.expiration > self.now)
     }
 
     pub(crate) fn store_live(&self, store: StoreId) -> bool {
-        self.node_of(store).is_some_and(|n| self.node_live(n))
+        self.node_of(store).is_some_and(|node| self.node_live(node))
     }
 
     pub(crate) fn has_quorum(&self, range: &Range) -> bool {
-        let up = range.voters.iter().filter(|s| self.store_up(**s)).count();
+        let up = range.voters.iter().filter(|store| self.store_up(**store)).count();
         up * 2 > range.voters.len()
     }
 
     /// Returns `true` if the meta, liveness and system ranges have a quorum. Nothing works without them.
     pub(crate) fn system_available(&self) -> bool {
-        self.mode.is_some() && self.ranges.iter().take(3).all(|r| self.has_quorum(r))
+        self.mode.is_some() && self.ranges.iter().take(3).all(|range| self.has_quorum(range))
     }
 
     /// Returns `true` unless the cluster is multi-replica. In MPP mode no replica moves automatically.
@@ -261,161 +282,184 @@ impl Cluster {
         match event {
             Event::Join { process } => self.try_join(process),
             Event::Heartbeat { process } => self.heartbeat(process),
-            Event::Expiry { node, at } => self.expiry(node, at),
+            Event::Expiry { node, at } => self.expire_liveness(node, at),
             Event::Status { process } => self.write_status(process),
             Event::Scan { process, store } => self.scan(process, store),
-            Event::Work { process, store } => self.work(process, store),
-            Event::Finish { range, number } => self.finish(range, number),
-            Event::GossipStore { process, store, periodic } => self.gossip_store(process, store, periodic),
+            Event::Work { process, store } => self.run_replicate_queue(process, store),
+            Event::Finish { range, number } => self.finish_change(range, number),
+            Event::GossipStore { process, store } => self.gossip_store(process, store),
+            Event::PeriodicGossip { process, store } => self.gossip_periodically(process, store),
             Event::Purgatory => self.retry_purgatories(),
-            Event::ReplicaGc { store } => {
-                if self.store_up(store)
-                    && let Some(s) = self.store_mut(store)
-                {
-                    s.leftovers = s.leftovers.saturating_sub(1);
-                }
-            }
-            Event::Takeover { range } => self.takeover(range, None),
+            Event::ReplicaGc { store } => self.delete_leftover(store),
+            Event::Takeover { range } => self.take_over_lease(range, None),
             Event::Elected { range } => self.finish_election(range),
-            Event::SystemSplit => self.system_split(),
-            Event::Stopping { process } => self.stopping(process),
+            Event::SystemSplit => self.split_system_ranges(),
+            Event::Stopping { process } => self.finish_graceful_stop(process),
             Event::Retransmit => self.retransmit(),
             Event::Exit { process, code } => self.exit(process, code, String::new()),
         }
     }
 
     /// Returns `true` if `process` has joined as a node and does not hang.
-    pub(crate) fn works(&self, process: usize) -> bool {
-        self.processes.get(process).is_some_and(|p| p.is_node() && !p.hangs())
+    pub(crate) fn is_working_node(&self, process: usize) -> bool {
+        self.processes.get(process).is_some_and(|process| process.is_node() && !process.hangs())
     }
 
+    /// Deletes the data of one replica that has moved away from a store.
+    fn delete_leftover(&mut self, store: StoreId) {
+        if self.store_up(store)
+            && let Some(store) = self.store_mut(store)
+        {
+            store.leftovers = store.leftovers.saturating_sub(1);
+        }
+    }
+
+    /// Renews the liveness record of a process's node, and schedules the next heartbeat.
     fn heartbeat(&mut self, process: usize) {
-        let Some(p) = self.processes.get(process).filter(|p| p.is_node() && !p.hangs()) else { return };
-        let Some(node) = p.node else { return };
-        let first = !p.has_beaten;
-        let expiry = nanos(self.config.timings.liveness_expiry);
+        if !self.is_working_node(process) {
+            return;
+        }
+        let Some(node) = self.node_run_by(process) else { return };
         if !self.system_available() || self.is_cut_off(node) {
             // The heartbeat needs a quorum. Retry in a second.
             self.events.push(self.now + nanos(Duration::from_secs(1)), Event::Heartbeat { process });
             return;
         }
-        if let Some(p) = self.processes.get_mut(process) {
-            p.has_beaten = true;
-        }
-        let now = self.now;
-        let written = now + 1_000_000 + self.rng.next() % 30_000_000;
+
+        let Some(sender) = self.processes.get_mut(process) else { return };
+        let is_first = !sender.has_beaten;
+        sender.has_beaten = true;
+
+        let was_live = self.node_live(node);
+        let expiration = self.now + nanos(self.config.timings.liveness_expiry);
+        let written_at = self.now + MILLISECOND + self.rng.next() % (30 * MILLISECOND);
+
         let Some(member) = self.member_mut(node) else { return };
-        let was_live = member.liveness.expiration > now;
         member.before = member.liveness.clone();
-        if first || !was_live {
+        member.liveness.expiration = expiration;
+        member.liveness.updated_at = written_at;
+        if is_first || !was_live {
             member.liveness.epoch += 1;
         }
-        member.liveness.expiration = now + expiry;
-        member.liveness.updated_at = written;
         // A restart clears the draining flag.
-        if first {
+        if is_first {
             member.liveness.draining = false;
         }
-        self.events.push(now + expiry, Event::Expiry { node, at: now + expiry });
-        self.events.push(now + nanos(self.config.timings.heartbeat), Event::Heartbeat { process });
-        if first {
+
+        self.events.push(expiration, Event::Expiry { node, at: expiration });
+        self.events.push(self.now + nanos(self.config.timings.heartbeat), Event::Heartbeat { process });
+
+        if is_first {
             self.lapse_leases(node);
         }
         if !was_live {
-            self.gauge_all();
+            self.update_all_gauges();
         }
     }
 
-    fn expiry(&mut self, node: NodeId, at: Nanos) {
-        let Some(member) = self.member(node).filter(|m| m.liveness.expiration == at) else { return };
-        let leases: Vec<usize> = member
-            .stores
-            .iter()
-            .filter_map(|s| self.store(*s))
-            .flat_map(|s| s.replicas.iter().copied())
-            .filter(|r| {
-                let holder = self.ranges.get(*r).and_then(|r| r.leaseholder);
-                holder.is_some_and(|h| self.node_of(h) == Some(node))
-            })
-            .collect();
-        let delay = self.config.timings.lease_takeover;
-        if !leases.is_empty() && self.system_available() {
+    /// Lets other nodes take over the leases of a node, unless it has renewed the record that expires `at`.
+    fn expire_liveness(&mut self, node: NodeId, at: Nanos) {
+        let Some(member) = self.member(node) else { return };
+        if member.liveness.expiration != at {
+            return;
+        }
+
+        let leased = self.ranges_leased_by(member);
+        if !leased.is_empty() && self.system_available() {
             // Before taking over a lease, a node invalidates it by incrementing the old holder's epoch.
-            let at = self.now + 140_000_000;
-            if let Some(m) = self.member_mut(node) {
-                m.before = m.liveness.clone();
-                m.liveness.epoch += 1;
-                m.liveness.updated_at = at;
+            let written_at = self.now + 140 * MILLISECOND;
+            if let Some(member) = self.member_mut(node) {
+                member.before = member.liveness.clone();
+                member.liveness.epoch += 1;
+                member.liveness.updated_at = written_at;
             }
         }
-        for range in leases {
-            self.after(delay, Event::Takeover { range });
+
+        for range in leased {
+            self.schedule_after(self.config.timings.lease_takeover, Event::Takeover { range });
         }
-        self.gauge_all();
+        self.update_all_gauges();
     }
 
+    fn ranges_leased_by(&self, member: &Member) -> Vec<usize> {
+        let stores = member.stores.iter().filter_map(|id| self.store(*id));
+        let ranges = stores.flat_map(|store| store.replicas.iter().copied());
+        ranges
+            .filter(|range| self.leaseholder_of(*range).is_some_and(|store| member.stores.contains(&store)))
+            .collect()
+    }
+
+    /// Writes a node's rows of `kv_store_status`, and schedules the next write.
     fn write_status(&mut self, process: usize) {
-        if !self.works(process) {
+        if !self.is_working_node(process) {
             return;
         }
         self.events.push(self.now + nanos(self.config.timings.status), Event::Status { process });
-        let Some(node) = self.processes.get(process).and_then(|p| p.node) else { return };
+
+        let Some(node) = self.node_run_by(process) else { return };
         if !self.system_available() || self.is_cut_off(node) {
             return;
         }
+
         let Some(member) = self.member(node) else { return };
-        // The first row is written before the gauges are first computed.
-        let age = self.now.saturating_sub(member.started_at);
-        let counted = age > nanos(Duration::from_secs(5));
-        let sized = age > nanos(Duration::from_secs(60));
-        let (now, started_at) = (self.timestamp(self.now), self.timestamp(member.started_at));
-        let capacity = self.config.store_capacity;
-        let foreign = self.config.store_foreign;
-        let gauge = |n: u32| Some(if counted { u64::from(n) } else { 0 });
-        let rows = member
-            .stores
-            .iter()
-            .filter_map(|id| self.store(*id))
-            .map(|s| StoreRow {
-                node_id: node,
-                store_id: s.id,
-                capacity: Some(capacity),
-                available: Some(capacity.saturating_sub(foreign).saturating_sub(s.disk_bytes(self.now))),
-                used: Some(if sized { s.disk_bytes(self.now) } else { 0 }),
-                range_count: Some(s.replicas.len() as u64 + u64::from(s.leftovers)),
-                lease_count: gauge(s.leases),
-                ranges_unavailable: gauge(s.unavailable),
-                ranges_underreplicated: gauge(s.under_replicated),
-                replicate_purgatory: Some(s.purgatory.len() as u64),
-                replicate_pending: Some(s.queue.len() as u64),
-                updated_at: Some(now),
-                started_at: Some(started_at),
-                node_address: Some(member.address.clone()),
-            })
-            .collect();
+        let stores = member.stores.iter().filter_map(|id| self.store(*id));
+        let rows = stores.map(|store| self.store_status_row(member, store)).collect();
         if let Some(member) = self.member_mut(node) {
             member.status = rows;
         }
     }
 
-    fn gossip_store(&mut self, process: usize, store: StoreId, periodic: bool) {
-        if !self.works(process) {
+    fn store_status_row(&self, member: &Member, store: &Store) -> StoreRow {
+        // The first row is written before the gauges are first computed.
+        let uptime = self.now.saturating_sub(member.started_at);
+        let has_gauges = uptime > nanos(Duration::from_secs(5));
+        let has_measured_disk = uptime > nanos(Duration::from_secs(60));
+        let gauge = |value: u32| Some(if has_gauges { u64::from(value) } else { 0 });
+
+        let capacity = self.config.store_capacity;
+        let used = store.disk_bytes(self.now);
+        StoreRow {
+            node_id: member.id,
+            store_id: store.id,
+            capacity: Some(capacity),
+            available: Some(capacity.saturating_sub(self.config.store_foreign).saturating_sub(used)),
+            used: Some(if has_measured_disk { used } else { 0 }),
+            range_count: Some(store.replicas.len() as u64 + u64::from(store.leftovers)),
+            lease_count: gauge(store.leases),
+            ranges_unavailable: gauge(store.unavailable),
+            ranges_underreplicated: gauge(store.under_replicated),
+            replicate_purgatory: Some(store.purgatory.len() as u64),
+            replicate_pending: Some(store.queue.len() as u64),
+            updated_at: Some(self.now()),
+            started_at: Some(self.timestamp(member.started_at)),
+            node_address: Some(member.address.clone()),
+        }
+    }
+
+    fn gossip_periodically(&mut self, process: usize, store: StoreId) {
+        if !self.is_working_node(process) {
             return;
         }
+
+        let next_at = self.now + nanos(self.config.timings.store_gossip);
+        self.events.push(next_at, Event::PeriodicGossip { process, store });
+        self.gossip_store(process, store);
+    }
+
+    fn gossip_store(&mut self, process: usize, store: StoreId) {
+        if !self.is_working_node(process) || !self.store_up(store) {
+            return;
+        }
+
         let now = self.now;
-        if periodic {
-            let at = now + nanos(self.config.timings.store_gossip);
-            self.events.push(at, Event::GossipStore { process, store, periodic });
-        }
-        if !self.store_up(store) {
-            return;
-        }
-        let Some(s) = self.store_mut(store) else { return };
-        let fresh = s.gossiped.is_none();
-        s.gossip_pending = false;
-        s.last_gossip = Some(now);
-        s.gossiped = Some(Gossiped { at: now, ranges: s.replicas.len() as u64, leases: u64::from(s.leases) });
-        if fresh {
+        let Some(store) = self.store_mut(store) else { return };
+        let is_first = store.gossiped.is_none();
+        store.gossip_pending = false;
+        store.last_gossip = Some(now);
+        store.gossiped =
+            Some(Gossiped { at: now, ranges: store.replicas.len() as u64, leases: u64::from(store.leases) });
+
+        if is_first {
             // A new store is available, so retry the ranges in purgatory.
             self.events.push(now, Event::Purgatory);
         }
@@ -424,13 +468,14 @@ impl Cluster {
 
 /// Derives a version 4 UUID from the seed.
 pub(crate) fn uuid(seed: u64) -> ClusterId {
-    let (a, b) = (time::hash(seed, 1, 0), time::hash(seed, 2, 0));
+    let high = time::hash(seed, 1, 0);
+    let low = time::hash(seed, 2, 0);
     ClusterId::new(format!(
         "{:08x}-{:04x}-4{:03x}-{:04x}-{:012x}",
-        a >> 32,
-        (a >> 16) & 0xffff,
-        a & 0xfff,
-        0x8000 | (b >> 48) & 0x3fff,
-        b & 0xffff_ffff_ffff
+        high >> 32,
+        (high >> 16) & 0xffff,
+        high & 0xfff,
+        0x8000 | (low >> 48) & 0x3fff,
+        low & 0xffff_ffff_ffff
     ))
 }

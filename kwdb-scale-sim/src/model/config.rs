@@ -25,9 +25,12 @@ impl Security {
 
     /// Returns `true` if two nodes accept each other's certificates.
     pub(crate) fn is_trusted_by(&self, other: &Self) -> bool {
-        let (own, others) = (self.authorities(), other.authorities());
-        let knows = |all: &[&str], issuer: Option<&&str>| issuer.is_none_or(|issuer| all.contains(issuer));
-        self.is_secure() == other.is_secure() && knows(&own, others.first()) && knows(&others, own.first())
+        self.is_secure() == other.is_secure() && self.knows_issuer_of(other) && other.knows_issuer_of(self)
+    }
+
+    fn knows_issuer_of(&self, other: &Self) -> bool {
+        let trusted = self.authorities();
+        other.authorities().first().is_none_or(|issuer| trusted.contains(issuer))
     }
 
     /// Returns `true` if a client and a node have a CA in common. The TLS handshake has already checked the
@@ -39,8 +42,8 @@ impl Security {
 
     fn authorities(&self) -> Vec<&str> {
         let Self::Ca(text) = self else { return Vec::new() };
-        let one_each = text.split_inclusive("-----END CERTIFICATE-----").map(str::trim);
-        one_each.filter(|authority| !authority.is_empty()).collect()
+        let certificates = text.split_inclusive("-----END CERTIFICATE-----").map(str::trim);
+        certificates.filter(|authority| !authority.is_empty()).collect()
     }
 }
 
@@ -71,12 +74,12 @@ pub struct Config {
 impl Config {
     /// Returns the default configuration with the build tag, periods and rates of another release.
     pub fn release(tag: &str) -> Self {
-        let can = Capabilities::of(Version::parse(tag).ok());
-        let expiry = Duration::from_secs(u64::from(can.liveness_expiry_secs));
+        let capabilities = Capabilities::of(Version::parse(tag).ok());
+        let expiry = Duration::from_secs(u64::from(capabilities.liveness_expiry_secs));
         let timings = Timings {
             liveness_expiry: expiry,
             heartbeat: expiry / 2,
-            snapshot_bytes_per_second: u64::from(can.snapshot_mib_per_s) << 20,
+            snapshot_bytes_per_second: u64::from(capabilities.snapshot_mib_per_s) << 20,
             ..Timings::default()
         };
         Self { version: tag.to_owned(), timings, ..Self::default() }
@@ -148,28 +151,28 @@ pub struct Timings {
 
 impl Default for Timings {
     fn default() -> Self {
-        let ms = Duration::from_millis;
-        let s = Duration::from_secs;
+        let millis = Duration::from_millis;
+        let seconds = Duration::from_secs;
         Self {
-            liveness_expiry: s(15),
-            heartbeat: ms(7_500),
-            client_gossip_ttl: s(4),
-            boot: (ms(300), ms(900)),
-            join_retry: s(1),
-            descriptor_lag: (ms(200), ms(900)),
-            liveness_lag: (ms(1), ms(25)),
-            store_gossip_lag: (ms(200), ms(1_500)),
-            store_gossip: s(60),
-            store_gossip_ttl: s(120),
-            descriptor_ttl: s(7_200),
-            status: s(10),
-            scan_idle: s(1),
-            scan_cycle: s(600),
-            change: (ms(70), ms(280)),
+            liveness_expiry: seconds(15),
+            heartbeat: millis(7_500),
+            client_gossip_ttl: seconds(4),
+            boot: (millis(300), millis(900)),
+            join_retry: seconds(1),
+            descriptor_lag: (millis(200), millis(900)),
+            liveness_lag: (millis(1), millis(25)),
+            store_gossip_lag: (millis(200), millis(1_500)),
+            store_gossip: seconds(60),
+            store_gossip_ttl: seconds(120),
+            descriptor_ttl: seconds(7_200),
+            status: seconds(10),
+            scan_idle: seconds(1),
+            scan_cycle: seconds(600),
+            change: (millis(70), millis(280)),
             snapshot_bytes_per_second: 16 << 20,
-            replica_gc: (s(2), s(40)),
-            lease_takeover: (ms(200), s(12)),
-            query_wait: s(10),
+            replica_gc: (seconds(2), seconds(40)),
+            lease_takeover: (millis(200), seconds(12)),
+            query_wait: seconds(10),
         }
     }
 }

@@ -9,6 +9,8 @@ use kwdb_scale_core::rows::ZoneRow;
 use super::cluster::{Cluster, Event};
 use super::schema::SYSTEM_DATABASE;
 use super::settings::{ReadSettings, defaults, parse_duration, print_duration};
+use super::state::{Range, Table};
+use super::time::MILLISECOND;
 use super::types::{SqlRefusal, ZoneTarget};
 use super::zones::{Policy, ZoneConfig, config_sql, parse_constraints, target_name};
 
@@ -28,38 +30,13 @@ impl Cluster {
                 format!("cannot SET CLUSTER SETTING in a read-only transaction except \"{READ_ONLY}\";");
             return Err(SqlRefusal { code: "XXUUU", message });
         }
-        let Some(old) = self.settings.get_mut(name) else {
+        let Some(old) = self.settings.get(name) else {
             return Err(SqlRefusal { code: "42704", message: format!("unknown cluster setting '{name}'") });
         };
-        let bad = |kind: &str| SqlRefusal {
-            code: "42804",
-            message: format!("argument of {name} must be type {kind}, not type string"),
-        };
-        let mut exact = None;
-        *old = if matches!(old.as_str(), "true" | "false") {
-            match value {
-                "true" | "on" | "t" => "true".to_owned(),
-                "false" | "off" | "f" => "false".to_owned(),
-                _ => return Err(bad("bool")),
-            }
-        } else if parse_duration(old).is_some() {
-            let new = parse_duration(value).ok_or_else(|| bad("interval"))?;
-            if name == "server.time_until_store_dead" && new < Duration::from_secs(75) {
-                return Err(SqlRefusal {
-                    code: "22023",
-                    message: format!("cannot set {name} to less than 1m15s: {}", print_duration(new)),
-                });
-            }
-            print_duration(new)
-        } else if name.ends_with(".max_rate") {
-            let bytes = value.parse().ok().or_else(|| kwdb_scale_core::words::parse_size(value));
-            let bytes = bytes.ok_or_else(|| bad("byte size"))?;
-            exact = Some(bytes.to_string());
-            kwdb_scale_core::words::size(bytes)
-        } else {
-            value.to_owned()
-        };
-        self.stored_settings.insert(name.to_owned(), exact.unwrap_or_else(|| old.clone()));
+
+        let new = SettingValue::parse(name, old, value)?;
+        self.settings.insert(name.to_owned(), new.shown);
+        self.stored_settings.insert(name.to_owned(), new.stored);
         self.read_settings = ReadSettings::of(&self.settings);
         Ok(())
     }
@@ -84,7 +61,7 @@ impl Cluster {
         self.read_settings.time_until_store_dead
     }
 
-    pub(crate) fn flag(&self, name: &str) -> bool {
+    pub(crate) fn is_setting_on(&self, name: &str) -> bool {
         self.setting(name) != Some("false")
     }
 
@@ -104,8 +81,8 @@ impl Cluster {
         constraints: Option<&str>,
     ) -> Result<(), SqlRefusal> {
         let refuse = |code, message: &str| Err(SqlRefusal { code, message: message.to_owned() });
-        let partition = matches!(target, ZoneTarget::Partition { .. });
-        if constraints.is_some() && !partition {
+        let is_partition = matches!(target, ZoneTarget::Partition { .. });
+        if constraints.is_some() && !is_partition {
             return refuse("0A000", "set zone config constraints and lease_preferences is not supported");
         }
         if num_replicas == Some(2) {
@@ -114,153 +91,232 @@ impl Cluster {
         if num_replicas == Some(0) {
             return refuse("XXUUU", "at least one replica is required");
         }
-        let Some(known) = self.target_exists(&target) else {
+        if !self.target_exists(&target) {
             return refuse("42P01", &format!("relation \"{}\" does not exist", target_name(&target)));
-        };
-        if constraints.is_some_and(|c| parse_constraints(c).is_none()) {
+        }
+        if constraints.is_some_and(|text| parse_constraints(text).is_none()) {
             return refuse("22023", "could not parse constraints");
         }
-        let own = self.zones.entry(known).or_default();
+
+        let zone = self.zones.entry(target).or_default();
         if num_replicas.is_some() {
-            own.num_replicas = num_replicas;
+            zone.num_replicas = num_replicas;
         }
         if let Some(text) = constraints {
-            own.constraints = Some(text.to_owned());
+            zone.constraints = Some(text.to_owned());
         }
+
         self.refresh_policies();
         Ok(())
     }
 
     /// `ALTER … CONFIGURE ZONE DISCARD`. Returns `true` if a zone configuration was removed.
     pub fn discard_zone(&mut self, target: &ZoneTarget) -> bool {
-        let was = !matches!(target, ZoneTarget::Range(_)) && self.zones.remove(target).is_some();
+        let is_removed = !matches!(target, ZoneTarget::Range(_)) && self.zones.remove(target).is_some();
         self.refresh_policies();
-        was
+        is_removed
     }
 
-    fn target_exists(&self, target: &ZoneTarget) -> Option<ZoneTarget> {
-        let known = match target {
+    fn target_exists(&self, target: &ZoneTarget) -> bool {
+        match target {
             ZoneTarget::Range(name) => {
                 matches!(name.as_str(), "default" | "meta" | "system" | "liveness" | "timeseries")
             }
             ZoneTarget::Database(name) => self.databases.contains(name),
             ZoneTarget::Table { database, table } => self.find_table(database, table).is_some(),
-            ZoneTarget::Partition { database, table, partition } => self
-                .find_table(database, table)
-                .and_then(|t| self.tables.get(t))
-                .is_some_and(|t| t.partitions.contains(partition)),
-        };
-        known.then(|| target.clone())
+            ZoneTarget::Partition { database, table, partition } => {
+                self.table_named(database, table).is_some_and(|table| table.partitions.contains(partition))
+            }
+        }
+    }
+
+    fn table_named(&self, database: &str, table: &str) -> Option<&Table> {
+        self.tables.get(self.find_table(database, table)?)
     }
 
     /// Returns the zone configurations that apply to a target, from the most specific to the default.
-    fn chain(&self, target: &ZoneTarget) -> Vec<&ZoneConfig> {
+    fn zone_chain(&self, target: &ZoneTarget) -> Vec<&ZoneConfig> {
+        let default = ZoneTarget::Range("default".to_owned());
         let mut keys = vec![target.clone()];
-        if let ZoneTarget::Range(name) = target
-            && name == "default"
-        {
-            keys.clear();
-        }
         if let ZoneTarget::Partition { database, table, .. } = target {
             keys.push(ZoneTarget::Table { database: database.clone(), table: table.clone() });
         }
         if let ZoneTarget::Partition { database, .. } | ZoneTarget::Table { database, .. } = target {
             keys.push(ZoneTarget::Database(database.clone()));
         }
-        keys.push(ZoneTarget::Range("default".to_owned()));
-        keys.iter().filter_map(|k| self.zones.get(k)).collect()
+        if *target != default {
+            keys.push(default);
+        }
+
+        keys.iter().filter_map(|key| self.zones.get(key)).collect()
     }
 
     /// Recomputes the policy of every range, after zones or ranges have changed.
     pub(crate) fn refresh_policies(&mut self) {
-        let mut seen: BTreeMap<ZoneTarget, usize> = BTreeMap::new();
+        // Ranges with the same target share one policy.
         let mut policies: Vec<Policy> = Vec::new();
-        let mut of_range = Vec::with_capacity(self.ranges.len());
+        let mut policy_of_target: BTreeMap<ZoneTarget, usize> = BTreeMap::new();
+        let mut policy_of_range = Vec::with_capacity(self.ranges.len());
         for range in &self.ranges {
-            let table = range.table.and_then(|t| self.tables.get(t));
-            let target = match (table, &range.partition) {
-                (Some(t), Some(p)) => ZoneTarget::Partition {
-                    database: t.database.clone(),
-                    table: t.name.clone(),
-                    partition: p.clone(),
-                },
-                (Some(t), None) => ZoneTarget::Table { database: t.database.clone(), table: t.name.clone() },
-                (None, _) if range.zone == SYSTEM_DATABASE => ZoneTarget::Database("system".to_owned()),
-                (None, _) => ZoneTarget::Range(range.zone.to_owned()),
-            };
-            let index = match seen.get(&target) {
-                Some(index) => *index,
-                None => {
-                    let chain = self.chain(&target);
-                    let text = chain.iter().find_map(|z| z.constraints.clone()).unwrap_or_default();
-                    policies.push(Policy {
-                        num_replicas: chain.iter().find_map(|z| z.num_replicas).unwrap_or(3),
-                        constraints: parse_constraints(&text).unwrap_or_default(),
-                        lenient: table.is_some_and(|t| t.hash_points) && range.partition.is_some(),
-                    });
-                    seen.insert(target, policies.len() - 1);
-                    policies.len() - 1
-                }
-            };
-            of_range.push(index);
+            let table = range.table.and_then(|table| self.tables.get(table));
+            let policy = policy_of_target.entry(zone_target(range, table)).or_insert_with_key(|target| {
+                policies.push(self.effective_policy(target, table));
+                policies.len() - 1
+            });
+            policy_of_range.push(*policy);
         }
-        for (range, policy) in self.ranges.iter_mut().zip(of_range) {
+
+        for (range, policy) in self.ranges.iter_mut().zip(policy_of_range) {
             range.policy = policy;
         }
         self.policies = policies;
-        self.gauge_all();
-        self.events.push(self.now + 200_000_000, Event::Purgatory);
+
+        self.update_all_gauges();
+        self.events.push(self.now + 200 * MILLISECOND, Event::Purgatory);
+    }
+
+    /// Takes each part of a policy from the most specific zone configuration that sets it.
+    fn effective_policy(&self, target: &ZoneTarget, table: Option<&Table>) -> Policy {
+        let zones = self.zone_chain(target);
+        let constraints = zones.iter().find_map(|zone| zone.constraints.clone()).unwrap_or_default();
+        let is_partition = matches!(target, ZoneTarget::Partition { .. });
+
+        Policy {
+            num_replicas: zones.iter().find_map(|zone| zone.num_replicas).unwrap_or(3),
+            constraints: parse_constraints(&constraints).unwrap_or_default(),
+            lenient: is_partition && table.is_some_and(|table| table.hash_points),
+        }
     }
 
     /// The rows of `kwdb_internal.zones`.
     pub(crate) fn zone_rows(&self) -> Vec<ZoneRow> {
-        let mut rows: Vec<ZoneRow> = self.zones.iter().map(|(t, own)| self.zone_row(t, own)).collect();
-        rows.sort_by_key(|r| (r.zone_id, r.subzone_id));
+        let mut rows: Vec<ZoneRow> =
+            self.zones.iter().map(|(target, zone)| self.zone_row(target, zone)).collect();
+        rows.sort_by_key(|row| (row.zone_id, row.subzone_id));
         rows
     }
 
-    fn zone_row(&self, target: &ZoneTarget, own: &ZoneConfig) -> ZoneRow {
-        let mut row = ZoneRow { target: Some(target_name(target)), ..ZoneRow::default() };
-        let table_id = |database: &str, table: &str| {
-            self.find_table(database, table).and_then(|t| self.tables.get(t)).map_or(0, |t| t.id)
+    fn zone_row(&self, target: &ZoneTarget, zone: &ZoneConfig) -> ZoneRow {
+        let name = target_name(target);
+        let mut row = ZoneRow {
+            zone_id: self.zone_id(target),
+            raw_config_sql: Some(config_sql(&name, &[zone])),
+            full_config_sql: Some(config_sql(&name, &self.zone_chain(target))),
+            target: Some(name),
+            ..ZoneRow::default()
         };
+
         match target {
-            ZoneTarget::Range(name) => {
-                row.zone_id = match name.as_str() {
-                    "default" => 0,
-                    "meta" => 16,
-                    "system" => 17,
-                    "timeseries" => 18,
-                    _ => 22,
-                };
-                row.range_name = Some(name.clone());
-            }
-            ZoneTarget::Database(name) => {
-                let at = self.databases.iter().position(|d| d == name).unwrap_or(0) as u64;
-                // Start above the ids that the system's ranges use.
-                row.zone_id = if at == 0 { 1 } else { 61 + at };
-                row.database = Some(name.clone());
-            }
+            ZoneTarget::Range(name) => row.range_name = Some(name.clone()),
+            ZoneTarget::Database(name) => row.database = Some(name.clone()),
             ZoneTarget::Table { database, table } => {
-                row.zone_id = table_id(database, table);
                 row.database = Some(database.clone());
                 row.table = Some(table.clone());
             }
             ZoneTarget::Partition { database, table, partition } => {
-                let found = self.find_table(database, table).and_then(|t| self.tables.get(t));
-                row.zone_id = table_id(database, table);
-                let at = found.and_then(|t| t.partitions.iter().position(|p| p == partition));
-                row.subzone_id = 1 + at.unwrap_or(0) as u64;
+                let position = self
+                    .table_named(database, table)
+                    .and_then(|table| table.partitions.iter().position(|name| name == partition));
+                row.subzone_id = 1 + position.unwrap_or(0) as u64;
                 row.database = Some(database.clone());
                 row.table = Some(table.clone());
                 row.index = Some("primary".to_owned());
                 row.partition = Some(partition.clone());
             }
         }
-        let name = target_name(target);
-        row.raw_config_sql = Some(config_sql(&name, &[own]));
-        row.full_config_sql = Some(config_sql(&name, &self.chain(target)));
         row
+    }
+
+    /// Returns the id that KWDB gives to the zone of a target.
+    fn zone_id(&self, target: &ZoneTarget) -> u64 {
+        match target {
+            ZoneTarget::Range(name) => match name.as_str() {
+                "default" => 0,
+                "meta" => 16,
+                "system" => 17,
+                "timeseries" => 18,
+                _ => 22,
+            },
+            ZoneTarget::Database(name) => {
+                let position =
+                    self.databases.iter().position(|database| database == name).unwrap_or(0) as u64;
+                // The first database is `system`. The others start above the ids that its ranges use.
+                if position == 0 { 1 } else { 61 + position }
+            }
+            ZoneTarget::Table { database, table } | ZoneTarget::Partition { database, table, .. } => {
+                self.table_named(database, table).map_or(0, |table| table.id)
+            }
+        }
+    }
+}
+
+/// The two forms of a setting's value.
+struct SettingValue {
+    /// As `SHOW CLUSTER SETTING` prints it.
+    shown: String,
+    /// As `system.settings` has it.
+    stored: String,
+}
+
+impl SettingValue {
+    /// Parses a new value of the setting `name`, whose type is inferred from its `old` value.
+    fn parse(name: &str, old: &str, new: &str) -> Result<Self, SqlRefusal> {
+        let text = if matches!(old, "true" | "false") {
+            parse_switch(name, new)?.to_string()
+        } else if parse_duration(old).is_some() {
+            print_duration(parse_interval(name, new)?)
+        } else if name.ends_with(".max_rate") {
+            return Self::parse_rate(name, new);
+        } else {
+            new.to_owned()
+        };
+        Ok(Self { shown: text.clone(), stored: text })
+    }
+
+    fn parse_rate(name: &str, value: &str) -> Result<Self, SqlRefusal> {
+        let bytes = value.parse().ok().or_else(|| kwdb_scale_core::words::parse_size(value));
+        let bytes = bytes.ok_or_else(|| wrong_type(name, "byte size"))?;
+        Ok(Self { shown: kwdb_scale_core::words::size(bytes), stored: bytes.to_string() })
+    }
+}
+
+fn parse_switch(name: &str, value: &str) -> Result<bool, SqlRefusal> {
+    match value {
+        "true" | "on" | "t" => Ok(true),
+        "false" | "off" | "f" => Ok(false),
+        _ => Err(wrong_type(name, "bool")),
+    }
+}
+
+fn parse_interval(name: &str, value: &str) -> Result<Duration, SqlRefusal> {
+    let interval = parse_duration(value).ok_or_else(|| wrong_type(name, "interval"))?;
+    if name == "server.time_until_store_dead" && interval < Duration::from_secs(75) {
+        let message = format!("cannot set {name} to less than 1m15s: {}", print_duration(interval));
+        return Err(SqlRefusal { code: "22023", message });
+    }
+    Ok(interval)
+}
+
+fn wrong_type(name: &str, expected: &str) -> SqlRefusal {
+    SqlRefusal {
+        code: "42804",
+        message: format!("argument of {name} must be type {expected}, not type string"),
+    }
+}
+
+/// Returns the most specific object whose zone configuration can apply to a range of `table`.
+fn zone_target(range: &Range, table: Option<&Table>) -> ZoneTarget {
+    match (table, &range.partition) {
+        (Some(table), Some(partition)) => ZoneTarget::Partition {
+            database: table.database.clone(),
+            table: table.name.clone(),
+            partition: partition.clone(),
+        },
+        (Some(table), None) => {
+            ZoneTarget::Table { database: table.database.clone(), table: table.name.clone() }
+        }
+        (None, _) if range.zone == SYSTEM_DATABASE => ZoneTarget::Database("system".to_owned()),
+        (None, _) => ZoneTarget::Range(range.zone.to_owned()),
     }
 }
 
@@ -270,12 +326,14 @@ mod tests {
 
     #[test]
     fn settings_are_validated_and_normalized() {
-        let mut c = Cluster::new(crate::model::Config::default());
-        assert!(c.set_setting("no.such", "1").is_err());
-        c.set_setting("server.time_until_store_dead", "75s").unwrap();
-        assert_eq!(c.setting("server.time_until_store_dead"), Some("1m15s"));
-        assert!(c.set_setting("server.time_until_store_dead", "10s").is_err());
-        c.set_setting("kv.allocator.ts_consider_rebalance.enabled", "off").unwrap();
-        assert!(!c.flag("kv.allocator.ts_consider_rebalance.enabled"));
+        let mut cluster = Cluster::new(crate::model::Config::default());
+        assert!(cluster.set_setting("no.such", "1").is_err());
+
+        cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
+        assert_eq!(cluster.setting("server.time_until_store_dead"), Some("1m15s"));
+        assert!(cluster.set_setting("server.time_until_store_dead", "10s").is_err());
+
+        cluster.set_setting("kv.allocator.ts_consider_rebalance.enabled", "off").unwrap();
+        assert!(!cluster.is_setting_on("kv.allocator.ts_consider_rebalance.enabled"));
     }
 }

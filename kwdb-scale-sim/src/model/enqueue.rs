@@ -3,7 +3,9 @@
 
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
+use super::allocator::{Action, Initiator, Processed};
 use super::cluster::Cluster;
+use super::state::{ROUTINE_PRIORITY, Range};
 use super::time::{Nanos, nanos};
 use super::types::RpcError;
 
@@ -19,6 +21,9 @@ const QUEUES: [&str; 9] = [
     "consistencyChecker",
     "timeSeriesMaintenance",
 ];
+
+/// How often a run starts again after a queue has displaced its snapshot.
+const MAX_RETRIES: u32 = 5;
 
 /// An `EnqueueRange` request.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -49,9 +54,17 @@ pub struct EnqueueRun {
     /// Time at which the run's snapshot finishes arriving.
     arrives: Nanos,
     retries: u32,
-    /// `Some` if the run waits for a change that it did not start. The inner value is the store that it would
-    /// have removed.
-    other: Option<Option<StoreId>>,
+    change_owner: ChangeOwner,
+}
+
+/// Who has started the change that a run waits for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ChangeOwner {
+    ThisRun,
+    Rival {
+        /// The store whose replica the run would have removed itself.
+        planned_removal: Option<StoreId>,
+    },
 }
 
 impl Cluster {
@@ -61,20 +74,23 @@ impl Cluster {
     /// Fails if the gateway is down, waits for `init` or has no quorum, or if the requested node is unknown
     /// or unreachable.
     pub fn enqueue_range(&mut self, via: &Address, job: &Enqueue) -> Result<Vec<EnqueueRun>, RpcError> {
-        self.serving(via)?;
+        self.serving_process(via)?;
         let nodes: Vec<NodeId> = match job.node {
-            None => {
-                let known = |m: &&super::state::Member| !m.liveness.decommissioning || self.node_live(m.id);
-                self.members.iter().filter(known).map(|m| m.id).collect()
-            }
+            None => self
+                .members
+                .iter()
+                .filter(|member| !member.liveness.decommissioning || self.node_live(member.id))
+                .map(|member| member.id)
+                .collect(),
             Some(node) if self.member(node).is_none() => return Err(RpcError::NoDescriptor(node)),
-            Some(node) if self.process_of(node).is_none() => return Err(self.cannot_dial(node)),
+            Some(node) if self.reachable_process(node).is_none() => return Err(self.dial_error(node)),
             Some(node) => vec![node],
         };
+
         // Real nodes run concurrently, so let all of them check the range before any of them acts.
         let mut runs: Vec<EnqueueRun> = nodes.into_iter().map(|node| self.begin_run(node, job)).collect();
         for run in runs.iter_mut().filter(|run| run.ended.is_none()) {
-            self.note(run, "running replicate.process");
+            self.add_to_trace(run, "running replicate.process");
             self.process_run(run);
         }
         Ok(runs)
@@ -89,47 +105,60 @@ impl Cluster {
         if range.change.is_some_and(|change| change.number == run.change) || self.now < run.arrives {
             return;
         }
-        let id = range.id;
-        if range.change.is_some_and(|change| change.queue.is_some() && self.now < change.arrives)
-            && run.other.is_none()
-            && run.retries < 5
-        {
+
+        if let ChangeOwner::Rival { planned_removal } = run.change_owner {
+            let error = self.outdated_plan_error(range, planned_removal);
+            self.end_run(run, error);
+            return;
+        }
+
+        let is_queue_copying =
+            range.change.is_some_and(|change| change.queue.is_some() && self.now < change.arrives);
+        if is_queue_copying && run.retries < MAX_RETRIES {
             // The run's snapshot failed. It retries, and treats the queue's learner as abandoned.
             run.retries += 1;
-            return self.process_run(run);
-        }
-        match run.other {
-            Some(wanted) => {
-                // Another change finished first, so this run's plan is out of date.
-                let gone = wanted.filter(|store| !range.voters.contains(store));
-                let why = match gone {
-                    Some(store) => format!("target {} not found", self.replica_name(store)),
-                    None => format!("descriptor changed: [expected] r{id}:{}", range.start_key),
-                };
-                self.end_run(run, format!("change replicas of r{id} failed: {why}"));
-            }
+            self.process_run(run);
+        } else if self.has_more_work(run) {
             // Like the queue, repeat until the range needs nothing more.
-            None if range.leaseholder == Some(run.store) && self.action(run.range).priority() > 1 => {
-                self.process_run(run)
-            }
-            None => self.end_run(run, String::new()),
+            self.process_run(run);
+        } else {
+            self.end_run(run, String::new());
         }
+    }
+
+    /// Returns `true` if the run's store still has the lease, and the range needs more than balance.
+    fn has_more_work(&self, run: &EnqueueRun) -> bool {
+        self.leaseholder_of(run.range) == Some(run.store)
+            && self.next_action(run.range).priority() > ROUTINE_PRIORITY
+    }
+
+    /// Returns KWDB's message for a run whose plan is out of date, because another change finished first.
+    fn outdated_plan_error(&self, range: &Range, planned_removal: Option<StoreId>) -> String {
+        let reason = match planned_removal {
+            Some(store) if !range.voters.contains(&store) => {
+                format!("target {} not found", self.replica_name(store))
+            }
+            _ => format!("descriptor changed: [expected] r{}:{}", range.id, range.start_key),
+        };
+        format!("change replicas of r{} failed: {reason}", range.id)
     }
 
     /// Cancels a run, as when its caller stops waiting. Any copy that it started is aborted.
     pub fn enqueue_left(&mut self, run: &EnqueueRun) {
-        let own = run.ended.is_none() && run.other.is_none();
-        let change = self.ranges.get(run.range).and_then(|r| r.change);
-        if let Some(change) = change.filter(|change| own && change.number == run.change) {
-            // The receiver becomes free immediately, unless other snapshots are queued behind this one.
-            let now = self.now;
-            if let Some(store) =
-                self.store_mut(change.add).filter(|store| store.receives_until == change.arrives)
-            {
-                store.receives_until = now;
-            }
-            self.break_off(run.range);
+        let Some(change) = self.ranges.get(run.range).and_then(|range| range.change) else { return };
+        let is_own_change = run.change_owner == ChangeOwner::ThisRun && change.number == run.change;
+        if run.ended.is_some() || !is_own_change {
+            return;
         }
+
+        // The receiver becomes free immediately, unless other snapshots are queued behind this one.
+        let now = self.now;
+        if let Some(receiver) = self.store_mut(change.add)
+            && receiver.receives_until == change.arrives
+        {
+            receiver.receives_until = now;
+        }
+        self.abort_change(run.range);
     }
 
     /// Creates a run and checks its preconditions. If there is nothing to process, the run is returned
@@ -144,121 +173,167 @@ impl Cluster {
             change: 0,
             arrives: 0,
             retries: 0,
-            other: None,
+            change_owner: ChangeOwner::ThisRun,
         };
-        if self.process_of(node).is_none() {
-            let status = self.membership_status(node).map(|s| s.to_string()).unwrap_or_default();
-            let why = self.cannot_dial(node);
-            run.ended = Some(format!("failed to dial into node {} ({status}): {why}", node.0));
-            return run;
-        }
-        let stores = self.member(node).map(|m| m.stores.clone()).unwrap_or_default();
-        let found = self.ranges.iter().enumerate().filter(|(_, r)| r.id == job.range).find_map(|(i, r)| {
-            let mut all = r.voters.iter().chain(&r.learners);
-            all.find(|s| stores.contains(s)).map(|store| (i, *store))
-        });
-        let Some((range, store)) = found else {
-            run.ended = Some(format!("n{} has no replica for r{}", node.0, job.range));
-            return run;
-        };
-        (run.range, run.store) = (range, store);
-        let queue = QUEUES.iter().find(|queue| queue.eq_ignore_ascii_case(&job.queue));
-        let Some(queue) = queue else {
-            run.ended = Some(format!("unknown queue type {:?}", job.queue));
-            return run;
-        };
-        if *queue != "replicate" {
-            self.note(&mut run, &format!("running {queue}.process"));
-            run.ended = Some(String::new());
-            return run;
-        }
-        self.takeover_by(range, store);
-        if self.ranges.get(range).and_then(|r| r.leaseholder) != Some(store) {
-            let key = self.ranges.get(range).map(|r| r.start_key.clone()).unwrap_or_default();
-            run.ended = Some(format!(
-                "replica [{},r{}:{key}] does not have the range lease",
-                self.replica_name(store),
-                job.range
-            ));
-            return run;
-        }
-        if !job.skip_should_queue {
-            // Only `shouldQueue` keeps the ranges of a single-replica cluster where they are.
-            let worth = !self.is_mpp() && self.should_queue(range, store);
-            self.note(&mut run, &format!("running replicate.shouldQueue: {worth}"));
-            if !worth {
-                run.ended = Some(String::new());
-                return run;
-            }
+
+        if let Err(error) = self.prepare_run(&mut run, job) {
+            run.ended = Some(error);
         }
         run
     }
 
-    fn process_run(&mut self, run: &mut EnqueueRun) {
-        if let Some(change) = self.ranges.get(run.range).and_then(|r| r.change)
-            && self.now.saturating_sub(change.began) > nanos(self.config.timings.change.1)
-        {
-            // A run first removes any learner, even one that is still receiving data
-            // (`AllocatorRemoveLearner`, allocator.go).
-            self.note(run, "removing learner replicas");
-            self.abandon(run.range);
+    /// Finds the run's replica and queue, or fails with KWDB's message. Ends the run if there is no work.
+    fn prepare_run(&mut self, run: &mut EnqueueRun, job: &Enqueue) -> Result<(), String> {
+        let (range, store) = self.reach_replica(run.node, job.range)?;
+        run.range = range;
+        run.store = store;
+
+        let Some(queue) = QUEUES.into_iter().find(|queue| queue.eq_ignore_ascii_case(&job.queue)) else {
+            return Err(format!("unknown queue type {:?}", job.queue));
+        };
+        // The other queues are not modelled, and succeed at once.
+        if queue != "replicate" {
+            self.add_to_trace(run, &format!("running {queue}.process"));
+            run.ended = Some(String::new());
+            return Ok(());
         }
-        let Some(r) = self.ranges.get(run.range) else { return };
-        if let Some(change) = r.change {
-            let wanted = r.voters.iter().copied().find(|s| self.is_leaving(*s) || self.is_dead(*s));
-            (run.change, run.other) = (change.number, Some(wanted));
+
+        self.take_lease_if_expired(range, store);
+        if self.leaseholder_of(range) != Some(store) {
+            let replica = self.replica_name(store);
+            let key = self.ranges.get(range).map(|range| range.start_key.clone()).unwrap_or_default();
+            return Err(format!("replica [{replica},r{}:{key}] does not have the range lease", job.range));
+        }
+
+        if !job.skip_should_queue {
+            // Only `shouldQueue` keeps the ranges of a single-replica cluster where they are.
+            let has_work = !self.is_mpp() && self.should_queue(range, store);
+            self.add_to_trace(run, &format!("running replicate.shouldQueue: {has_work}"));
+            if !has_work {
+                run.ended = Some(String::new());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the index of a range and the store of its replica on `node`, or else KWDB's message.
+    fn reach_replica(&self, node: NodeId, range_id: u64) -> Result<(usize, StoreId), String> {
+        if self.reachable_process(node).is_none() {
+            let status = self.membership_status(node).map(|status| status.to_string()).unwrap_or_default();
+            return Err(format!("failed to dial into node {} ({status}): {}", node.0, self.dial_error(node)));
+        }
+
+        for (index, range) in self.ranges.iter().enumerate() {
+            if range.id == range_id
+                && let Some(store) = range.replicas().find(|store| self.node_of(*store) == Some(node))
+            {
+                return Ok((index, store));
+            }
+        }
+        Err(format!("n{} has no replica for r{range_id}", node.0))
+    }
+
+    /// Works on the run's range, until the run ends or has to wait for a change.
+    fn process_run(&mut self, run: &mut EnqueueRun) {
+        // A run first removes any learner, even one that is still receiving data
+        // (`AllocatorRemoveLearner`, allocator.go).
+        let (_, longest_change) = self.config.timings.change;
+        if let Some(change) = self.ranges.get(run.range).and_then(|range| range.change)
+            && self.now.saturating_sub(change.began) > nanos(longest_change)
+        {
+            self.add_to_trace(run, "removing learner replicas");
+            self.abandon_learner(run.range);
+        }
+
+        // A change that has only just begun wins the race with this run.
+        let Some(range) = self.ranges.get(run.range) else { return };
+        if let Some(change) = range.change {
+            let planned_removal =
+                range.voters.iter().copied().find(|store| self.is_leaving(*store) || self.is_dead(*store));
+            run.change = change.number;
+            run.change_owner = ChangeOwner::Rival { planned_removal };
             return;
         }
-        let id = r.id;
-        // The message counts neither decommissioning stores nor their replicas.
-        let have = r.voters.iter().filter(|s| !self.is_leaving(**s)).count();
-        let moves = self.needs_place(run.range);
-        // A leaseholder that is being replaced only transfers its lease. The next leaseholder finds the
-        // target.
-        let no_place =
-            moves.is_some_and(|old| old != Some(run.store) && self.places(run.range, old).is_empty());
-        let is_fragile = moves == Some(None) && self.is_fragile(run.range);
-        if no_place || is_fragile {
-            let live = self.stores.iter().filter(|s| self.store_live(s.id) && !self.is_leaving(s.id)).count();
-            self.process_range(run.range, run.store, true);
-            let fragile = if is_fragile { "avoid up-replicating to fragile quorum: " } else { "" };
-            let why = format!(
-                "{fragile}0 of {live} live stores are able to take a new replica for the range ({have} already have a \
-                 replica); likely not enough nodes in cluster"
-            );
-            return self.end_run(run, why);
+
+        if let Some(error) = self.no_target_error(run) {
+            // The attempt can still put the range into purgatory.
+            self.process_range(run.range, run.store, Initiator::Request);
+            self.end_run(run, error);
+        } else {
+            self.change_replicas(run);
         }
-        // Remove replicas one at a time, while any are left to remove and this store holds the lease.
+    }
+
+    /// Returns KWDB's message if the run's range needs a new replica, and no store may take it.
+    fn no_target_error(&self, run: &EnqueueRun) -> Option<String> {
+        let replaced = match self.next_action(run.range) {
+            Action::Add => None,
+            // A leaseholder that is being replaced only transfers its lease. The next leaseholder finds the
+            // target.
+            Action::Replace(old) if old != run.store => Some(old),
+            _ => return None,
+        };
+        let is_fragile = replaced.is_none() && self.would_be_fragile(run.range);
+        if !is_fragile && !self.best_targets(run.range, replaced).is_empty() {
+            return None;
+        }
+
+        // The message counts neither decommissioning stores nor their replicas.
+        let range = self.ranges.get(run.range)?;
+        let have = range.voters.iter().filter(|store| !self.is_leaving(**store)).count();
+        let live = self
+            .stores
+            .iter()
+            .filter(|store| self.store_live(store.id) && !self.is_leaving(store.id))
+            .count();
+        let fragile = if is_fragile { "avoid up-replicating to fragile quorum: " } else { "" };
+        Some(format!(
+            "{fragile}0 of {live} live stores are able to take a new replica for the range ({have} already \
+             have a replica); likely not enough nodes in cluster"
+        ))
+    }
+
+    /// Removes surplus replicas one at a time. Then starts a copy for which the run waits, or ends the run.
+    fn change_replicas(&mut self, run: &mut EnqueueRun) {
         loop {
-            let before = self.ranges.get(run.range).map_or(0, |r| r.voters.len());
-            if self.process_range(run.range, run.store, true) {
-                let change = self.ranges.get(run.range).and_then(|r| r.change);
-                (run.change, run.arrives) = change.map_or((0, 0), |change| (change.number, change.arrives));
-                return self.note(run, &format!("change replicas of r{id}"));
+            let voters_before = self.ranges.get(run.range).map_or(0, |range| range.voters.len());
+            let processed = self.process_range(run.range, run.store, Initiator::Request);
+            let Some(range) = self.ranges.get(run.range) else { return };
+
+            if processed == Processed::CopyStarted
+                && let Some(change) = range.change
+            {
+                run.change = change.number;
+                run.arrives = change.arrives;
+                self.add_to_trace(run, &format!("change replicas of r{}", range.id));
+                return;
             }
-            let Some(r) = self.ranges.get(run.range) else { return };
-            let is_removed = r.voters.len() < before && r.leaseholder == Some(run.store);
-            if !is_removed || self.action(run.range).priority() <= 1 {
-                return self.end_run(run, String::new());
+
+            let has_removed_one = range.voters.len() < voters_before;
+            if !has_removed_one || !self.has_more_work(run) {
+                self.end_run(run, String::new());
+                return;
             }
         }
     }
 
+    /// Ends a run. An empty `error` means success.
     fn end_run(&mut self, run: &mut EnqueueRun, error: String) {
-        self.note(run, "done");
+        self.add_to_trace(run, "done");
         run.ended = Some(error);
     }
 
-    fn note(&self, run: &mut EnqueueRun, message: &str) {
+    fn add_to_trace(&self, run: &mut EnqueueRun, message: &str) {
         run.events.push((self.now(), message.to_owned()));
     }
 
-    fn cannot_dial(&self, node: NodeId) -> RpcError {
-        self.member(node).map_or(RpcError::NoDescriptor(node), |m| RpcError::CannotDial(m.address.clone()))
+    fn dial_error(&self, node: NodeId) -> RpcError {
+        self.member(node)
+            .map_or(RpcError::NoDescriptor(node), |member| RpcError::CannotDial(member.address.clone()))
     }
 
     fn replica_name(&self, store: StoreId) -> String {
-        format!("n{},s{}", self.node_of(store).map_or(0, |n| n.0), store.0)
+        format!("n{},s{}", self.node_of(store).map_or(0, |node| node.0), store.0)
     }
 }
 
@@ -279,11 +354,13 @@ mod tests {
     use crate::memory::World;
     use crate::model::{Cluster, EnqueueRun};
 
-    fn ends(cluster: &mut Cluster, via: &Address, job: &Enqueue) -> Vec<EnqueueRun> {
+    fn run_to_end(cluster: &mut Cluster, via: &Address, job: &Enqueue) -> Vec<EnqueueRun> {
         let mut runs = cluster.enqueue_range(via, job).unwrap();
         for _ in 0..2_000 {
             cluster.advance(Duration::from_millis(10));
-            runs.iter_mut().for_each(|run| cluster.enqueue_goes_on(run));
+            for run in &mut runs {
+                cluster.enqueue_goes_on(run);
+            }
             if runs.iter().all(|run| run.ended.is_some()) {
                 return runs;
             }
@@ -291,51 +368,66 @@ mod tests {
         panic!("it never ends: {runs:?}");
     }
 
-    /// Returns a four-node cluster, a gateway, a request to the leaseholder of a three-replica range, the
-    /// range's index, and the store that has no replica of it.
-    fn four() -> (World, Address, Enqueue, usize, StoreId) {
+    struct Scene {
+        world: World,
+        via: Address,
+        /// A request to the leaseholder of a range with three replicas.
+        job: Enqueue,
+        /// The index of that range.
+        range: usize,
+        /// The store that has no replica of it.
+        free: StoreId,
+    }
+
+    fn four_nodes() -> Scene {
         let world = World::started(4);
         let via = world.hosts()[0].address.clone();
         let cluster = world.cluster();
-        let range = cluster.ranges.iter().rposition(|r| r.voters.len() == 3).unwrap();
-        let r = &cluster.ranges[range];
-        let holder = cluster.node_of(r.leaseholder.unwrap()).unwrap();
-        let free = cluster.stores.iter().find(|s| !r.voters.contains(&s.id)).unwrap().id;
+
+        let index = cluster.ranges.iter().rposition(|range| range.voters.len() == 3).unwrap();
+        let range = &cluster.ranges[index];
+        let holder = cluster.node_of(range.leaseholder.unwrap()).unwrap();
+        let free = cluster.stores.iter().find(|store| !range.voters.contains(&store.id)).unwrap().id;
+
         let job = Enqueue {
             node: Some(holder),
             queue: "replicate".to_owned(),
-            range: r.id,
+            range: range.id,
             skip_should_queue: true,
         };
         drop(cluster);
-        (world, via, job, range, free)
+        Scene { world, via, job, range: index, free }
     }
 
     #[test]
     fn request_fails_when_another_change_finishes_first() {
-        let (world, via, job, range, free) = four();
+        let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
         cluster.begin_change(range, free, None, None);
-        let runs = ends(&mut cluster, &via, &job);
+
+        let runs = run_to_end(&mut cluster, &via, &job);
+
         let error = runs[0].ended.clone().unwrap();
-        let start = format!(
+        let expected = format!(
             "change replicas of r{} failed: descriptor changed: [expected] r{}:",
             job.range, job.range
         );
-        assert!(error.starts_with(&start), "{error}");
+        assert!(error.starts_with(&expected), "{error}");
         assert_eq!(cluster.ranges[range].change, None, "the other one ended as it would have");
     }
 
     #[test]
     fn request_moves_a_replica_off_a_leaving_node_without_the_scanner() {
-        let (world, via, job, range, free) = four();
+        let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder;
-        let old = cluster.ranges[range].voters.iter().copied().find(|s| Some(*s) != holder).unwrap();
+        let old = cluster.ranges[range].voters.iter().copied().find(|store| Some(*store) != holder).unwrap();
         let leaving = cluster.node_of(old).unwrap();
         cluster.decommission(&via, &[leaving]).unwrap();
+
         let begun = cluster.now();
-        let runs = ends(&mut cluster, &via, &job);
+        let runs = run_to_end(&mut cluster, &via, &job);
+
         assert_eq!(runs[0].ended.as_deref(), Some(""), "{runs:?}");
         assert!(cluster.now().duration_since(begun).as_secs() < 2, "no scanner was waited for");
         let voters = &cluster.ranges[range].voters;
@@ -345,26 +437,30 @@ mod tests {
     /// Otherwise the store that began the change would wait for it for ever.
     #[test]
     fn queue_is_unblocked_when_the_lease_moves_during_its_change() {
-        let (world, _, _, range, free) = four();
+        let Scene { world, range, free, .. } = four_nodes();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder.unwrap();
-        let other = cluster.ranges[range].voters.iter().copied().find(|s| *s != holder);
+        let other = cluster.ranges[range].voters.iter().copied().find(|store| *store != holder);
         cluster.begin_change(range, free, other, Some(holder));
         assert!(cluster.store(holder).unwrap().busy.is_some());
+
         cluster.set_lease(range, other);
         cluster.advance(Duration::from_secs(1));
+
         assert_eq!(cluster.store(holder).unwrap().busy, None);
     }
 
     #[test]
     fn request_to_a_dead_node_reports_a_dial_error() {
-        let (world, via, job, _, _) = four();
+        let Scene { world, via, job, .. } = four_nodes();
         let mut cluster = world.cluster();
         let down = cluster.members[3].address.clone();
         cluster.kill_node(&down);
+
         let error =
             cluster.enqueue_range(&via, &Enqueue { node: Some(NodeId(4)), ..job.clone() }).unwrap_err();
         assert!(error.to_string().starts_with("initial connection heartbeat failed: "), "{error}");
+
         let runs = cluster.enqueue_range(&via, &Enqueue { node: None, ..job }).unwrap();
         let error = runs.iter().find(|run| run.node == NodeId(4)).unwrap().ended.clone().unwrap();
         assert!(error.starts_with("failed to dial into node 4 ("), "{error}");

@@ -27,11 +27,15 @@ impl Cluster {
     /// the connection if the cluster names differ (rpc/context.go).
     pub(super) fn greet(&mut self, process: usize) -> bool {
         let Some(sender) = self.processes.get(process) else { return false };
-        let (address, sent) = (sender.start.address.clone(), sender.flags.clone());
-        let nodes = self.processes.iter().enumerate().filter(|(_, p)| p.is_node() && !p.frozen);
-        let nodes: Vec<(usize, SharedFlags)> = nodes.map(|(number, p)| (number, p.flags.clone())).collect();
-        let mut is_connected = nodes.is_empty();
-        for (number, own) in nodes {
+        let address = sender.start.address.clone();
+        let sent = sender.flags.clone();
+
+        let receivers = self.processes.iter().enumerate().filter(|(_, node)| node.is_node() && !node.frozen);
+        let receivers: Vec<(usize, SharedFlags)> =
+            receivers.map(|(number, node)| (number, node.flags.clone())).collect();
+
+        let mut is_connected = receivers.is_empty();
+        for (number, own) in receivers {
             if own.max_offset != sent.max_offset && !own.max_offset.is_zero() && !sent.max_offset.is_zero() {
                 let message = format!(
                     "panic: locally configured maximum clock offset ({:#}) does not match that of node {address} ({:#})",
@@ -40,6 +44,7 @@ impl Cluster {
                 self.exit(number, 2, message);
                 continue;
             }
+
             is_connected |= own.cluster_name == sent.cluster_name
                 || own.disable_cluster_name_verification
                 || sent.disable_cluster_name_verification;

@@ -55,12 +55,13 @@ impl Cluster {
         }
     }
 
+    /// Starts an election if the range is asleep.
     pub(crate) fn touch(&mut self, range: usize) {
         if let Some(touched) = self.ranges.get_mut(range)
             && touched.activity == Activity::Asleep
         {
             touched.activity = Activity::Electing;
-            self.after(ELECTION, Event::Elected { range });
+            self.schedule_after(ELECTION, Event::Elected { range });
         }
     }
 
@@ -68,6 +69,6 @@ impl Cluster {
         if let Some(elected) = self.ranges.get_mut(range) {
             elected.activity = Activity::Idle;
         }
-        self.takeover(range, None);
+        self.take_over_lease(range, None);
     }
 }

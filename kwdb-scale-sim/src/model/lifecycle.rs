@@ -10,10 +10,8 @@ use super::cluster::{Cluster, Event};
 #[cfg(target_os = "linux")]
 use super::config::Security;
 use super::state::{Disk, Liveness, Member, Process, Store};
-use super::time::nanos;
+use super::time::{MILLISECOND, nanos};
 use super::types::{Health, NodeStart, Phase, ProcessView, RpcError, StartError, StartReply};
-
-const MS: u64 = 1_000_000;
 
 impl Cluster {
     /// Starts a process. It listens immediately and tries to join a moment later. Use
@@ -22,41 +20,12 @@ impl Cluster {
     /// # Errors
     /// Fails if the process would exit before it tries to join.
     pub fn start_node(&mut self, start: NodeStart) -> Result<StartReply, StartError> {
-        let addresses = [Some(&start.address), start.sql_address.as_ref(), start.http_address.as_ref()];
-        for address in addresses.into_iter().flatten() {
-            if self.listening(address) {
-                return Err(StartError::AddressInUse(address.clone()));
-            }
-        }
-        if start.stores.is_empty() {
-            return Err(StartError::NoStore);
-        }
-        let running = self.processes.iter().filter(|p| p.is_running());
-        let used: BTreeSet<&String> = running.flat_map(|p| &p.start.stores).collect();
-        if let Some(store) = start.stores.iter().find(|s| used.contains(s)) {
-            return Err(StartError::StoreInUse(store.clone()));
-        }
+        self.check_resources_are_free(&start)?;
         if start.mode == StartMode::SingleNode && !start.join.is_empty() {
             return Err(StartError::JoinSingleNode);
         }
-        let disks: Vec<Option<&Disk>> = start.stores.iter().map(|s| self.disks.get(s)).collect();
-        let identities: BTreeSet<NodeId> =
-            disks.iter().flatten().filter_map(|d| d.identity.map(|(node, _)| node)).collect();
-        if let Some(node) = identities.first() {
-            let whole = self.member(*node).is_some_and(|m| m.stores.len() <= start.stores.len());
-            if identities.len() > 1 || !whole {
-                return Err(StartError::StoresDisagree);
-            }
-            match disks.first().copied().flatten().and_then(|d| d.start_mode.clone()) {
-                None => return Err(StartError::NoStartMode),
-                Some(should) if should != start.mode => {
-                    return Err(StartError::StartMode { is: start.mode, should });
-                }
-                Some(_) => {}
-            }
-        } else if start.join.is_empty() && self.mode.is_some() {
-            return Err(StartError::SecondCluster);
-        }
+        self.check_store_contents(&start)?;
+
         let number = self.processes.len();
         self.processes.push(Process {
             number: number as u64,
@@ -77,49 +46,100 @@ impl Cluster {
             transaction_until: 0,
             start,
         });
-        self.after(self.config.timings.boot, Event::Join { process: number });
+        self.schedule_after(self.config.timings.boot, Event::Join { process: number });
+
         let ready_at = self.timestamp(self.now + nanos(Duration::from_secs(2)));
         Ok(StartReply { process: number as u64, ready_at })
     }
 
+    /// Checks that a start has a store, and that no running process uses its addresses or its stores.
+    fn check_resources_are_free(&self, start: &NodeStart) -> Result<(), StartError> {
+        let addresses = [Some(&start.address), start.sql_address.as_ref(), start.http_address.as_ref()];
+        if let Some(address) = addresses.into_iter().flatten().find(|address| self.listening(address)) {
+            return Err(StartError::AddressInUse(address.clone()));
+        }
+
+        if start.stores.is_empty() {
+            return Err(StartError::NoStore);
+        }
+        if let Some(store) = start.stores.iter().find(|store| self.store_user(store).is_some()) {
+            return Err(StartError::StoreInUse(store.clone()));
+        }
+        Ok(())
+    }
+
+    /// Checks that the stores are fresh, or else all those of one node that ran in the same mode.
+    fn check_store_contents(&self, start: &NodeStart) -> Result<(), StartError> {
+        let owners: BTreeSet<NodeId> =
+            start.stores.iter().filter_map(|store| self.node_on_disk(store)).collect();
+        let Some(owner) = owners.first() else {
+            let founds_second_cluster = start.join.is_empty() && self.mode.is_some();
+            return if founds_second_cluster { Err(StartError::SecondCluster) } else { Ok(()) };
+        };
+
+        let has_all_stores =
+            self.member(*owner).is_some_and(|member| member.stores.len() <= start.stores.len());
+        if owners.len() > 1 || !has_all_stores {
+            return Err(StartError::StoresDisagree);
+        }
+
+        let stored_mode = self.mode_on_disk(start).ok_or(StartError::NoStartMode)?;
+        if stored_mode != start.mode {
+            return Err(StartError::StartMode { is: start.mode.clone(), should: stored_mode });
+        }
+        Ok(())
+    }
+
+    /// Returns the node whose data is in a store directory.
+    fn node_on_disk(&self, store: &str) -> Option<NodeId> {
+        let (node, _) = self.disks.get(store)?.identity?;
+        Some(node)
+    }
+
+    /// Returns the content of the file `kwbase.start_mode` in the first store directory.
+    fn mode_on_disk(&self, start: &NodeStart) -> Option<StartMode> {
+        self.disks.get(start.stores.first()?)?.start_mode.clone()
+    }
+
     /// The process that last ran at this address (RPC, SQL or HTTP).
     pub fn process(&self, address: &Address) -> Option<ProcessView> {
-        let p = self.processes.iter().rev().find(|p| listens_at(p, address))?;
+        let process = self.processes.iter().rev().find(|process| listens_at(process, address))?;
         Some(ProcessView {
-            process: p.number,
-            phase: p.phase.clone(),
-            node: p.node,
-            address: p.start.address.clone(),
-            sql_address: p.sql_address.clone(),
-            http_address: p.start.http_address.clone(),
-            mode: p.start.mode.clone(),
-            build: p.build.clone(),
-            security: p.start.security.clone(),
-            status: p.status,
-            frozen: p.frozen,
+            process: process.number,
+            phase: process.phase.clone(),
+            node: process.node,
+            address: process.start.address.clone(),
+            sql_address: process.sql_address.clone(),
+            http_address: process.start.http_address.clone(),
+            mode: process.start.mode.clone(),
+            build: process.build.clone(),
+            security: process.start.security.clone(),
+            status: process.status,
+            frozen: process.frozen,
         })
     }
 
     /// Returns `true` if a process listens at this address.
     pub fn listening(&self, address: &Address) -> bool {
-        self.running(address).is_some()
+        self.running_process(address).is_some()
     }
 
-    pub(crate) fn running(&self, address: &Address) -> Option<usize> {
-        self.processes.iter().rposition(|p| p.is_running() && listens_at(p, address))
+    /// Returns the number of the running process that listens at this address.
+    pub(crate) fn running_process(&self, address: &Address) -> Option<usize> {
+        self.processes.iter().rposition(|process| process.is_running() && listens_at(process, address))
     }
 
     /// Returns the response to `/health`, or with `ready` to `/health?ready=1`. Returns `None` if the process
     /// is down or frozen.
     pub fn health(&self, address: &Address, ready: bool) -> Option<Health> {
-        let p = self.processes.get(self.running(address)?).filter(|p| !p.frozen)?;
+        let process = self.processes.get(self.running_process(address)?).filter(|process| !process.frozen)?;
         if !ready {
             return Some(Health::Ok);
         }
-        Some(match p.phase {
+        Some(match process.phase {
             Phase::Booting | Phase::Waiting => Health::NotReady("node is waiting for cluster initialization"),
             Phase::Draining => Health::NotReady("node is shutting down"),
-            _ if p.node.is_some_and(|n| self.node_live(n)) => Health::Ok,
+            _ if process.node.is_some_and(|node| self.node_live(node)) => Health::Ok,
             _ => Health::NotReady("node is not healthy"),
         })
     }
@@ -132,22 +152,23 @@ impl Cluster {
     /// # Errors
     /// Fails with [`RpcError::AlreadyInitialised`], or if the process is down or frozen.
     pub fn init(&mut self, address: &Address) -> Result<(), RpcError> {
-        let process = self.answering(address)?;
-        let Some(p) = self.processes.get_mut(process) else { return Err(RpcError::Unreachable) };
-        if p.is_node() || p.foreign {
+        let number = self.answering_process(address)?;
+        let Some(process) = self.processes.get_mut(number) else { return Err(RpcError::Unreachable) };
+        if process.is_node() || process.foreign {
             return Err(RpcError::AlreadyInitialised);
         }
+
         if self.mode.is_some() {
-            p.foreign = true;
+            process.foreign = true;
             return Ok(());
         }
-        self.bootstrap(process);
+        self.bootstrap(number);
         Ok(())
     }
 
     /// Sends SIGKILL. Returns `true` if a process was running there.
     pub fn kill_node(&mut self, address: &Address) -> bool {
-        let Some(process) = self.running(address) else { return false };
+        let Some(process) = self.running_process(address) else { return false };
         self.exit(process, 137, "Killed".to_owned());
         true
     }
@@ -155,10 +176,13 @@ impl Cluster {
     /// Sends SIGTERM. The node drains and exits in about three seconds, but never while the system ranges
     /// lack a quorum. Returns `true` if a process was running there.
     pub fn stop_node(&mut self, address: &Address) -> bool {
-        let Some(process) = self.running(address) else { return false };
-        if self.works(process) {
+        let Some(process) = self.running_process(address) else { return false };
+        if self.is_working_node(process) {
             self.begin_drain(process);
-            self.after((Duration::from_secs(2), Duration::from_secs(4)), Event::Stopping { process });
+            self.schedule_after(
+                (Duration::from_secs(2), Duration::from_secs(4)),
+                Event::Stopping { process },
+            );
         } else {
             self.exit(process, 0, String::new());
         }
@@ -168,7 +192,7 @@ impl Cluster {
     /// Sends SIGHUP, which makes a node reload its certificates.
     #[cfg(target_os = "linux")]
     pub(crate) fn reload_certificates(&mut self, address: &Address, security: Security) {
-        let process = self.running(address).and_then(|process| self.processes.get_mut(process));
+        let process = self.running_process(address).and_then(|process| self.processes.get_mut(process));
         if let Some(process) = process {
             process.start.security = security.clone();
             self.config.security = security;
@@ -178,30 +202,34 @@ impl Cluster {
     /// Freezes or thaws a process, like SIGSTOP or a hung machine. While frozen it accepts connections, but
     /// sends no replies and no heartbeats.
     pub fn freeze_node(&mut self, address: &Address, frozen: bool) -> bool {
-        let Some(process) = self.running(address) else { return false };
+        let Some(process) = self.running_process(address) else { return false };
         let now = self.now;
-        let Some(p) = self.processes.get_mut(process) else { return false };
-        if p.frozen == frozen {
+        let Some(old) = self.processes.get_mut(process) else { return false };
+        if old.frozen == frozen {
             return true;
         }
+
         // Give the process a new entry, so that the events scheduled for the old one are ignored.
-        let mut changed = p.clone();
-        p.phase = Phase::Exited { code: 0, message: String::new() };
-        p.silent_since.get_or_insert(now);
-        changed.frozen = frozen;
-        changed.silent_since = frozen.then_some(now);
-        changed.joined_at = now;
-        changed.has_beaten = false;
-        let (node, stores) = (changed.node, self.stores_of(process));
+        let mut successor = old.clone();
+        old.phase = Phase::Exited { code: 0, message: String::new() };
+        old.silent_since.get_or_insert(now);
+        successor.frozen = frozen;
+        successor.silent_since = frozen.then_some(now);
+        successor.joined_at = now;
+        successor.has_beaten = false;
+
+        let node = successor.node;
+        let stores = self.stores_of(process);
         let process = self.processes.len();
-        self.processes.push(changed);
-        if let Some(member) = node.and_then(|n| self.member_mut(n)) {
+        self.processes.push(successor);
+        if let Some(member) = node.and_then(|node| self.member_mut(node)) {
             member.process = process as u64;
         }
+
         if frozen {
             self.abandon_queues(&stores);
-        } else if self.works(process) {
-            self.start_events(process, &stores);
+        } else if self.is_working_node(process) {
+            self.start_periodic_events(process, &stores);
         } else {
             self.events.push(now, Event::Join { process });
         }
@@ -214,7 +242,7 @@ impl Cluster {
     /// A real one can also stop gossiping, as after [`freeze_node`](Self::freeze_node). It can even keep all nodes from renewing their
     /// liveness, which is not modelled.
     pub fn stall_disk(&mut self, address: &Address) -> bool {
-        let Some(process) = self.running(address) else { return false };
+        let Some(process) = self.running_process(address) else { return false };
         if let Some(process) = self.processes.get_mut(process) {
             process.stalled = true;
         }
@@ -226,11 +254,11 @@ impl Cluster {
 
     /// Deletes a store directory. Returns `false` and deletes nothing if a running process uses it.
     pub fn wipe_store(&mut self, store: &str) -> bool {
-        let used = self.store_user(store).is_some();
-        if !used {
-            self.disks.remove(store);
+        if self.store_user(store).is_some() {
+            return false;
         }
-        !used
+        self.disks.remove(store);
+        true
     }
 
     /// Writes the file `kwbase.start_mode` into a store directory, unless it exists.
@@ -242,8 +270,9 @@ impl Cluster {
 
     /// Returns the number of the running process that uses a store directory.
     pub fn store_user(&self, store: &str) -> Option<u64> {
-        let uses = |p: &&Process| p.is_running() && p.start.stores.iter().any(|s| s == store);
-        self.processes.iter().find(uses).map(|p| p.number)
+        let mut running = self.processes.iter().filter(|process| process.is_running());
+        let user = running.find(|process| process.start.stores.iter().any(|key| key == store))?;
+        Some(user.number)
     }
 
     /// Returns the names of the files in a store directory, or nothing if it does not exist.
@@ -264,151 +293,176 @@ impl Cluster {
     /// to `server.shutdown.query_wait`.
     pub fn hold_transaction(&mut self, address: &Address, until: Timestamp) {
         let until = super::time::from_timestamp(self.config.base_time, until);
-        if let Some(p) = self.running(address).and_then(|p| self.processes.get_mut(p)) {
-            p.transaction_until = until;
+        if let Some(process) = self.running_process(address).and_then(|number| self.processes.get_mut(number))
+        {
+            process.transaction_until = until;
         }
     }
 
-    pub(crate) fn answering(&self, address: &Address) -> Result<usize, RpcError> {
-        let process = self.running(address).ok_or(RpcError::Unreachable)?;
-        match self.processes.get(process) {
-            Some(p) if p.hangs() => Err(RpcError::Hang),
-            Some(_) => Ok(process),
+    /// Returns the number of the process at this address, unless it is down or hangs.
+    pub(crate) fn answering_process(&self, address: &Address) -> Result<usize, RpcError> {
+        let number = self.running_process(address).ok_or(RpcError::Unreachable)?;
+        match self.processes.get(number) {
+            Some(process) if process.hangs() => Err(RpcError::Hang),
+            Some(_) => Ok(number),
             None => Err(RpcError::Unreachable),
         }
     }
 
     /// The stores of the node that a process runs as.
     pub(crate) fn stores_of(&self, process: usize) -> Vec<StoreId> {
-        let node = self.processes.get(process).and_then(|p| p.node);
-        node.and_then(|n| self.member(n)).map(|m| m.stores.clone()).unwrap_or_default()
+        let node = self.node_run_by(process);
+        node.and_then(|node| self.member(node)).map(|member| member.stores.clone()).unwrap_or_default()
     }
 
+    /// Lets a process restart its old node, found the cluster, or join it. Otherwise it tries again later.
     pub(crate) fn try_join(&mut self, process: usize) {
-        let Some(p) = self.processes.get(process).filter(|p| !p.frozen && !p.foreign) else { return };
-        if !matches!(p.phase, Phase::Booting | Phase::Waiting) {
+        let Some(joiner) = self.processes.get(process).filter(|joiner| joiner.tries_to_join()) else {
+            return;
+        };
+        let start = joiner.start.clone();
+
+        let can_connect =
+            !self.is_isolated(&start.address) && start.security.is_trusted_by(&self.config.security);
+        if !can_connect || !self.greet(process) {
+            self.wait_to_join(process);
             return;
         }
-        if self.is_isolated(&p.start.address) {
-            return self.wait_to_join(process);
-        }
-        let identity = p.start.stores.iter().find_map(|s| self.disks.get(s).and_then(|d| d.identity));
-        let trusted = p.start.security.is_trusted_by(&self.config.security);
-        if trusted && !self.greet(process) {
-            return self.wait_to_join(process);
-        }
-        let Some(p) = self.processes.get(process) else { return };
-        if let (Some((node, _)), true) = (identity, trusted) {
+
+        if let Some(node) = start.stores.iter().find_map(|store| self.node_on_disk(store)) {
             self.fall_behind(node);
             self.become_node(process, node, "restarted pre-existing node");
-            return;
-        }
-        if self.mode.is_none() && p.start.join.is_empty() && trusted {
+        } else if self.mode.is_none() && start.join.is_empty() {
             self.bootstrap(process);
-            return;
+        } else if let Some(contact) = self.find_contact(&start)
+            && self.system_available()
+        {
+            self.join_as_new_node(process, &start, contact);
+        } else {
+            self.wait_to_join(process);
         }
-        let contact = self.processes.iter().find(|q| {
-            q.is_node()
-                && !q.frozen
-                && q.stale_gossip.is_none()
-                && p.start.security.is_trusted_by(&q.start.security)
-                && (p.start.join.contains(&q.start.address) || q.start.join.contains(&p.start.address))
+    }
+
+    /// Returns a node through which a new one can join. One of the two must have the other in its `--join`.
+    fn find_contact(&self, start: &NodeStart) -> Option<NodeId> {
+        let contact = self.processes.iter().find(|peer| {
+            let is_reachable = peer.is_node() && !peer.frozen && peer.stale_gossip.is_none();
+            let is_listed =
+                start.join.contains(&peer.start.address) || peer.start.join.contains(&start.address);
+            is_reachable && is_listed && start.security.is_trusted_by(&peer.start.security)
         });
-        let contact = contact.and_then(|q| q.node);
-        if contact.is_none() || !trusted || !self.system_available() {
-            return self.wait_to_join(process);
-        }
-        let Some(should) = self.mode.clone() else { return };
-        let is = p.start.mode.clone();
-        let stores = p.start.stores.clone();
-        // KWDB writes the cluster's mode to the store before comparing it, and skips the check if the file
-        // already exists. That is why a second attempt on the same directory joins despite a wrong mode.
-        let known = stores.first().and_then(|s| self.disks.get(s)).and_then(|d| d.start_mode.clone());
+        contact?.node
+    }
+
+    /// Makes a process a new member, or lets it exit if KWDB notices that its start mode is wrong.
+    fn join_as_new_node(&mut self, process: usize, start: &NodeStart, contact: NodeId) {
+        let Some(cluster_mode) = self.mode.clone() else { return };
+
         // KWDB neither writes nor compares the mode if the first node that it learns of has the new node's
         // own address. On a real cluster that order depends on chance.
-        let is_heard = |m: &Member| contact.is_some_and(|by| self.node_row(by, m).is_some());
-        let hears_itself = self.members.iter().any(|m| m.address == p.start.address && is_heard(m));
-        let unchecked = known.is_some() || hears_itself;
-        if let Some(first) = stores.first() {
-            let start_mode = if hears_itself { known } else { Some(should.clone()) };
-            let disk = Disk { start_mode, identity: None };
-            self.disks.insert(first.clone(), disk);
+        let hears_itself = self
+            .members
+            .iter()
+            .any(|member| member.address == start.address && self.node_row(contact, member).is_some());
+
+        // KWDB writes the cluster's mode to the store before comparing it, and skips the check if the file
+        // already exists. That is why a second attempt on the same directory joins despite a wrong mode.
+        let stored_mode = self.mode_on_disk(start);
+        let compares_modes = stored_mode.is_none() && !hears_itself;
+        if let Some(first_store) = start.stores.first() {
+            let start_mode = if hears_itself { stored_mode } else { Some(cluster_mode.clone()) };
+            self.disks.insert(first_store.clone(), Disk { start_mode, identity: None });
         }
-        if is != should && !unchecked {
-            let message =
-                format!("ERROR: Check start mode failed! Node start mode is {is}, should be {should}\n");
+
+        if compares_modes && start.mode != cluster_mode {
+            let message = format!(
+                "ERROR: Check start mode failed! Node start mode is {}, should be {cluster_mode}\n",
+                start.mode
+            );
             self.exit(process, 1, message);
             return;
         }
-        let node = self.new_member(process);
+
+        let node = self.add_member(process);
         self.become_node(process, node, "initialized new node, joined pre-existing cluster");
     }
 
     fn wait_to_join(&mut self, process: usize) {
-        if let Some(p) = self.processes.get_mut(process) {
-            p.phase = Phase::Waiting;
+        if let Some(process) = self.processes.get_mut(process) {
+            process.phase = Phase::Waiting;
         }
         self.events.push(self.now + nanos(self.config.timings.join_retry), Event::Join { process });
     }
 
+    /// Initialises the cluster, with this process as its first node.
     fn bootstrap(&mut self, process: usize) {
-        let Some(p) = self.processes.get(process) else { return };
-        let mode = p.start.mode.clone();
-        if let Some(first) = p.start.stores.first().cloned() {
-            self.disks.insert(first, Disk { start_mode: Some(mode.clone()), identity: None });
+        let Some(founder) = self.processes.get(process) else { return };
+        let mode = founder.start.mode.clone();
+        if let Some(first_store) = founder.start.stores.first().cloned() {
+            self.disks.insert(first_store, Disk { start_mode: Some(mode.clone()), identity: None });
         }
         self.mode = Some(mode);
-        let node = self.new_member(process);
-        if let Some(store) = self.member(node).and_then(|m| m.stores.first().copied()) {
+
+        let node = self.add_member(process);
+        if let Some(store) = self.member(node).and_then(|member| member.stores.first().copied()) {
             self.create_system_ranges(store);
         }
         self.become_node(process, node, "initialized new cluster");
-        self.events.push(self.now + 700 * MS, Event::SystemSplit);
+        self.events.push(self.now + 700 * MILLISECOND, Event::SystemSplit);
     }
 
-    fn new_member(&mut self, process: usize) -> NodeId {
+    /// Registers a process and its stores under the next node id.
+    fn add_member(&mut self, process: usize) -> NodeId {
         let id = NodeId(self.members.len() as u32 + 1);
-        let Some(p) = self.processes.get(process).cloned() else { return id };
+        let Some(joiner) = self.processes.get(process).cloned() else { return id };
         let locality =
-            p.start.locality.clone().unwrap_or_else(|| Locality::from(format!("region=NODE{}", id.0)));
+            joiner.start.locality.clone().unwrap_or_else(|| Locality::from(format!("region=NODE{}", id.0)));
+
         self.members.push(Member {
             id,
             liveness: Liveness::default(),
             before: Liveness::default(),
-            address: p.start.address.clone(),
-            sql_address: p.sql_address,
+            address: joiner.start.address.clone(),
+            sql_address: joiner.sql_address,
             locality,
-            mode: p.start.mode.clone(),
-            build: p.build,
+            mode: joiner.start.mode.clone(),
+            build: joiner.build,
             started_at: self.now,
             process: process as u64,
             stores: Vec::new(),
             status: Vec::new(),
         });
         self.counted_nodes += 1;
-        for key in &p.start.stores {
-            self.add_store(key, id, &p.start.mode);
+
+        for key in &joiner.start.stores {
+            self.add_store(key, id, &joiner.start.mode);
         }
         id
     }
 
+    /// Lets a process serve as `node`. `status` is what its log says about that.
     fn become_node(&mut self, process: usize, node: NodeId, status: &'static str) {
         let now = self.now;
-        let Some(p) = self.processes.get_mut(process) else { return };
-        p.phase = Phase::Serving;
-        p.node = Some(node);
-        p.joined_at = now;
-        p.status = status;
-        let (start, build, sql) = (p.start.clone(), p.build.clone(), p.sql_address.clone());
+        let Some(joiner) = self.processes.get_mut(process) else { return };
+        joiner.phase = Phase::Serving;
+        joiner.node = Some(node);
+        joiner.joined_at = now;
+        joiner.status = status;
+
+        let start = joiner.start.clone();
+        let build = joiner.build.clone();
+        let sql_address = joiner.sql_address.clone();
+
         // New store directories become additional stores of the node.
         for key in &start.stores {
-            if self.disks.get(key).is_none_or(|d| d.identity.is_none()) {
+            if self.disks.get(key).is_none_or(|disk| disk.identity.is_none()) {
                 self.add_store(key, node, &start.mode);
             }
         }
+
         let Some(member) = self.member_mut(node) else { return };
         member.address = start.address;
-        member.sql_address = sql;
+        member.sql_address = sql_address;
         member.mode = start.mode;
         member.build = build;
         member.started_at = now;
@@ -416,95 +470,86 @@ impl Cluster {
         if let Some(locality) = start.locality {
             member.locality = locality;
         }
+
         let stores = member.stores.clone();
-        self.start_events(process, &stores);
-        self.gauge_all();
+        self.start_periodic_events(process, &stores);
+        self.update_all_gauges();
     }
 
+    /// Gives the store directory `key` the next store id, and adds it to a node.
     fn add_store(&mut self, key: &str, node: NodeId, mode: &StartMode) {
         let id = StoreId(self.config.first_store_id + self.stores.len() as u32);
-        self.stores.push(Store {
-            id,
-            node,
-            replicas: BTreeSet::new(),
-            gave_up_at: 0,
-            leases: 0,
-            bytes: 0,
-            under_replicated: 0,
-            unavailable: 0,
-            leftovers: 0,
-            old_files: Vec::new(),
-            gossiped: None,
-            gossip_pending: false,
-            last_gossip: None,
-            scan: Default::default(),
-            queue: Default::default(),
-            busy: None,
-            purgatory: BTreeSet::new(),
-            refuses_series: false,
-            has_torn_files: false,
-            throttled_until: 0,
-            receives_until: 0,
-            catches_up_at: Default::default(),
-        });
-        let start_mode = self.disks.get(key).map_or_else(|| Some(mode.clone()), |d| d.start_mode.clone());
+        self.stores.push(Store::empty(id, node));
+
+        let start_mode =
+            self.disks.get(key).map_or_else(|| Some(mode.clone()), |disk| disk.start_mode.clone());
         self.disks.insert(key.to_owned(), Disk { start_mode, identity: Some((node, id)) });
         if let Some(member) = self.member_mut(node) {
             member.stores.push(id);
         }
     }
 
-    fn start_events(&mut self, process: usize, stores: &[StoreId]) {
+    /// Schedules the first heartbeat, status, scan and gossip of a node. Each of them schedules its next.
+    fn start_periodic_events(&mut self, process: usize, stores: &[StoreId]) {
         let now = self.now;
         self.events.push(now, Event::Heartbeat { process });
-        self.events.push(now + 30 * MS, Event::Status { process });
-        for store in stores {
-            let store = *store;
-            if let Some(s) = self.store_mut(store) {
-                s.gossiped = None;
+        self.events.push(now + 30 * MILLISECOND, Event::Status { process });
+
+        for &store in stores {
+            if let Some(store) = self.store_mut(store) {
+                store.gossiped = None;
             }
-            let phase = self.rng.next() % (1_000 * MS);
-            self.events.push(now + phase, Event::Scan { process, store });
-            let at = now + 50 * MS + phase / 4;
-            self.events.push(at, Event::GossipStore { process, store, periodic: true });
+
+            // A random offset keeps the stores from working in step.
+            let offset = self.rng.next() % (1_000 * MILLISECOND);
+            self.events.push(now + offset, Event::Scan { process, store });
+            let gossips_at = now + 50 * MILLISECOND + offset / 4;
+            self.events.push(gossips_at, Event::PeriodicGossip { process, store });
         }
     }
 
-    pub(crate) fn stopping(&mut self, process: usize) {
-        if !self.works(process) {
+    /// Completes a graceful stop. That needs a quorum, so without one it tries again in a second.
+    pub(crate) fn finish_graceful_stop(&mut self, process: usize) {
+        if !self.is_working_node(process) {
             return;
         }
         if self.system_available() {
             self.begin_drain(process);
             self.exit(process, 0, String::new());
         } else {
-            self.events.push(self.now + 1_000 * MS, Event::Stopping { process });
+            self.events.push(self.now + 1_000 * MILLISECOND, Event::Stopping { process });
         }
     }
 
     pub(crate) fn exit(&mut self, process: usize, code: i32, message: String) {
         let now = self.now;
         let stores = self.stores_of(process);
-        let Some(p) = self.processes.get_mut(process).filter(|p| p.is_running()) else { return };
-        p.phase = Phase::Exited { code, message };
-        p.silent_since.get_or_insert(now);
+        let Some(process) = self.processes.get_mut(process).filter(|process| process.is_running()) else {
+            return;
+        };
+        process.phase = Phase::Exited { code, message };
+        process.silent_since.get_or_insert(now);
+
         self.abandon_queues(&stores);
         self.orphan_idle_ranges(&stores);
     }
 
+    /// Discards the work that the stores keep only in memory.
     pub(crate) fn abandon_queues(&mut self, stores: &[StoreId]) {
-        for store in stores {
-            if let Some(s) = self.store_mut(*store) {
-                s.queue = Default::default();
-                s.scan = Default::default();
-                s.purgatory.clear();
-                s.busy = None;
-                s.gossip_pending = false;
+        for id in stores {
+            if let Some(store) = self.store_mut(*id) {
+                store.queue = Default::default();
+                store.scan = Default::default();
+                store.purgatory.clear();
+                store.busy = None;
+                store.gossip_pending = false;
             }
         }
     }
 }
 
-fn listens_at(p: &Process, address: &Address) -> bool {
-    p.start.address == *address || p.sql_address == *address || p.start.http_address.as_ref() == Some(address)
+fn listens_at(process: &Process, address: &Address) -> bool {
+    process.start.address == *address
+        || process.sql_address == *address
+        || process.start.http_address.as_ref() == Some(address)
 }

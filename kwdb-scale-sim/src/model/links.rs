@@ -14,7 +14,7 @@ use super::cluster::{Cluster, Event};
 use super::network::{HeldCall, Link, StaleGossip};
 use super::state::Process;
 use super::time::nanos;
-use super::types::{Phase, QueryError};
+use super::types::{MarkChange, Phase, QueryError};
 
 /// The index of the range that holds the liveness records.
 const LIVENESS_RANGE: usize = 1;
@@ -35,7 +35,7 @@ impl Cluster {
 
         let victims = self.nodes_cut_off_by(&link);
         for address in &victims {
-            if let Some(process) = self.running(address) {
+            if let Some(process) = self.running_process(address) {
                 self.cut_off(process);
             }
         }
@@ -48,13 +48,13 @@ impl Cluster {
 
         for address in victims {
             if !self.is_isolated(&address)
-                && let Some(process) = self.running(&address)
+                && let Some(process) = self.running_process(&address)
             {
                 self.reconnect(process);
             }
         }
         if !self.network.held_calls.is_empty() {
-            self.after(RETRANSMISSION, Event::Retransmit);
+            self.schedule_after(RETRANSMISSION, Event::Retransmit);
         }
     }
 
@@ -100,7 +100,8 @@ impl Cluster {
     pub(crate) fn port_state(&self, from: &Address, to: &Address) -> PortState {
         let is_cut = |address: &Address| self.network.cut.contains_key(&Link::Peers(address.clone()));
         let is_split = self.splits().any(|side| side.contains(from) != side.contains(to));
-        if is_split || from != to && (is_cut(from) || is_cut(to)) {
+        let is_either_cut_off = from != to && (is_cut(from) || is_cut(to));
+        if is_split || is_either_cut_off {
             PortState::NoAnswer
         } else if self.listening(to) {
             PortState::Open
@@ -110,13 +111,13 @@ impl Cluster {
     }
 
     /// Holds up a decommission or a recommission, if a cut link is in its way. Returns `true` in that case.
-    pub(crate) fn hold_call(&mut self, via: &Address, nodes: &[NodeId], mark: bool) -> bool {
-        if !self.is_in_the_way(via) {
+    pub(crate) fn hold_call(&mut self, via: &Address, nodes: &[NodeId], change: MarkChange) -> bool {
+        if !self.is_call_blocked(via) {
             return false;
         }
 
-        if let Some(process) = self.running(via) {
-            let call = HeldCall { via: via.clone(), process, nodes: nodes.to_vec(), mark, sent: self.now };
+        if let Some(process) = self.running_process(via) {
+            let call = HeldCall { via: via.clone(), process, nodes: nodes.to_vec(), change, sent: self.now };
             self.network.held_calls.push(call);
         }
         true
@@ -125,23 +126,23 @@ impl Cluster {
     /// Delivers the calls whose way is free again. Their callers have given up, so the results are lost.
     pub(crate) fn retransmit(&mut self) {
         for call in std::mem::take(&mut self.network.held_calls) {
-            let is_lost =
-                self.now > call.sent + nanos(GIVEN_UP_AFTER) || self.running(&call.via) != Some(call.process);
+            let is_lost = self.now > call.sent + nanos(GIVEN_UP_AFTER)
+                || self.running_process(&call.via) != Some(call.process);
             if is_lost {
                 continue;
             }
 
-            if self.is_in_the_way(&call.via) {
+            if self.is_call_blocked(&call.via) {
                 self.network.held_calls.push(call);
             } else {
-                let _ = self.set_bit(&call.via, &call.nodes, call.mark);
+                let _ = self.change_marks(&call.via, &call.nodes, call.change);
             }
         }
     }
 
     /// Answers a query at the SQL address of a node that is cut off. Returns `None` for any other node.
     pub(crate) fn stale_rows(&self, gateway: &Address, query: &Query) -> Option<Result<Rows, QueryError>> {
-        let process = self.processes.get(self.running(gateway)?)?;
+        let process = self.processes.get(self.running_process(gateway)?)?;
         let gossip = process.stale_gossip.as_ref()?;
         let own = process.node?;
         if process.frozen || process.phase != Phase::Serving {
@@ -165,11 +166,13 @@ impl Cluster {
         })
     }
 
-    fn is_in_the_way(&self, via: &Address) -> bool {
-        let process = self.running(via).and_then(|process| self.processes.get(process));
+    /// Returns `true` if a call cannot get from the operator to this gateway, or from there to other nodes.
+    fn is_call_blocked(&self, via: &Address) -> bool {
+        let process = self.running_process(via).and_then(|process| self.processes.get(process));
         self.is_node_hidden(via) || process.is_some_and(|process| process.stale_gossip.is_some())
     }
 
+    /// Returns the smaller side of each split.
     fn splits(&self) -> impl Iterator<Item = &Vec<Address>> {
         self.network
             .cut
@@ -179,7 +182,10 @@ impl Cluster {
 
     /// Returns `true` if `node` runs, and a split has cut it off together with `process`.
     fn is_on_side_of(&self, process: &Process, node: NodeId) -> bool {
-        let Some(member) = self.member(node).filter(|_| self.is_cut_off(node)) else { return false };
+        if !self.is_cut_off(node) {
+            return false;
+        }
+        let Some(member) = self.member(node) else { return false };
         self.splits().any(|side| side.contains(&process.start.address) && side.contains(&member.address))
     }
 
@@ -202,13 +208,11 @@ impl Cluster {
         Some(&self.member(self.node_of(store)?)?.address)
     }
 
+    /// Silences a process for the other nodes, and leaves it with the gossip that it has now.
     fn cut_off(&mut self, process: usize) {
-        let Some(node) = self.processes.get(process).and_then(|process| process.node) else { return };
-        let gossip = StaleGossip {
-            since: self.now,
-            liveness: self.liveness_rows(node),
-            nodes: self.members.iter().filter_map(|member| self.node_row(node, member)).collect(),
-        };
+        let Some(node) = self.node_run_by(process) else { return };
+        let gossip =
+            StaleGossip { since: self.now, liveness: self.liveness_rows(node), nodes: self.node_rows(node) };
 
         if let Some(process) = self.processes.get_mut(process) {
             process.silent_since.get_or_insert(gossip.since);
@@ -221,7 +225,7 @@ impl Cluster {
     }
 
     fn reconnect(&mut self, process: usize) {
-        let Some(node) = self.processes.get(process).and_then(|process| process.node) else { return };
+        let Some(node) = self.node_run_by(process) else { return };
         self.fall_behind(node);
 
         if let Some(process) = self.processes.get_mut(process) {
@@ -231,7 +235,7 @@ impl Cluster {
             }
         }
         for store in self.stores_of(process) {
-            self.store_changed(store);
+            self.schedule_gossip(store);
         }
     }
 }

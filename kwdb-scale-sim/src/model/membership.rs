@@ -6,8 +6,8 @@ use kwdb_scale_core::ports::DecommissionStatus;
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
-use super::time::nanos;
-use super::types::{Phase, RpcError};
+use super::time::{MILLISECOND, nanos};
+use super::types::{MarkChange, Phase, RpcError};
 
 /// A node's status, derived from its liveness record and the time, as the admin service names it
 /// (`store_pool.go`).
@@ -40,13 +40,14 @@ impl std::fmt::Display for MembershipStatus {
 impl Cluster {
     /// Returns a node's status, or `None` if it has no liveness record.
     pub fn membership_status(&self, node: NodeId) -> Option<MembershipStatus> {
-        let l = &self.member(node)?.liveness;
-        let limit = l.expiration.saturating_add(nanos(self.time_until_store_dead()));
-        Some(match (limit < self.now, l.decommissioning) {
+        let liveness = &self.member(node)?.liveness;
+        let is_expired = liveness.expiration <= self.now;
+        let is_dead = liveness.expiration.saturating_add(nanos(self.time_until_store_dead())) < self.now;
+        Some(match (is_dead, liveness.decommissioning) {
             (true, true) => MembershipStatus::Decommissioned,
             (true, false) => MembershipStatus::Dead,
             (false, true) => MembershipStatus::Decommissioning,
-            (false, false) if l.draining || l.expiration <= self.now => MembershipStatus::Unavailable,
+            (false, false) if liveness.draining || is_expired => MembershipStatus::Unavailable,
             (false, false) => MembershipStatus::Live,
         })
     }
@@ -61,7 +62,7 @@ impl Cluster {
         via: &Address,
         nodes: &[NodeId],
     ) -> Result<Vec<DecommissionStatus>, RpcError> {
-        self.set_bit(via, nodes, true)
+        self.change_marks(via, nodes, MarkChange::Decommission)
     }
 
     /// Clears the decommissioning mark. This also works on nodes that are down.
@@ -73,7 +74,7 @@ impl Cluster {
         via: &Address,
         nodes: &[NodeId],
     ) -> Result<Vec<DecommissionStatus>, RpcError> {
-        self.set_bit(via, nodes, false)
+        self.change_marks(via, nodes, MarkChange::Recommission)
     }
 
     /// Returns the authoritative status of the nodes. An empty list means every node.
@@ -85,8 +86,8 @@ impl Cluster {
         via: &Address,
         nodes: &[NodeId],
     ) -> Result<Vec<DecommissionStatus>, RpcError> {
-        self.serving(via)?;
-        self.status_rows(nodes, false)
+        self.serving_process(via)?;
+        self.status_rows(nodes)
     }
 
     /// Starts a `Drain` call: the node refuses new clients from now on. Complete the call with
@@ -96,8 +97,8 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is down, waits for `init`, or has no quorum.
     pub fn refuse_clients(&mut self, address: &Address) -> Result<(), RpcError> {
-        let process = self.serving(address)?;
-        self.refuse(process);
+        let process = self.serving_process(address)?;
+        self.start_refusing_clients(process);
         Ok(())
     }
 
@@ -106,13 +107,14 @@ impl Cluster {
     /// A drain waits for an open transaction, up to `server.shutdown.query_wait`. Every call also sleeps for
     /// `server.shutdown.drain_wait` (`drainClients`, server/drain.go).
     pub fn drain_waits_until(&self, address: &Address) -> Option<jiff::Timestamp> {
-        let p = self.processes.get(self.running(address)?)?;
-        let limit = p.refuses_since? + nanos(self.config.timings.query_wait);
-        let sleep = self
+        let process = self.processes.get(self.running_process(address)?)?;
+        let query_deadline = process.refuses_since? + nanos(self.config.timings.query_wait);
+        let drain_wait = self
             .setting("server.shutdown.drain_wait")
             .and_then(super::settings::parse_duration)
             .unwrap_or_default();
-        let until = p.transaction_until.min(limit).max(self.now + nanos(sleep));
+
+        let until = process.transaction_until.min(query_deadline).max(self.now + nanos(drain_wait));
         (until > self.now).then(|| self.timestamp(until))
     }
 
@@ -122,11 +124,13 @@ impl Cluster {
     /// # Errors
     /// Fails like [`refuse_clients`](Self::refuse_clients).
     pub fn drain(&mut self, address: &Address) -> Result<u64, RpcError> {
-        let process = self.serving(address)?;
-        let node = self.processes.get(process).and_then(|p| p.node);
-        let before = node.and_then(|n| self.member(n)).is_some_and(|m| m.liveness.draining);
-        let moved = self.begin_drain(process);
-        Ok(if before { 0 } else { 1 + moved })
+        let process = self.serving_process(address)?;
+        let node = self.node_run_by(process);
+        let was_drained =
+            node.and_then(|node| self.member(node)).is_some_and(|member| member.liveness.draining);
+
+        let moved_leases = self.begin_drain(process);
+        Ok(if was_drained { 0 } else { 1 + moved_leases })
     }
 
     /// Makes a `Drain` call with the shutdown flag. The process exits within a fraction of a second.
@@ -134,9 +138,9 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is down or waits for `init`.
     pub fn shutdown(&mut self, address: &Address) -> Result<(), RpcError> {
-        let process = self.serving(address)?;
+        let process = self.serving_process(address)?;
         self.begin_drain(process);
-        self.after(
+        self.schedule_after(
             (Duration::from_millis(100), Duration::from_millis(400)),
             Event::Exit { process, code: 0 },
         );
@@ -145,18 +149,18 @@ impl Cluster {
 
     /// Sets or clears the upgrading bit of a node.
     pub fn set_upgrading(&mut self, node: NodeId, upgrading: bool) {
-        if let Some(m) = self.member_mut(node) {
-            m.liveness.upgrading = upgrading;
+        if let Some(member) = self.member_mut(node) {
+            member.liveness.upgrading = upgrading;
         }
     }
 
     /// Returns `true` if an upgrading node bars every mark and recommission. It does so even while it is down, until it
     /// counts as dead (`LivenessStatus`, store_pool.go).
     pub fn bars_marks(&self) -> bool {
-        let dead = nanos(self.time_until_store_dead());
-        self.members
-            .iter()
-            .any(|m| m.liveness.upgrading && m.liveness.expiration.saturating_add(dead) >= self.now)
+        let dead_after = nanos(self.time_until_store_dead());
+        self.members.iter().any(|member| {
+            member.liveness.upgrading && member.liveness.expiration.saturating_add(dead_after) >= self.now
+        })
     }
 
     /// Sets the number of open SQL connections that each node reports. No connection is refused.
@@ -173,118 +177,139 @@ impl Cluster {
 
     /// Returns the number of the process at `address`, if it is a node that can answer calls that need a
     /// quorum.
-    pub(crate) fn serving(&self, address: &Address) -> Result<usize, RpcError> {
-        let process = self.answering(address)?;
-        if !self.works(process) {
+    pub(crate) fn serving_process(&self, address: &Address) -> Result<usize, RpcError> {
+        let process = self.answering_process(address)?;
+        if !self.is_working_node(process) {
             return Err(RpcError::WaitingForInit);
         }
-        let is_cut_off = self.processes.get(process).is_some_and(|p| p.stale_gossip.is_some());
+        let is_cut_off = self.processes.get(process).is_some_and(|process| process.stale_gossip.is_some());
         if is_cut_off || !self.system_available() {
             return Err(RpcError::Hang);
         }
         Ok(process)
     }
 
-    pub(crate) fn set_bit(
+    /// Answers a decommission or a recommission. An empty list means the gateway itself.
+    pub(crate) fn change_marks(
         &mut self,
         via: &Address,
         nodes: &[NodeId],
-        mark: bool,
+        change: MarkChange,
     ) -> Result<Vec<DecommissionStatus>, RpcError> {
-        let process = self.serving(via)?;
+        let process = self.serving_process(via)?;
         if self.is_mpp() {
             return Err(RpcError::SingleReplica);
         }
         if self.bars_marks() {
             return Err(RpcError::Upgrading);
         }
-        let own: Vec<NodeId> = self.processes.get(process).and_then(|p| p.node).into_iter().collect();
-        let nodes = if nodes.is_empty() { &own } else { nodes };
+
+        let gateway = self.node_run_by(process);
+        let nodes = if nodes.is_empty() { gateway.as_slice() } else { nodes };
+        self.write_marks(nodes, change)?;
+        self.status_rows(nodes)
+    }
+
+    /// Updates the liveness records in order. Fails at the first unknown id, and keeps the earlier updates.
+    fn write_marks(&mut self, nodes: &[NodeId], change: MarkChange) -> Result<(), RpcError> {
+        let mark = change == MarkChange::Decommission;
         let now = self.now;
-        let mut changed = false;
-        let mut unknown = None;
-        for id in nodes {
-            let Some(m) = self.member_mut(*id) else {
-                unknown = Some(RpcError::UnknownNode { id: *id, mark });
+
+        let mut has_changed = false;
+        let mut result = Ok(());
+        for &id in nodes {
+            let Some(member) = self.member_mut(id) else {
+                result = Err(RpcError::UnknownNode { id, mark });
                 break;
             };
-            if m.liveness.decommissioning != mark {
-                m.before = m.liveness.clone();
-                m.liveness.decommissioning = mark;
-                m.liveness.updated_at = now;
-                changed = true;
+            if member.liveness.decommissioning != mark {
+                member.before = member.liveness.clone();
+                member.liveness.decommissioning = mark;
+                member.liveness.updated_at = now;
+                has_changed = true;
             }
         }
-        if changed {
-            self.counted_nodes = self.members.iter().filter(|m| !m.liveness.decommissioning).count();
-            self.gauge_all();
-            self.events.push(now + 1_000_000, Event::Purgatory);
+
+        // The replicas that a range needs depend on the number of unmarked nodes.
+        if has_changed {
+            self.counted_nodes =
+                self.members.iter().filter(|member| !member.liveness.decommissioning).count();
+            self.update_all_gauges();
+            self.events.push(now + MILLISECOND, Event::Purgatory);
         }
-        match unknown {
-            Some(error) => Err(error),
-            None => self.status_rows(nodes, mark),
-        }
+        result
     }
 
-    fn status_rows(&self, nodes: &[NodeId], mark: bool) -> Result<Vec<DecommissionStatus>, RpcError> {
-        let every: Vec<NodeId> = self.members.iter().map(|m| m.id).collect();
-        let mut wanted = if nodes.is_empty() { every } else { nodes.to_vec() };
+    /// Returns the status of each node, in the order of their ids. An empty list means every node.
+    fn status_rows(&self, nodes: &[NodeId]) -> Result<Vec<DecommissionStatus>, RpcError> {
+        let all_nodes: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
+        let mut wanted = if nodes.is_empty() { all_nodes } else { nodes.to_vec() };
         wanted.sort_unstable();
         wanted.dedup();
-        wanted
-            .into_iter()
-            .map(|id| {
-                let m = self.member(id).ok_or(RpcError::UnknownNode { id, mark })?;
-                Ok(DecommissionStatus {
-                    node: id,
-                    is_live: m.liveness.expiration > self.now,
-                    replicas: self.replicas_on(&m.stores),
-                    decommissioning: m.liveness.decommissioning,
-                    draining: m.liveness.draining,
-                })
-            })
-            .collect()
+
+        wanted.into_iter().map(|id| self.status_row(id)).collect()
     }
 
-    fn refuse(&mut self, process: usize) {
+    fn status_row(&self, id: NodeId) -> Result<DecommissionStatus, RpcError> {
+        let member = self.member(id).ok_or(RpcError::UnknownNode { id, mark: false })?;
+        Ok(DecommissionStatus {
+            node: id,
+            is_live: member.liveness.expiration > self.now,
+            replicas: self.replicas_on(&member.stores),
+            decommissioning: member.liveness.decommissioning,
+            draining: member.liveness.draining,
+        })
+    }
+
+    fn start_refusing_clients(&mut self, process: usize) {
         let now = self.now;
-        if let Some(p) = self.processes.get_mut(process) {
-            p.phase = Phase::Draining;
-            p.refuses_since.get_or_insert(now);
+        if let Some(process) = self.processes.get_mut(process) {
+            process.phase = Phase::Draining;
+            process.refuses_since.get_or_insert(now);
         }
     }
 
     pub(crate) fn replicas_on(&self, stores: &[StoreId]) -> u64 {
-        stores.iter().filter_map(|s| self.store(*s)).map(|s| s.replicas.len() as u64).sum()
+        stores.iter().filter_map(|store| self.store(*store)).map(|store| store.replicas.len() as u64).sum()
     }
 
     /// Sets the draining flag and transfers every lease that another store can take. Returns the number
     /// transferred.
     pub(crate) fn begin_drain(&mut self, process: usize) -> u64 {
         let now = self.now;
-        self.refuse(process);
-        let Some(p) = self.processes.get_mut(process) else { return 0 };
-        let Some(node) = p.node else { return 0 };
-        p.transaction_until = 0;
-        let Some(m) = self.member_mut(node) else { return 0 };
-        if !m.liveness.draining {
-            m.before = m.liveness.clone();
-            m.liveness.draining = true;
-            m.liveness.updated_at = now;
+        self.start_refusing_clients(process);
+        let Some(draining) = self.processes.get_mut(process) else { return 0 };
+        let Some(node) = draining.node else { return 0 };
+        draining.transaction_until = 0;
+
+        let Some(member) = self.member_mut(node) else { return 0 };
+        if !member.liveness.draining {
+            member.before = member.liveness.clone();
+            member.liveness.draining = true;
+            member.liveness.updated_at = now;
         }
+
         let mut moved = 0;
         for store in self.stores_of(process) {
-            let ranges: Vec<usize> =
-                self.store(store).map(|s| s.replicas.iter().copied().collect()).unwrap_or_default();
-            for range in ranges {
-                let holds = self.ranges.get(range).is_some_and(|r| r.leaseholder == Some(store));
-                if holds && let Some(to) = self.lease_target(range, store) {
-                    self.set_lease(range, Some(to));
-                    moved += 1;
-                }
-            }
+            moved += self.hand_over_leases(store);
             if moved > 0 {
-                self.store_changed(store);
+                self.schedule_gossip(store);
+            }
+        }
+        moved
+    }
+
+    /// Transfers each lease of a store that another one can take. Returns the number transferred.
+    fn hand_over_leases(&mut self, store: StoreId) -> u64 {
+        let ranges = self.store(store).map(|store| store.replicas.clone()).unwrap_or_default();
+
+        let mut moved = 0;
+        for range in ranges {
+            if self.leaseholder_of(range) == Some(store)
+                && let Some(new_holder) = self.lease_target(range, store)
+            {
+                self.set_lease(range, Some(new_holder));
+                moved += 1;
             }
         }
         moved

@@ -73,6 +73,7 @@ pub use enqueue::{Enqueue, EnqueueRun};
 pub use membership::MembershipStatus;
 pub use network::Link;
 pub(crate) use settings::parse_duration;
+pub(crate) use types::MarkChange;
 pub use types::{
     Health, NodeStart, Phase, ProcessView, QueryError, RpcError, SqlRefusal, StartError, StartReply,
     TableSpec, ZoneTarget,

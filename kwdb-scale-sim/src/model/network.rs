@@ -6,6 +6,7 @@ use kwdb_scale_core::rows::{LivenessRow, NodeRow};
 use kwdb_scale_core::topology::{Address, NodeId};
 
 use super::time::Nanos;
+use super::types::MarkChange;
 
 /// A connection that can drop packets. Nodes and hosts are named by the node's RPC address.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -46,7 +47,7 @@ pub(super) struct HeldCall {
     pub(super) via: Address,
     pub(super) process: usize,
     pub(super) nodes: Vec<NodeId>,
-    pub(super) mark: bool,
+    pub(super) change: MarkChange,
     pub(super) sent: Nanos,
 }
 

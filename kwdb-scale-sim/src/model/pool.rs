@@ -25,19 +25,22 @@ pub(crate) enum StoreStatus {
 
 impl Cluster {
     /// Returns the status of `store` as the process of `viewer` sees it.
-    pub(crate) fn status_by(&self, viewer: StoreId, store: StoreId) -> StoreStatus {
-        let started = |s: StoreId| self.node_of(s).and_then(|n| self.member(n)).map_or(0, |m| m.started_at);
-        let since = started(viewer);
-        let heard = self.store(store).and_then(|s| s.last_gossip).filter(|at| self.has_heard(since, *at));
+    pub(crate) fn status_seen_by(&self, viewer: StoreId, store: StoreId) -> StoreStatus {
+        let viewer_started = self.owner_of(viewer).map_or(0, |member| member.started_at);
+        let last_gossip = self.store(store).and_then(|store| store.last_gossip);
+        let last_heard = last_gossip.filter(|at| self.has_heard(viewer_started, *at));
+
         let dead_after = nanos(self.time_until_store_dead());
-        let silent_since = heard.map_or(since, |at| at.max(since));
+        let silent_since = last_heard.map_or(viewer_started, |at| at.max(viewer_started));
         if silent_since.saturating_add(dead_after) < self.now {
             return StoreStatus::Dead;
         }
-        let node = self.node_of(store).and_then(|n| self.member(n));
-        let (Some(_), Some(liveness)) = (heard, node.map(|m| &m.liveness)) else {
+        if last_heard.is_none() {
             return StoreStatus::Unknown;
-        };
+        }
+
+        let Some(member) = self.owner_of(store) else { return StoreStatus::Unknown };
+        let liveness = &member.liveness;
         if liveness.expiration.saturating_add(dead_after) < self.now {
             StoreStatus::Dead
         } else if liveness.decommissioning {
@@ -49,9 +52,9 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if a process that started at `since` has received what a store gossiped at `at`.
-    fn has_heard(&self, since: Nanos, at: Nanos) -> bool {
+    /// Returns `true` if a process that started at `started` has received what a store gossiped at `sent`.
+    fn has_heard(&self, started: Nanos, sent: Nanos) -> bool {
         let ttl = nanos(self.config.timings.store_gossip_ttl);
-        since <= at || (since < at.saturating_add(ttl) && self.gossip_lived_on(at))
+        started <= sent || (started < sent.saturating_add(ttl) && self.gossip_lived_on(sent))
     }
 }

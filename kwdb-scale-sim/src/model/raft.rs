@@ -22,6 +22,13 @@ const LOG_KEPT: Duration = Duration::from_secs(10);
 /// The time that a restarted node takes to replay logs.
 const REPLAY: Duration = Duration::from_secs(1);
 
+/// How a replica gets the writes that it has missed.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum CatchUp {
+    FromLog,
+    FromSnapshot,
+}
+
 impl Cluster {
     /// Returns the number of ranges that could not commit a write now, because too few of their voters run and
     /// have caught up.
@@ -39,8 +46,8 @@ impl Cluster {
         address: &Address,
         ranges: &[RangeId],
     ) -> Result<Vec<(RangeId, Option<RaftProgress>)>, RpcError> {
-        let process = self.answering(address)?;
-        if !self.works(process) {
+        let process = self.answering_process(address)?;
+        if !self.is_working_node(process) {
             return Err(RpcError::WaitingForInit);
         }
 
@@ -60,9 +67,10 @@ impl Cluster {
         let Some(member) = self.member(node) else { return };
         let stopped_at = self.processes.get(member.process as usize).and_then(|process| process.silent_since);
         let needs_snapshots = stopped_at.is_some_and(|at| self.now.saturating_sub(at) > nanos(LOG_KEPT));
+        let method = if needs_snapshots { CatchUp::FromSnapshot } else { CatchUp::FromLog };
 
         for id in member.stores.clone() {
-            let schedule = self.catch_up_times(id, needs_snapshots);
+            let schedule = self.catch_up_times(id, method);
             if let Some(store) = self.store_mut(id) {
                 store.catches_up_at = schedule;
             }
@@ -70,7 +78,7 @@ impl Cluster {
     }
 
     /// Returns when each replica of a store will have caught up. A store receives one snapshot at a time.
-    fn catch_up_times(&self, store: StoreId, needs_snapshots: bool) -> BTreeMap<u64, Nanos> {
+    fn catch_up_times(&self, store: StoreId, method: CatchUp) -> BTreeMap<u64, Nanos> {
         let replicas = self.store(store).into_iter().flat_map(|store| &store.replicas);
         let ranges = replicas.filter_map(|index| self.ranges.get(*index));
 
@@ -78,7 +86,7 @@ impl Cluster {
         let mut at = self.now + nanos(REPLAY);
         // A range that is idle or has no quorum was not written.
         for range in ranges.filter(|range| range.activity == Activity::Busy && self.has_quorum(range)) {
-            if needs_snapshots || self.lags(range, store) {
+            if method == CatchUp::FromSnapshot || self.lags(range, store) {
                 at += self.snapshot_time(range);
             }
             times.insert(range.id, at);
@@ -86,12 +94,14 @@ impl Cluster {
         times
     }
 
+    /// Returns `true` if the range's replica on `store` has yet to catch up.
     pub(super) fn lags(&self, range: &Range, store: StoreId) -> bool {
         self.store(store)
             .and_then(|store| store.catches_up_at.get(&range.id))
             .is_some_and(|at| *at > self.now)
     }
 
+    /// Returns the voters that run and have caught up.
     fn current_voters(&self, range: &Range) -> impl Iterator<Item = StoreId> {
         range.voters.iter().copied().filter(|store| self.store_up(*store) && !self.lags(range, *store))
     }
@@ -104,6 +114,7 @@ impl Cluster {
         self.current_voters(range).max_by_key(|store| range.leaseholder == Some(*store))
     }
 
+    /// Returns each voter's position in the log. A healthy follower is one entry behind, any other at zero.
     fn progress(&self, range: &Range) -> RaftProgress {
         let commit = self.now / nanos(ENTRY);
 

@@ -9,11 +9,11 @@ use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 use kwdb_scale_core::version::{Capabilities, Version};
 
 use super::cluster::{Cluster, Event};
-use super::state::{Change, Range};
-use super::time::{Nanos, nanos};
+use super::state::{Change, GaugeEntry, ROUTINE_PRIORITY, Range};
+use super::time::{MILLISECOND, Nanos, nanos};
 
 /// Time for which a store is not a target after a copy to it failed (`server.failed_reservation_timeout`).
-const FAILED: Duration = Duration::from_secs(5);
+const THROTTLED_FOR: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Returns the number of replicas that a range needs (`GetNeededReplicas`). `zone` is its configured
@@ -24,6 +24,8 @@ impl Cluster {
         if need == zone {
             return zone;
         }
+
+        // With too few nodes, use an odd number, but at least three.
         if need.is_multiple_of(2) {
             need = need.saturating_sub(1);
         }
@@ -33,7 +35,7 @@ impl Cluster {
     /// Returns the number of ranges that currently have too few live voters. The gauges show this when they
     /// are next written.
     pub fn under_replicated(&self) -> u64 {
-        self.stores.iter().map(|s| u64::from(s.under_replicated)).sum()
+        self.stores.iter().map(|store| u64::from(store.under_replicated)).sum()
     }
 
     /// Returns the ranges that have no quorum at this moment. Unlike a query, this needs no working gateway.
@@ -48,12 +50,13 @@ impl Cluster {
         std::mem::take(&mut self.weakened)
     }
 
+    /// Records the range if it has just dropped a live replica, and now has too few live ones.
     pub(crate) fn note_if_weakened(&mut self, index: usize, dropped: StoreId) {
         let Some(range) = self.ranges.get(index) else { return };
         let (live, down): (Vec<StoreId>, Vec<StoreId>) =
             range.voters.iter().partition(|store| self.store_up(**store));
 
-        if self.store_up(dropped) && live.len() < self.need(index) as usize {
+        if self.store_up(dropped) && live.len() < self.replicas_needed_by(index) as usize {
             let kept = down.into_iter().filter_map(|store| self.node_of(store)).collect();
             self.weakened.insert(RangeId(range.id), kept);
         }
@@ -61,20 +64,21 @@ impl Cluster {
 
     /// Returns the number of replicas on a node according to the range descriptors, including learners.
     pub fn replica_count(&self, node: NodeId) -> u64 {
-        self.member(node).map_or(0, |m| self.replicas_on(&m.stores))
+        self.member(node).map_or(0, |member| self.replicas_on(&member.stores))
     }
 
     /// Returns the time at which a node lost its last replica, or `None` while it has any.
     pub fn empty_since(&self, node: NodeId) -> Option<Timestamp> {
         let stores = &self.member(node)?.stores;
-        let last = stores.iter().filter_map(|s| self.store(*s)).map(|s| s.gave_up_at).max()?;
+        let last =
+            stores.iter().filter_map(|store| self.store(*store)).map(|store| store.gave_up_at).max()?;
         (self.replicas_on(stores) == 0).then(|| self.timestamp(last))
     }
 
     /// Sets whether copies of time-series ranges to this node fail after all data has been sent, as with a
     /// full disk.
     pub fn refuse_series(&mut self, node: NodeId, refuse: bool) {
-        for store in self.stores.iter_mut().filter(|s| s.node == node) {
+        for store in self.stores.iter_mut().filter(|store| store.node == node) {
             store.refuses_series = refuse;
         }
     }
@@ -85,90 +89,104 @@ impl Cluster {
         self.replicas_added
     }
 
-    pub(crate) fn need(&self, range: usize) -> u32 {
-        let policy = self.ranges.get(range).and_then(|r| self.policies.get(r.policy));
-        Self::needed_replicas(policy.map_or(3, |p| p.num_replicas), self.counted_nodes)
+    pub(crate) fn replicas_needed_by(&self, range: usize) -> u32 {
+        let configured = self.policy_of(range).map_or(3, |policy| policy.num_replicas);
+        Self::needed_replicas(configured, self.counted_nodes)
     }
 
-    pub(crate) fn set_lease(&mut self, range: usize, to: Option<StoreId>) {
-        let Some(r) = self.ranges.get_mut(range) else { return };
-        r.lease_lapsed = false;
-        let from = std::mem::replace(&mut r.leaseholder, to);
+    pub(crate) fn set_lease(&mut self, index: usize, to: Option<StoreId>) {
+        let Some(range) = self.ranges.get_mut(index) else { return };
+        range.lease_lapsed = false;
+        let from = std::mem::replace(&mut range.leaseholder, to);
         if from == to {
             return;
         }
-        if let Some(s) = from.and_then(|f| self.store_mut(f)) {
-            s.leases = s.leases.saturating_sub(1);
-            s.queue.remove(range);
-            s.purgatory.remove(&range);
+
+        if let Some(store) = from.and_then(|id| self.store_mut(id)) {
+            store.leases = store.leases.saturating_sub(1);
+            store.queue.remove(index);
+            store.purgatory.remove(&index);
         }
-        if let Some(s) = to.and_then(|t| self.store_mut(t)) {
-            s.leases += 1;
+        if let Some(store) = to.and_then(|id| self.store_mut(id)) {
+            store.leases += 1;
         }
-        self.gauge(range);
+        self.update_gauges(index);
     }
 
     /// Picks a store for a lease: the voter with the fewest leases among those that are up, live, and neither
     /// decommissioning nor draining.
     pub(crate) fn lease_target(&self, range: usize, from: StoreId) -> Option<StoreId> {
-        let r = self.ranges.get(range)?;
-        r.voters
+        let range = self.ranges.get(range)?;
+        range
+            .voters
             .iter()
             .copied()
-            .filter(|s| *s != from && self.node_of(*s) != self.node_of(from))
-            .filter(|s| self.takes_leases(*s))
-            .min_by_key(|s| (self.store(*s).map_or(0, |s| s.leases), *s))
+            .filter(|store| *store != from && self.node_of(*store) != self.node_of(from))
+            .filter(|store| self.takes_leases(*store))
+            .min_by_key(|store| (self.leases_on(*store), *store))
+    }
+
+    fn leases_on(&self, store: StoreId) -> u32 {
+        self.store(store).map_or(0, |store| store.leases)
     }
 
     fn takes_leases(&self, store: StoreId) -> bool {
-        let member = self.node_of(store).and_then(|n| self.member(n));
+        let Some(member) = self.owner_of(store) else { return false };
+        let liveness = &member.liveness;
         self.store_up(store)
-            && member.is_some_and(|m| {
-                m.liveness.expiration > self.now && !m.liveness.draining && !m.liveness.decommissioning
-            })
+            && liveness.expiration > self.now
+            && !liveness.draining
+            && !liveness.decommissioning
     }
 
     /// Replaces a leaseholder that is no longer live with `to`, or else with any voter that can take the
     /// lease.
-    pub(crate) fn takeover(&mut self, range: usize, to: Option<StoreId>) {
-        let Some(r) = self.ranges.get(range) else { return };
-        if r.leaseholder.is_some_and(|h| self.store_live(h)) || !self.has_quorum(r) || r.is_leaderless() {
+    pub(crate) fn take_over_lease(&mut self, index: usize, to: Option<StoreId>) {
+        let Some(range) = self.ranges.get(index) else { return };
+        let has_live_holder = range.leaseholder.is_some_and(|holder| self.store_live(holder));
+        if has_live_holder || !self.has_quorum(range) || range.is_leaderless() {
             return;
         }
-        let up = r.voters.iter().copied().filter(|s| self.store_up(*s) && self.store_live(*s));
-        let pick = to.or_else(|| up.min_by_key(|s| (self.store(*s).map_or(0, |s| s.leases), *s)));
-        if pick.is_some() {
-            self.set_lease(range, pick);
+
+        let live_voters =
+            range.voters.iter().copied().filter(|store| self.store_up(*store) && self.store_live(*store));
+        let new_holder = to.or_else(|| live_voters.min_by_key(|store| (self.leases_on(*store), *store)));
+        if new_holder.is_some() {
+            self.set_lease(index, new_holder);
         }
     }
 
     /// Adds a learner on `add`. Once the data has arrived, the learner becomes a voter and the replica on
-    /// `remove` is dropped.
+    /// `remove` is dropped. Until then, the replicate queue of the store `queue` is blocked.
     pub(crate) fn begin_change(
         &mut self,
-        range: usize,
+        index: usize,
         add: StoreId,
         remove: Option<StoreId>,
         queue: Option<StoreId>,
     ) {
         self.next_change += 1;
-        let (number, began) = (self.next_change, self.now);
-        let arrives = self.receive(range, add);
-        let Some(r) = self.ranges.get_mut(range) else { return };
-        r.learners.push(add);
-        r.copy_rows_to(add);
-        r.change = Some(Change { number, add, remove, queue, began, arrives });
-        let bytes = r.bytes;
-        if let Some(s) = queue.and_then(|store| self.store_mut(store)) {
-            s.busy = Some(number);
+        let number = self.next_change;
+        let began = self.now;
+        let arrives = self.schedule_snapshot(index, add);
+
+        let Some(range) = self.ranges.get_mut(index) else { return };
+        range.learners.push(add);
+        range.copy_rows_to(add);
+        range.change = Some(Change { number, add, remove, queue, began, arrives });
+        let bytes = range.bytes;
+
+        if let Some(store) = queue.and_then(|store| self.store_mut(store)) {
+            store.busy = Some(number);
         }
-        if let Some(s) = self.store_mut(add) {
-            s.replicas.insert(range);
-            s.bytes += bytes;
+        if let Some(store) = self.store_mut(add) {
+            store.replicas.insert(index);
+            store.bytes += bytes;
         }
-        self.store_changed(add);
-        let at = arrives + self.rng.between(self.config.timings.change);
-        self.events.push(at, Event::Finish { range, number });
+        self.schedule_gossip(add);
+
+        let finishes_at = arrives + self.rng.between(self.config.timings.change);
+        self.events.push(finishes_at, Event::Finish { range: index, number });
     }
 
     /// Leaves a learner on `store` in up to `count` ranges, as copies do whose rollback has failed. Each stays
@@ -191,14 +209,14 @@ impl Cluster {
 
     /// Schedules a snapshot of `range` and returns its arrival time. A store receives one at a time, except
     /// empty ones (`reserveSnapshot`).
-    fn receive(&mut self, range: usize, store: StoreId) -> Nanos {
-        let Some(r) = self.ranges.get(range).filter(|r| r.bytes > 0) else { return self.now };
+    fn schedule_snapshot(&mut self, range: usize, store: StoreId) -> Nanos {
         let now = self.now;
-        let transfer = self.snapshot_time(r);
-        self.store_mut(store).map_or(now, |s| {
-            s.receives_until = s.receives_until.max(now) + transfer;
-            s.receives_until
-        })
+        let Some(range) = self.ranges.get(range).filter(|range| range.bytes > 0) else { return now };
+        let transfer = self.snapshot_time(range);
+
+        let Some(receiver) = self.store_mut(store) else { return now };
+        receiver.receives_until = receiver.receives_until.max(now) + transfer;
+        receiver.receives_until
     }
 
     /// Returns the time that it takes to send the data of a range.
@@ -207,15 +225,16 @@ impl Cluster {
         let factor = if range.kind == RangeKind::TimeSeries {
             1.0
         } else {
-            self.read_settings.snapshot_rate as f64 / self.default_rate()
+            self.read_settings.snapshot_rate as f64 / self.default_snapshot_rate()
         };
         let rate = (self.config.timings.snapshot_bytes_per_second as f64 * factor).max(1.0);
         nanos(Duration::from_secs_f64(self.sent_bytes(range) as f64 / rate))
     }
 
-    fn default_rate(&self) -> f64 {
-        f64::from(Capabilities::of(Version::parse(&self.config.version).ok()).snapshot_mib_per_s)
-            * f64::from(1 << 20)
+    /// Returns the release's default snapshot rate, in bytes per second.
+    fn default_snapshot_rate(&self) -> f64 {
+        let capabilities = Capabilities::of(Version::parse(&self.config.version).ok());
+        f64::from(capabilities.snapshot_mib_per_s) * f64::from(1 << 20)
     }
 
     /// Returns the number of bytes in all copies that were interrupted.
@@ -223,171 +242,203 @@ impl Cluster {
         self.bytes_abandoned
     }
 
-    pub(crate) fn finish(&mut self, range: usize, number: u64) {
-        let Some(r) = self.ranges.get(range) else { return };
-        let Some(change) = r.change.filter(|c| c.number == number) else { return };
-        let holder = r.leaseholder;
-        let works = holder.is_some_and(|h| self.store_up(h)) && self.has_quorum(r);
-        let is_refused = self.refuses_copy(change.add, r);
-        let arrived = works && self.store_up(change.add) && !is_refused;
-        if let Some(r) = self.ranges.get_mut(range) {
-            r.change = None;
-            if arrived {
-                r.learners.retain(|s| *s != change.add);
-                r.voters.push(change.add);
-                self.replicas_added += 1;
-            }
+    /// Ends the change with this number, unless it was aborted. If its copy has failed, it is rolled back.
+    pub(crate) fn finish_change(&mut self, index: usize, number: u64) {
+        let Some(range) = self.ranges.get_mut(index) else { return };
+        let Some(change) = range.change.take_if(|change| change.number == number) else { return };
+
+        let Some(range) = self.ranges.get(index) else { return };
+        let can_commit =
+            range.leaseholder.is_some_and(|holder| self.store_up(holder)) && self.has_quorum(range);
+        let is_refused = self.refuses_copy(change.add, range);
+        if can_commit && self.store_up(change.add) && !is_refused {
+            self.commit_change(index, &change);
+        } else if can_commit {
+            self.drop_learner(index, change.add);
         }
-        if arrived {
-            if let Some(gone) = change.remove {
-                self.remove_voter(range, gone);
-            }
-        } else if works {
-            self.drop_learner(range, change.add);
-        }
-        if is_refused {
-            let until = self.now + nanos(FAILED);
-            if let Some(s) = self.store_mut(change.add) {
-                s.throttled_until = until;
-            }
-        }
-        self.gauge(range);
+        self.update_gauges(index);
         self.free_queue(&change);
-        if is_refused && self.places(range, change.remove).is_empty() {
+
+        if is_refused {
+            self.throttle(change.add);
             // The queue would try other stores immediately. With none left, it gives up until the scanner
             // returns.
-            return;
+            if self.best_targets(index, change.remove).is_empty() {
+                return;
+            }
         }
+
         // Queue the range again immediately, so that a second missing replica need not wait for the scanner.
-        let again = self.ranges.get(range).and_then(|r| r.leaseholder);
-        if let Some(holder) = again {
-            self.enqueue(range, holder, 1);
+        if let Some(holder) = self.leaseholder_of(index) {
+            self.enqueue(index, holder, ROUTINE_PRIORITY);
+        }
+    }
+
+    /// Makes the learner of a change a voter, and removes the voter that it replaces.
+    fn commit_change(&mut self, index: usize, change: &Change) {
+        let Some(range) = self.ranges.get_mut(index) else { return };
+        range.learners.retain(|learner| *learner != change.add);
+        range.voters.push(change.add);
+        self.replicas_added += 1;
+
+        if let Some(replaced) = change.remove {
+            self.remove_voter(index, replaced);
+        }
+    }
+
+    fn throttle(&mut self, store: StoreId) {
+        let until = self.now + nanos(THROTTLED_FOR);
+        if let Some(store) = self.store_mut(store) {
+            store.throttled_until = until;
         }
     }
 
     /// Unblocks the queue that waited for a change, even if the lease has moved in the meantime.
     fn free_queue(&mut self, change: &Change) {
-        if let Some(store) = change.queue
-            && let Some(s) = self.store_mut(store).filter(|s| s.busy == Some(change.number))
-        {
-            s.busy = None;
-            if let Some(process) = self.process_number(store) {
-                self.events.push(self.now + 1_000_000, Event::Work { process, store });
-            }
+        let Some(id) = change.queue else { return };
+        let Some(store) = self.store_mut(id) else { return };
+        if store.busy != Some(change.number) {
+            return;
+        }
+
+        store.busy = None;
+        if let Some(process) = self.process_number(id) {
+            self.events.push(self.now + MILLISECOND, Event::Work { process, store: id });
         }
     }
 
     /// Aborts a range's change: removes its learner and discards the data copied so far. The change fails for
     /// its initiator.
-    pub(crate) fn break_off(&mut self, range: usize) {
-        let Some(change) = self.ranges.get_mut(range).and_then(|r| r.change.take()) else { return };
-        self.bytes_abandoned += self.ranges.get(range).map_or(0, |r| r.bytes);
-        self.drop_learner(range, change.add);
+    pub(crate) fn abort_change(&mut self, index: usize) {
+        let Some(change) = self.ranges.get_mut(index).and_then(|range| range.change.take()) else { return };
+        self.bytes_abandoned += self.ranges.get(index).map_or(0, |range| range.bytes);
+        self.drop_learner(index, change.add);
         self.free_queue(&change);
+
         // A queue retries its aborted change.
         if let Some(store) = change.queue {
-            self.enqueue(range, store, 1);
+            self.enqueue(index, store, ROUTINE_PRIORITY);
         }
     }
 
     /// Removes the learner of a change as a queue does, which `system.rangelog` records.
-    pub(crate) fn abandon(&mut self, range: usize) {
-        self.abandoned.extend(self.ranges.get(range).map(|r| (r.id, self.now)));
-        self.break_off(range);
+    pub(crate) fn abandon_learner(&mut self, index: usize) {
+        if let Some(range) = self.ranges.get(index) {
+            self.abandoned.insert(range.id, self.now);
+        }
+        self.abort_change(index);
     }
 
-    pub(crate) fn drop_learner(&mut self, range: usize, store: StoreId) {
-        if let Some(r) = self.ranges.get_mut(range) {
-            r.learners.retain(|s| *s != store);
+    pub(crate) fn drop_learner(&mut self, index: usize, store: StoreId) {
+        if let Some(range) = self.ranges.get_mut(index) {
+            range.learners.retain(|learner| *learner != store);
         }
-        self.forget_replica(range, store);
+        self.forget_replica(index, store);
     }
 
-    pub(crate) fn remove_voter(&mut self, range: usize, store: StoreId) {
-        if self.ranges.get(range).and_then(|r| r.leaseholder) == Some(store) {
-            let others = self.ranges.get(range).map(|r| r.voters.clone()).unwrap_or_default();
-            let to = self
-                .lease_target(range, store)
-                .or_else(|| others.into_iter().find(|s| *s != store && self.store_up(*s)));
-            self.set_lease(range, to);
+    pub(crate) fn remove_voter(&mut self, index: usize, store: StoreId) {
+        if self.leaseholder_of(index) == Some(store) {
+            let voters = self.ranges.get(index).map(|range| range.voters.clone()).unwrap_or_default();
+            let new_holder = self
+                .lease_target(index, store)
+                .or_else(|| voters.into_iter().find(|voter| *voter != store && self.store_up(*voter)));
+            self.set_lease(index, new_holder);
         }
-        if let Some(r) = self.ranges.get_mut(range) {
-            r.voters.retain(|s| *s != store);
+
+        if let Some(range) = self.ranges.get_mut(index) {
+            range.voters.retain(|voter| *voter != store);
         }
-        self.forget_replica(range, store);
-        self.gauge(range);
+        self.forget_replica(index, store);
+        self.update_gauges(index);
     }
 
-    fn forget_replica(&mut self, range: usize, store: StoreId) {
-        if let Some(r) = self.ranges.get_mut(range) {
-            r.short.remove(&store);
+    /// Takes a replica that its range has dropped out of the store's counts and queues.
+    fn forget_replica(&mut self, index: usize, id: StoreId) {
+        if let Some(range) = self.ranges.get_mut(index) {
+            range.short.remove(&id);
         }
 
-        let bytes = self.ranges.get(range).map_or(0, |r| r.bytes);
-        let old_files = self.ranges.get(range).and_then(|r| self.files_left_by(r));
-        let (up, now) = (self.store_up(store), self.now);
-        if let Some(s) = self.store_mut(store)
-            && s.replicas.remove(&range)
+        let bytes = self.ranges.get(index).map_or(0, |range| range.bytes);
+        let old_files = self.ranges.get(index).and_then(|range| self.files_left_by(range));
+        let is_up = self.store_up(id);
+        let now = self.now;
+
+        if let Some(store) = self.store_mut(id)
+            && store.replicas.remove(&index)
         {
-            s.gave_up_at = now;
-            s.bytes = s.bytes.saturating_sub(bytes);
-            s.old_files.extend(old_files);
-            s.queue.remove(range);
-            s.purgatory.remove(&range);
+            store.gave_up_at = now;
+            store.bytes = store.bytes.saturating_sub(bytes);
+            store.old_files.extend(old_files);
+            store.queue.remove(index);
+            store.purgatory.remove(&index);
+
             // The old replica's data is deleted later, and until then it counts in the node's own metrics.
-            if up {
-                s.leftovers += 1;
-                self.after(self.config.timings.replica_gc, Event::ReplicaGc { store });
+            if is_up {
+                store.leftovers += 1;
+                self.schedule_after(self.config.timings.replica_gc, Event::ReplicaGc { store: id });
             }
         }
-        self.store_changed(store);
+        self.schedule_gossip(id);
     }
 
     /// Schedules the gossip of a store's changed counts. Several changes in a short time are sent together.
-    pub(crate) fn store_changed(&mut self, store: StoreId) {
-        let Some(process) = self.process_number(store).filter(|_| self.store_up(store)) else { return };
-        let lag = self.config.timings.store_gossip_lag;
-        let Some(s) = self.store_mut(store) else { return };
-        if !std::mem::replace(&mut s.gossip_pending, true) {
-            self.after(lag, Event::GossipStore { process, store, periodic: false });
+    pub(crate) fn schedule_gossip(&mut self, id: StoreId) {
+        if !self.store_up(id) {
+            return;
+        }
+        let Some(process) = self.process_number(id) else { return };
+        let Some(store) = self.store_mut(id) else { return };
+
+        if !store.gossip_pending {
+            store.gossip_pending = true;
+            self.schedule_after(
+                self.config.timings.store_gossip_lag,
+                Event::GossipStore { process, store: id },
+            );
         }
     }
 
-    /// Recomputes a range's contribution to the gauges. It counts on one store that has a live replica.
-    pub(crate) fn gauge(&mut self, range: usize) {
-        let need = self.need(range);
-        let Some(r) = self.ranges.get(range) else { return };
-        let live = |s: &StoreId| self.store_live(*s);
-        let alive = r.voters.iter().filter(|s| live(s)).count();
-        let on = r.leaseholder.filter(live).or_else(|| r.voters.iter().copied().find(live));
-        let unavailable = alive * 2 <= r.voters.len();
-        let under = (alive as u32) < need;
-        let new = on.map(|s| (s, under, unavailable));
-        let old = r.gauge;
+    /// Recomputes a range's contribution to the gauges.
+    pub(crate) fn update_gauges(&mut self, index: usize) {
+        let new = self.gauge_entry(index);
+        let Some(range) = self.ranges.get_mut(index) else { return };
+        let old = std::mem::replace(&mut range.gauge, new);
         if old == new {
             return;
         }
-        if let Some((store, under, unavailable)) = old
-            && let Some(s) = self.store_mut(store)
+
+        if let Some(old) = old
+            && let Some(store) = self.store_mut(old.store)
         {
-            s.under_replicated = s.under_replicated.saturating_sub(u32::from(under));
-            s.unavailable = s.unavailable.saturating_sub(u32::from(unavailable));
+            store.under_replicated =
+                store.under_replicated.saturating_sub(u32::from(old.is_under_replicated));
+            store.unavailable = store.unavailable.saturating_sub(u32::from(old.is_unavailable));
         }
-        if let Some((store, under, unavailable)) = new
-            && let Some(s) = self.store_mut(store)
+        if let Some(new) = new
+            && let Some(store) = self.store_mut(new.store)
         {
-            s.under_replicated += u32::from(under);
-            s.unavailable += u32::from(unavailable);
-        }
-        if let Some(r) = self.ranges.get_mut(range) {
-            r.gauge = new;
+            store.under_replicated += u32::from(new.is_under_replicated);
+            store.unavailable += u32::from(new.is_unavailable);
         }
     }
 
+    /// Returns what a range adds to the gauges now. It counts on one store that has a live replica.
+    fn gauge_entry(&self, index: usize) -> Option<GaugeEntry> {
+        let range = self.ranges.get(index)?;
+        let live_voters = range.voters.iter().filter(|store| self.store_live(**store)).count();
+        let mut holder_then_voters = range.leaseholder.iter().chain(&range.voters).copied();
+
+        Some(GaugeEntry {
+            store: holder_then_voters.find(|store| self.store_live(*store))?,
+            is_under_replicated: live_voters < self.replicas_needed_by(index) as usize,
+            is_unavailable: live_voters * 2 <= range.voters.len(),
+        })
+    }
+
     /// Recomputes the gauges for every range, after liveness or the number of nodes has changed.
-    pub(crate) fn gauge_all(&mut self) {
+    pub(crate) fn update_all_gauges(&mut self) {
         for range in 0..self.ranges.len() {
-            self.gauge(range);
+            self.update_gauges(range);
         }
     }
 }

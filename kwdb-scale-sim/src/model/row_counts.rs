@@ -31,6 +31,8 @@ impl Cluster {
         }
     }
 
+    /// Kills the first of `nodes` that has damaged files.
+    ///
     /// A statement counts on one node after another, and ends at the first error.
     pub(super) fn crash_first_torn(&mut self, nodes: &[NodeId]) {
         let is_torn =
@@ -63,7 +65,7 @@ impl Cluster {
     }
 
     fn count_rows(&self, range: &Range, node: NodeId) -> Result<u64, QueryError> {
-        let mut replicas = range.voters.iter().chain(&range.learners).copied();
+        let mut replicas = range.replicas();
         let store = replicas.find(|store| self.node_of(*store) == Some(node)).ok_or(QueryError::NoReplica)?;
 
         let process = self.member(node).and_then(|member| self.processes.get(member.process as usize));

@@ -1,5 +1,7 @@
 //! Answers queries. Each gateway answers from its own view of gossip.
 
+use std::time::Duration;
+
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::policy::CONNECTION_LIMIT;
 use kwdb_scale_core::rows::{
@@ -13,6 +15,9 @@ use super::state::{Member, Process, Range};
 use super::time::{Nanos, hash, nanos, spread};
 use super::types::{Phase, QueryError};
 
+/// Goes into the lag of a liveness record. A descriptor uses the number of its process instead.
+const LIVENESS_SALT: u64 = 1;
+
 impl Cluster {
     /// Answers a query through the node at this SQL address, with the rows that a `FactSource` returns.
     ///
@@ -23,100 +28,35 @@ impl Cluster {
             return Ok(Answer { gateway: gateway.clone(), server_time: self.now(), rows: rows? });
         }
 
-        let own = self.gateway(gateway)?;
+        let gateway_node = self.gateway(gateway)?;
         let contacted = self.contacted_ranges(query);
         if !matches!(query, Query::Touch { .. }) && contacted.iter().any(|range| range.is_leaderless()) {
             return Err(QueryError::Hang);
         }
 
         let rows = match query {
-            Query::Cluster => self.cluster_row(own),
-            Query::Liveness => Rows::Liveness(self.liveness_rows(own)),
-            Query::Nodes => Rows::Nodes(self.members.iter().filter_map(|m| self.node_row(own, m)).collect()),
+            Query::Cluster => self.cluster_row(gateway_node),
+            Query::Liveness => Rows::Liveness(self.liveness_rows(gateway_node)),
+            Query::Nodes => Rows::Nodes(self.node_rows(gateway_node)),
             Query::Stores => Rows::Stores(self.store_rows()),
-            Query::Ranges => Rows::Ranges(self.ranges.iter().map(|r| self.range_row(r)).collect()),
-            Query::ReplicaCounts(stores) => Rows::ReplicaCounts(
-                stores
-                    .iter()
-                    .map(|s| ReplicaCountRow { store_id: *s, replicas: self.replicas_on(&[*s]) })
-                    .collect(),
-            ),
-            Query::RangesOn { stores, limit } => {
-                let names =
-                    |r: &&Range| stores.iter().any(|s| r.voters.contains(s) || r.learners.contains(s));
-                let rows = first(self.ranges.iter().filter(names), *limit, |r| r.learners.is_empty());
-                Rows::Ranges(rows.into_iter().map(|r| self.range_row(r)).collect())
-            }
+            Query::Ranges => Rows::Ranges(self.ranges.iter().map(|range| self.range_row(range)).collect()),
+            Query::ReplicaCounts(stores) => self.replica_count_rows(stores),
+            Query::RangesOn { stores, limit } => self.range_rows_on(stores, *limit),
             Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
                 Rows::Leases(contacted.into_iter().map(lease_row).collect())
             }
             Query::Moves { .. } => {
-                let row = |r: &Range| MoveRow {
-                    range: self.range_row(r),
-                    lease_store: r.leaseholder,
-                    bytes: Some(r.bytes),
-                };
-                Rows::Moves(contacted.into_iter().map(row).collect())
+                Rows::Moves(contacted.into_iter().map(|range| self.move_row(range)).collect())
             }
-            Query::Sizes => {
-                let row = |status: &StoreRow| {
-                    let store = self.store(status.store_id)?;
-                    let largest = store
-                        .replicas
-                        .iter()
-                        .filter_map(|range| self.ranges.get(*range))
-                        .map(|r| r.bytes)
-                        .max();
-                    Some(SizeRow {
-                        store_id: store.id,
-                        logical_bytes: Some(store.bytes),
-                        largest_replica: largest.or(Some(0)),
-                    })
-                };
-                Rows::Sizes(self.store_rows().iter().filter_map(row).collect())
-            }
-            Query::Abandoned => {
-                let recent = self
-                    .abandoned
-                    .iter()
-                    .filter(|(_, at)| self.now - **at < nanos(std::time::Duration::from_secs(60)));
-                Rows::Abandoned(
-                    recent
-                        .map(|(id, at)| AbandonedRow { range_id: RangeId(*id), at: Some(self.micros(*at)) })
-                        .collect(),
-                )
-            }
+            Query::Sizes => self.size_rows(),
+            Query::Abandoned => self.abandoned_rows(),
             Query::Zones => Rows::Zones(self.zone_rows()),
-            Query::Jobs => {
-                let over = ["succeeded", "failed", "canceled"];
-                let open = self.jobs.iter().filter(|j| !over.contains(&j.status.as_str()));
-                Rows::Jobs(open.cloned().collect())
-            }
-            Query::Connections => {
-                let limit = self.setting(CONNECTION_LIMIT).and_then(|limit| limit.parse().ok());
-                let row =
-                    |member: &Member| ConnectionsRow::new(member.id, Some(self.connections_per_node), limit);
-                Rows::Connections(self.members.iter().map(row).collect())
-            }
-            Query::Statements => Rows::Statements(self.statement_rows(own)),
-            Query::StoredSettings(names) => {
-                let stored = self.stored_settings.iter().filter(|(name, _)| names.contains(name));
-                Rows::Settings(
-                    stored
-                        .map(|(name, value)| SettingRow { name: name.clone(), value: value.clone() })
-                        .collect(),
-                )
-            }
+            Query::Jobs => self.unfinished_job_rows(),
+            Query::Connections => self.connection_rows(),
+            Query::Statements => Rows::Statements(self.statement_rows(gateway_node)),
+            Query::StoredSettings(names) => self.stored_setting_rows(names),
             Query::Settings(names) => self.setting_rows(names),
-            Query::StartFlags => {
-                let row = |m: &Member| {
-                    let flags = self.processes.get(m.process as usize)?.flags.clone();
-                    let mut row = StartFlagsRow::new(m.id, Fact::Known(flags));
-                    row.attributes = vec![self.attributes.get(&m.address).cloned().unwrap_or_default()];
-                    Some(row)
-                };
-                Rows::StartFlags(self.members.iter().filter_map(row).collect())
-            }
+            Query::StartFlags => self.start_flag_rows(),
             Query::Blocks(database) => Rows::Blocks(self.blocks_rows(database)?),
             Query::RowCounts { range, nodes } => Rows::RowCounts(self.row_counts(*range, nodes)?),
             Query::Streams => Rows::Streams(self.stream_rows()?),
@@ -131,12 +71,18 @@ impl Cluster {
     /// # Errors
     /// Fails like [`rows`](Self::rows).
     pub fn gateway(&self, address: &Address) -> Result<NodeId, QueryError> {
-        let listens = |p: &&Process| p.is_running() && p.sql_address == *address;
-        let p = self.processes.iter().rev().find(listens).ok_or(QueryError::Unreachable)?;
-        match (&p.phase, p.node) {
-            _ if p.hangs() => Err(QueryError::Hang),
+        let process = self
+            .processes
+            .iter()
+            .rfind(|process| process.is_running() && process.sql_address == *address)
+            .ok_or(QueryError::Unreachable)?;
+
+        match (&process.phase, process.node) {
+            _ if process.hangs() => Err(QueryError::Hang),
             (Phase::Draining, _) => Err(QueryError::NotAccepting),
-            (Phase::Serving, Some(node)) if self.system_available() && p.stale_gossip.is_none() => Ok(node),
+            (Phase::Serving, Some(node)) if self.system_available() && process.stale_gossip.is_none() => {
+                Ok(node)
+            }
             _ => Err(QueryError::Hang),
         }
     }
@@ -166,7 +112,9 @@ impl Cluster {
                 || is_named(range)
                 || stores.iter().any(|store| range.voters.contains(store))
         });
-        first(listed, limit, |range| {
+
+        // Copies under way come first, and ranges of dropped databases last. Among equals, a named one wins.
+        first_by_key(listed, limit, |range| {
             (range.learners.is_empty(), self.dropped_after(range).is_some(), !is_named(range))
         })
     }
@@ -175,15 +123,92 @@ impl Cluster {
         Rows::Cluster(ClusterRow {
             cluster_id: self.cluster_id.clone(),
             gateway_node: gateway,
-            build: self.member(gateway).map(|m| m.build.clone()),
+            build: self.member(gateway).map(|member| member.build.clone()),
             is_admin: Some(true),
         })
     }
 
+    fn replica_count_rows(&self, stores: &[StoreId]) -> Rows {
+        let rows = stores
+            .iter()
+            .map(|&store_id| ReplicaCountRow { store_id, replicas: self.replicas_on(&[store_id]) });
+        Rows::ReplicaCounts(rows.collect())
+    }
+
+    /// Lists up to `limit` ranges that have a replica on one of the stores. Prefers those with a learner.
+    fn range_rows_on(&self, stores: &[StoreId], limit: u32) -> Rows {
+        let on_stores =
+            self.ranges.iter().filter(|range| range.replicas().any(|store| stores.contains(&store)));
+        let listed = first_by_key(on_stores, limit, |range| range.learners.is_empty());
+        Rows::Ranges(listed.into_iter().map(|range| self.range_row(range)).collect())
+    }
+
+    fn move_row(&self, range: &Range) -> MoveRow {
+        MoveRow { range: self.range_row(range), lease_store: range.leaseholder, bytes: Some(range.bytes) }
+    }
+
+    /// Lists the sizes of each store that has written its status.
+    fn size_rows(&self) -> Rows {
+        let mut rows = Vec::new();
+        for status in self.store_rows() {
+            let Some(store) = self.store(status.store_id) else { continue };
+            let ranges = store.replicas.iter().filter_map(|index| self.ranges.get(*index));
+            let largest = ranges.map(|range| range.bytes).max().unwrap_or(0);
+            rows.push(SizeRow {
+                store_id: store.id,
+                logical_bytes: Some(store.bytes),
+                largest_replica: Some(largest),
+            });
+        }
+        Rows::Sizes(rows)
+    }
+
+    /// Lists the ranges whose copy a queue has abandoned in the last minute.
+    fn abandoned_rows(&self) -> Rows {
+        let minute = nanos(Duration::from_secs(60));
+        let recent = self.abandoned.iter().filter(|(_, at)| self.now - **at < minute);
+        let rows = recent
+            .map(|(id, at)| AbandonedRow { range_id: RangeId(*id), at: Some(self.timestamp_in_micros(*at)) });
+        Rows::Abandoned(rows.collect())
+    }
+
+    fn unfinished_job_rows(&self) -> Rows {
+        let final_statuses = ["succeeded", "failed", "canceled"];
+        let unfinished = self.jobs.iter().filter(|job| !final_statuses.contains(&job.status.as_str()));
+        Rows::Jobs(unfinished.cloned().collect())
+    }
+
+    fn connection_rows(&self) -> Rows {
+        let open = Some(self.connections_per_node);
+        let limit = self.setting(CONNECTION_LIMIT).and_then(|limit| limit.parse().ok());
+        Rows::Connections(
+            self.members.iter().map(|member| ConnectionsRow::new(member.id, open, limit)).collect(),
+        )
+    }
+
+    fn start_flag_rows(&self) -> Rows {
+        let mut rows = Vec::new();
+        for member in &self.members {
+            let Some(process) = self.processes.get(member.process as usize) else { continue };
+            let mut row = StartFlagsRow::new(member.id, Fact::Known(process.flags.clone()));
+            row.attributes = vec![self.attributes.get(&member.address).cloned().unwrap_or_default()];
+            rows.push(row);
+        }
+        Rows::StartFlags(rows)
+    }
+
+    fn stored_setting_rows(&self, names: &[String]) -> Rows {
+        let stored = self.stored_settings.iter().filter(|(name, _)| names.contains(name));
+        let rows = stored.map(|(name, value)| SettingRow { name: name.clone(), value: value.clone() });
+        Rows::Settings(rows.collect())
+    }
+
     pub(crate) fn setting_rows(&self, names: &[String]) -> Rows {
-        let row =
-            |name: &String| Some(SettingRow { name: name.clone(), value: self.setting(name)?.to_owned() });
-        Rows::Settings(names.iter().filter_map(row).collect())
+        let rows = names.iter().filter_map(|name| {
+            let value = self.setting(name)?.to_owned();
+            Some(SettingRow { name: name.clone(), value })
+        });
+        Rows::Settings(rows.collect())
     }
 
     /// Exports and vacuums run on the gateway. Other nodes run no statement, and have a row only if they do not answer.
@@ -208,121 +233,157 @@ impl Cluster {
     }
 
     pub(crate) fn liveness_rows(&self, gateway: NodeId) -> Vec<LivenessRow> {
-        let t = &self.config.timings;
-        let row = |m: &Member| {
-            let lag = hash(self.config.seed, u64::from(gateway.0), u64::from(m.id.0) | 1 << 40);
-            let (low, high) = t.liveness_lag;
-            let heard = m.liveness.updated_at + spread(lag, low, high);
-            let seen = if self.now < heard { &m.before } else { &m.liveness };
-            (seen.epoch > 0).then(|| LivenessRow {
-                node_id: m.id,
-                epoch: Some(seen.epoch),
-                expiration: Some(self.timestamp(seen.expiration)),
-                draining: Some(seen.draining),
-                decommissioning: Some(seen.decommissioning),
-                upgrading: Some(seen.upgrading),
-                updated_at: Some(self.micros(seen.updated_at)),
-            })
-        };
-        self.members.iter().filter_map(row).collect()
+        self.members.iter().filter_map(|member| self.liveness_row(gateway, member)).collect()
+    }
+
+    /// Returns a member's liveness as a gateway sees it, or `None` until its first heartbeat has arrived.
+    fn liveness_row(&self, gateway: NodeId, member: &Member) -> Option<LivenessRow> {
+        let lag = self.gossip_lag(gateway, member.id, LIVENESS_SALT, self.config.timings.liveness_lag);
+        let seen =
+            if self.now < member.liveness.updated_at + lag { &member.before } else { &member.liveness };
+        if seen.epoch <= 0 {
+            return None;
+        }
+
+        Some(LivenessRow {
+            node_id: member.id,
+            epoch: Some(seen.epoch),
+            expiration: Some(self.timestamp(seen.expiration)),
+            draining: Some(seen.draining),
+            decommissioning: Some(seen.decommissioning),
+            upgrading: Some(seen.upgrading),
+            updated_at: Some(self.timestamp_in_micros(seen.updated_at)),
+        })
+    }
+
+    /// Returns how long news of `node` takes to reach `gateway`. The same arguments always give the same lag,
+    /// so that queries do not change the course of a run.
+    fn gossip_lag(
+        &self,
+        gateway: NodeId,
+        node: NodeId,
+        salt: u64,
+        (shortest, longest): (Duration, Duration),
+    ) -> Nanos {
+        let salted_node = u64::from(node.0) | (salt << 40);
+        let random = hash(self.config.seed, u64::from(gateway.0), salted_node);
+        spread(random, shortest, longest)
     }
 
     /// KWDB's TIMESTAMP columns hold microseconds.
-    fn micros(&self, at: super::time::Nanos) -> jiff::Timestamp {
+    fn timestamp_in_micros(&self, at: Nanos) -> jiff::Timestamp {
         self.timestamp(at - at % 1000)
     }
 
-    pub(crate) fn node_row(&self, gateway: NodeId, m: &Member) -> Option<NodeRow> {
-        let t = &self.config.timings;
-        let lag = hash(self.config.seed, u64::from(gateway.0), u64::from(m.id.0) | m.process << 40);
-        let lag = if gateway == m.id { 0 } else { spread(lag, t.descriptor_lag.0, t.descriptor_lag.1) };
-        let process = self.processes.get(m.process as usize)?;
-        let silent = process.silent_since;
-        if self.now < process.joined_at + lag {
+    pub(crate) fn node_rows(&self, gateway: NodeId) -> Vec<NodeRow> {
+        self.members.iter().filter_map(|member| self.node_row(gateway, member)).collect()
+    }
+
+    /// Returns a member as a gateway sees it in gossip, or `None` if the gateway does not know it.
+    pub(crate) fn node_row(&self, gateway: NodeId, member: &Member) -> Option<NodeRow> {
+        let process = self.processes.get(member.process as usize)?;
+        if !self.knows_descriptor(gateway, member, process) {
             return None;
         }
-        if silent.is_some_and(|s| self.now > s + nanos(t.descriptor_ttl) || !self.gossip_lived_on(s)) {
-            return None;
-        }
-        let period = nanos(t.client_gossip_ttl) / 4;
-        let is_live = match silent {
-            _ if gateway == m.id => true,
-            None => self.network.missed_until.get(&m.id).is_none_or(|until| self.now >= *until),
-            Some(silent) => {
-                let refreshed = silent - silent.saturating_sub(process.joined_at) % period.max(1);
-                self.now < refreshed + nanos(t.client_gossip_ttl)
-            }
-        };
-        let gossiped: Vec<_> = m
+
+        let is_live = gateway == member.id || self.is_live_in_gossip(member.id, process);
+        let gossiped: Vec<_> = member
             .stores
             .iter()
-            .filter_map(|s| self.store(*s)?.gossiped)
-            .filter(|g| self.now < g.at + nanos(t.store_gossip_ttl))
+            .filter_map(|store| self.store(*store)?.gossiped)
+            .filter(|counts| self.now < counts.at + nanos(self.config.timings.store_gossip_ttl))
             .collect();
+
         Some(NodeRow {
-            node_id: m.id,
-            address: Some(m.address.clone()),
-            sql_address: Some(m.sql_address.clone()),
-            locality: Some(m.locality.clone()),
-            start_mode: Some(m.mode.clone()),
-            build: Some(m.build.clone()),
-            started_at: Some(self.micros(m.started_at)),
+            node_id: member.id,
+            address: Some(member.address.clone()),
+            sql_address: Some(member.sql_address.clone()),
+            locality: Some(member.locality.clone()),
+            start_mode: Some(member.mode.clone()),
+            build: Some(member.build.clone()),
+            started_at: Some(self.timestamp_in_micros(member.started_at)),
             is_live: Some(is_live),
-            ranges: Some(gossiped.iter().map(|g| g.ranges).sum()),
-            leases: Some(gossiped.iter().map(|g| g.leases).sum()),
+            ranges: Some(gossiped.iter().map(|counts| counts.ranges).sum()),
+            leases: Some(gossiped.iter().map(|counts| counts.leases).sum()),
         })
+    }
+
+    /// Returns `true` if a gateway has learnt of a member's latest process, and has not forgotten it.
+    fn knows_descriptor(&self, gateway: NodeId, member: &Member, process: &Process) -> bool {
+        let timings = &self.config.timings;
+        let lag = if gateway == member.id {
+            0
+        } else {
+            self.gossip_lag(gateway, member.id, member.process, timings.descriptor_lag)
+        };
+        if self.now < process.joined_at + lag {
+            return false;
+        }
+
+        let Some(silent_since) = process.silent_since else { return true };
+        self.now <= silent_since + nanos(timings.descriptor_ttl) && self.gossip_lived_on(silent_since)
+    }
+
+    /// Returns the `is_live` that other nodes show for a node.
+    fn is_live_in_gossip(&self, node: NodeId, process: &Process) -> bool {
+        let Some(silent_since) = process.silent_since else {
+            return self.network.missed_until.get(&node).is_none_or(|until| self.now >= *until);
+        };
+
+        // A silent node stays live until its last refresh expires. It has refreshed four times per lifetime.
+        let lifetime = nanos(self.config.timings.client_gossip_ttl);
+        let period = (lifetime / 4).max(1);
+        let uptime = silent_since.saturating_sub(process.joined_at);
+        let last_refresh = silent_since - uptime % period;
+        self.now < last_refresh + lifetime
     }
 
     /// Returns `true` if some node has been running at every moment since `since`, to pass gossip on. Gossip
     /// is kept only in memory (observed: after all other nodes restarted, a removed node's descriptor was
     /// gone).
     pub(crate) fn gossip_lived_on(&self, since: Nanos) -> bool {
-        let mut until = since;
-        loop {
-            let was_running = |p: &&Process| {
-                p.node.is_some() && p.joined_at <= until && p.silent_since.is_none_or(|s| s > until)
-            };
-            match self
-                .processes
-                .iter()
-                .filter(was_running)
-                .map(|p| p.silent_since)
-                .max_by_key(|s| s.unwrap_or(Nanos::MAX))
-            {
-                None => return false,
-                Some(None) => return true,
-                Some(Some(silent)) => until = silent,
+        let mut covered_until = since;
+        while let Some(carrier) = self.longest_gossiping_from(covered_until) {
+            match carrier.silent_since {
+                Some(silent_since) => covered_until = silent_since,
+                None => return true,
             }
         }
+        false
+    }
+
+    /// Among the nodes that gossiped at `time`, returns the process that went on for longest.
+    fn longest_gossiping_from(&self, time: Nanos) -> Option<&Process> {
+        self.processes
+            .iter()
+            .filter(|process| process.node.is_some() && process.joined_at <= time)
+            .filter(|process| process.silent_since.is_none_or(|since| since > time))
+            .max_by_key(|process| process.silent_since.unwrap_or(Nanos::MAX))
     }
 
     fn store_rows(&self) -> Vec<StoreRow> {
-        let mut rows: Vec<StoreRow> = self.members.iter().flat_map(|m| m.status.iter().cloned()).collect();
+        let mut rows: Vec<StoreRow> =
+            self.members.iter().flat_map(|member| member.status.iter().cloned()).collect();
         for row in &mut rows {
-            row.updated_at = row.updated_at.map(truncate);
-            row.started_at = row.started_at.map(truncate);
+            row.updated_at = row.updated_at.map(truncate_to_micros);
+            row.started_at = row.started_at.map(truncate_to_micros);
         }
         rows
     }
 
-    pub(crate) fn range_row(&self, r: &Range) -> RangeRow {
-        let table = r.table.and_then(|t| self.tables.get(t));
-        let sorted = |stores: &[StoreId]| {
-            let mut stores = stores.to_vec();
-            stores.sort_unstable();
-            stores
-        };
+    pub(crate) fn range_row(&self, range: &Range) -> RangeRow {
+        let table = range.table.and_then(|table| self.tables.get(table));
         RangeRow {
-            range_id: RangeId(r.id),
-            kind: r.kind,
-            start_key: r.start_key.clone(),
-            table_id: table.map(|t| t.id).or_else(|| table_of_key(&r.start_key)),
+            range_id: RangeId(range.id),
+            kind: range.kind,
+            start_key: range.start_key.clone(),
+            table_id: table.map(|table| table.id).or_else(|| table_of_key(&range.start_key)),
             // KWDB reports an empty name for a dropped database.
-            database: table.map(|t| t.database.clone()).filter(|name| !name.is_empty()),
-            table: table.map(|t| t.name.clone()),
+            database: table.map(|table| table.database.clone()).filter(|name| !name.is_empty()),
+            table: table.map(|table| table.name.clone()),
             index: None,
-            replicas: sorted(&r.voters),
-            learners: sorted(&r.learners),
+            replicas: sorted(&range.voters),
+            learners: sorted(&range.learners),
         }
     }
 }
@@ -333,22 +394,29 @@ fn lease_row(range: &Range) -> LeaseRow {
 }
 
 /// Returns the first `limit` ranges by `key`, in the order of their ids.
-fn first<'a, K: Ord>(
+fn first_by_key<'a, K: Ord>(
     ranges: impl Iterator<Item = &'a Range>,
     limit: u32,
     key: impl Fn(&Range) -> K,
 ) -> Vec<&'a Range> {
     let mut ranges: Vec<&Range> = ranges.collect();
-    ranges.sort_by_key(|r| (key(r), r.id));
+    ranges.sort_by_key(|range| (key(range), range.id));
     ranges.truncate(limit as usize);
-    ranges.sort_by_key(|r| r.id);
+    ranges.sort_by_key(|range| range.id);
     ranges
 }
 
+/// Returns the table id in a key such as `/Table/78/1`.
 fn table_of_key(key: &str) -> Option<u64> {
     key.strip_prefix("/Table/")?.split('/').next()?.parse().ok()
 }
 
-fn truncate(t: jiff::Timestamp) -> jiff::Timestamp {
-    jiff::Timestamp::from_microsecond(t.as_microsecond()).unwrap_or(t)
+fn truncate_to_micros(time: jiff::Timestamp) -> jiff::Timestamp {
+    jiff::Timestamp::from_microsecond(time.as_microsecond()).unwrap_or(time)
+}
+
+fn sorted(stores: &[StoreId]) -> Vec<StoreId> {
+    let mut stores = stores.to_vec();
+    stores.sort_unstable();
+    stores
 }

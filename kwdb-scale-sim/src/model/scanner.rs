@@ -22,27 +22,24 @@ impl Cluster {
     /// visited just before its node is marked may come last in the next cycle, which is why the last ranges
     /// take so long.
     pub(crate) fn scan(&mut self, process: usize, store: StoreId) {
-        if !self.works(process) {
+        if !self.is_working_node(process) {
             return;
         }
+
         let now = self.now;
-        let Some(s) = self.store_mut(store) else { return };
-        let mut scan = std::mem::take(&mut s.scan);
-        let next = loop {
-            match scan.ahead.pop() {
-                // Skip replicas that have been removed since the cycle began.
-                Some(range) if !s.replicas.contains(&range) => {}
-                next => break next,
-            }
-        };
+        let Some(scanned) = self.store_mut(store) else { return };
+        let mut scan = std::mem::take(&mut scanned.scan);
+        let next = scan.pop_next(&scanned.replicas);
         if scan.ahead.is_empty() {
-            scan = Scan { ahead: s.replicas.iter().copied().collect(), began: now };
+            scan = Scan { ahead: scanned.replicas.iter().copied().collect(), began: now };
             self.rng.shuffle(&mut scan.ahead);
         }
-        self.events.push(now + self.idle(&scan), Event::Scan { process, store });
-        if let Some(s) = self.store_mut(store) {
-            s.scan = scan;
+
+        self.events.push(now + self.scanner_pause(&scan), Event::Scan { process, store });
+        if let Some(scanned) = self.store_mut(store) {
+            scanned.scan = scan;
         }
+
         if let Some(range) = next
             && self.store_up(store)
         {
@@ -51,22 +48,25 @@ impl Cluster {
     }
 
     /// Returns the scanner's pause before the next replica.
-    fn idle(&self, scan: &Scan) -> Nanos {
-        let t = &self.config.timings;
-        let left = nanos(t.scan_cycle).saturating_sub(self.now.saturating_sub(scan.began));
-        (left / scan.ahead.len().max(1) as u64).max(nanos(LEAST_IDLE)).min(nanos(t.scan_idle))
+    fn scanner_pause(&self, scan: &Scan) -> Nanos {
+        let timings = &self.config.timings;
+        let elapsed = self.now.saturating_sub(scan.began);
+        let left_of_cycle = nanos(timings.scan_cycle).saturating_sub(elapsed);
+
+        let per_replica = left_of_cycle / scan.ahead.len().max(1) as u64;
+        per_replica.max(nanos(LEAST_IDLE)).min(nanos(timings.scan_idle))
     }
 
+    /// Lets a store take a vacant lease, and queues the range if the store has its lease and work for it.
     fn visit(&mut self, range: usize, store: StoreId) {
-        self.takeover_by(range, store);
+        self.take_lease_if_expired(range, store);
         if self.is_mpp() {
             return;
         }
-        self.claim(range, store);
-        if self.ranges.get(range).and_then(|r| r.leaseholder) == Some(store)
-            && self.should_queue(range, store)
-        {
-            let priority = self.action(range).priority();
+
+        self.claim_lapsed_lease(range, store);
+        if self.leaseholder_of(range) == Some(store) && self.should_queue(range, store) {
+            let priority = self.next_action(range).priority();
             self.enqueue(range, store, priority);
         }
     }
@@ -75,24 +75,28 @@ impl Cluster {
     /// constant use and always have a leaseholder. User tables have no clients here, so their leases stay
     /// vacant until a queue needs them.
     pub(crate) fn lapse_leases(&mut self, node: NodeId) {
-        let stores = self.member(node).map(|m| m.stores.clone()).unwrap_or_default();
-        for range in self.ranges.iter_mut().filter(|r| r.table.is_some() && r.zone == "default") {
-            range.lease_lapsed |= range.leaseholder.is_some_and(|h| stores.contains(&h));
+        let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
+        for range in self.ranges.iter_mut().filter(|range| range.table.is_some() && range.zone == "default") {
+            range.lease_lapsed |= range.leaseholder.is_some_and(|holder| stores.contains(&holder));
         }
     }
 
     /// Gives `store` a lapsed lease if one of its queues needs it. The replicate queue does when it has work,
     /// and the merge queue does for every small range except the last of its table. So after a restart, the
     /// first scanner to reach any replica of a range processes it.
-    fn claim(&mut self, range: usize, store: StoreId) {
-        let Some(r) = self.ranges.get(range) else { return };
-        if !r.lease_lapsed || !r.voters.contains(&store) || !self.has_quorum(r) {
+    fn claim_lapsed_lease(&mut self, index: usize, store: StoreId) {
+        let Some(range) = self.ranges.get(index) else { return };
+        if !range.lease_lapsed || !range.voters.contains(&store) || !self.has_quorum(range) {
             return;
         }
-        let merges = r.bytes < MERGED_BELOW
-            && self.ranges.get(range + 1).is_some_and(|n| n.table == r.table && n.partition == r.partition);
-        if merges || self.should_queue(range, store) {
-            self.set_lease(range, Some(store));
+
+        let may_merge = range.bytes < MERGED_BELOW
+            && self
+                .ranges
+                .get(index + 1)
+                .is_some_and(|next| next.table == range.table && next.partition == range.partition);
+        if may_merge || self.should_queue(index, store) {
+            self.set_lease(index, Some(store));
         }
     }
 }

@@ -6,7 +6,8 @@ use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 
 use super::cluster::{Cluster, Event};
-use super::state::{Activity, Range, Table};
+use super::state::{Activity, ROUTINE_PRIORITY, Range, Table};
+use super::time::MILLISECOND;
 use super::types::{SqlRefusal, TableSpec};
 
 /// Zone name for the ranges of the database `system` that belong to no named table.
@@ -51,6 +52,39 @@ const SYSTEM_TABLES: [(u64, &str); 34] = [
     (61, "kwdb_streams"),
 ];
 
+/// What a new range holds. The fields are those of [`Range`].
+struct NewRange {
+    start_key: String,
+    table: Option<usize>,
+    partition: Option<String>,
+    zone: &'static str,
+    kind: RangeKind,
+    bytes: u64,
+}
+
+impl NewRange {
+    fn system(start_key: String, zone: &'static str, bytes: u64) -> Self {
+        Self { start_key, table: None, partition: None, zone, kind: RangeKind::Relational, bytes }
+    }
+}
+
+/// Where a new range has its replicas and its lease.
+#[derive(Default)]
+struct Placement {
+    voters: Vec<StoreId>,
+    leaseholder: Option<StoreId>,
+}
+
+impl Placement {
+    fn only_on(store: StoreId) -> Self {
+        Self { voters: vec![store], leaseholder: Some(store) }
+    }
+
+    fn same_as(range: &Range) -> Self {
+        Self { voters: range.voters.clone(), leaseholder: range.leaseholder }
+    }
+}
+
 impl Cluster {
     /// `CREATE TABLE`, already split. As after a real split, the new ranges are on the same stores as their
     /// neighbour. In a single-replica cluster, a time-series table is spread over the live nodes instead.
@@ -65,6 +99,7 @@ impl Cluster {
             let message = format!("relation \"{}\" already exists", spec.table);
             return Err(SqlRefusal { code: "42P07", message });
         }
+
         self.create_database(&spec.database);
         let id = self.next_table;
         self.next_table += 1;
@@ -76,41 +111,53 @@ impl Cluster {
             hash_points: spec.hash_points,
             dropped_after: None,
         });
-        let table = self.tables.len() - 1;
-        let parts: Vec<Option<&String>> =
-            if spec.partitions.is_empty() { vec![None] } else { spec.partitions.iter().map(Some).collect() };
-        for (p, part) in parts.iter().enumerate() {
-            for i in 0..spec.ranges.max(1) {
-                let mut key = format!("/Table/{id}");
-                if let Some(part) = part {
-                    key = format!("{key}/1/\"{part}\"");
-                }
-                if i > 0 {
-                    let index = if part.is_some() { "" } else { "/1" };
-                    key = format!("{key}{index}/{}", i * 1000);
-                }
-                let spread = self.is_mpp() && spec.kind == RangeKind::TimeSeries;
-                let at = if spread { self.round_robin(p + i as usize) } else { None };
-                let zone = "default";
-                self.add_range(key, Some(table), part.cloned(), zone, spec.kind, spec.bytes_per_range, at);
-            }
-        }
+
+        self.add_table_ranges(self.tables.len() - 1, id, &spec);
         self.refresh_policies();
         Ok(id)
     }
 
+    /// Adds the ranges of each partition of a new table, whose index is `table`.
+    fn add_table_ranges(&mut self, table: usize, table_id: u64, spec: &TableSpec) {
+        let is_spread = self.is_mpp() && spec.kind == RangeKind::TimeSeries;
+
+        // A table without partitions counts as one partition without a name.
+        for partition_index in 0..spec.partitions.len().max(1) {
+            let partition = spec.partitions.get(partition_index).cloned();
+            for position in 0..spec.ranges.max(1) {
+                let range = NewRange {
+                    start_key: table_range_key(table_id, partition.as_deref(), position),
+                    table: Some(table),
+                    partition: partition.clone(),
+                    zone: "default",
+                    kind: spec.kind,
+                    bytes: spec.bytes_per_range,
+                };
+
+                let placement = if is_spread
+                    && let Some(store) = self.round_robin_store(partition_index + position as usize)
+                {
+                    Placement::only_on(store)
+                } else {
+                    self.placement_of_last_range()
+                };
+                self.add_range(range, placement);
+            }
+        }
+    }
+
     /// `CREATE DATABASE`; nothing happens when it exists. A single-replica cluster gives it one replica.
     pub fn create_database(&mut self, name: &str) {
-        if self.databases.iter().any(|d| d == name) {
+        if self.databases.iter().any(|database| database == name) {
             return;
         }
         self.databases.push(name.to_owned());
         if self.is_mpp() {
-            self.single_replica_zone(name);
+            self.set_single_replica_zone(name);
         }
     }
 
-    fn single_replica_zone(&mut self, database: &str) {
+    fn set_single_replica_zone(&mut self, database: &str) {
         let target = super::types::ZoneTarget::Database(database.to_owned());
         self.zones.entry(target).or_default().num_replicas = Some(1);
     }
@@ -118,30 +165,31 @@ impl Cluster {
     /// `ALTER TABLE … SPLIT AT`, adding `more` ranges. Returns `false` if the table does not exist.
     pub fn split(&mut self, database: &str, table: &str, more: u32) -> bool {
         let Some(table) = self.find_table(database, table) else { return false };
-        let Some(id) = self.tables.get(table).map(|t| t.id) else { return false };
-        let last = self.ranges.iter().rposition(|r| r.table == Some(table));
-        let Some(parent) = last.and_then(|l| self.ranges.get(l)).cloned() else { return false };
-        let had = self.ranges.iter().filter(|r| r.table == Some(table)).count() as u32;
-        for i in 0..more {
-            let key = format!("/Table/{id}/1/{}", (had + i) * 1000);
-            let at = Some((parent.voters.clone(), parent.leaseholder));
-            self.add_range(
-                key,
-                Some(table),
-                parent.partition.clone(),
-                parent.zone,
-                parent.kind,
-                parent.bytes,
-                at,
-            );
+        let Some(id) = self.tables.get(table).map(|table| table.id) else { return false };
+        let Some(parent) = self.ranges.iter().rfind(|range| range.table == Some(table)).cloned() else {
+            return false;
+        };
+        let existing = self.ranges.iter().filter(|range| range.table == Some(table)).count() as u32;
+
+        for position in existing..existing + more {
+            let range = NewRange {
+                start_key: table_range_key(id, None, position),
+                table: Some(table),
+                partition: parent.partition.clone(),
+                zone: parent.zone,
+                kind: parent.kind,
+                bytes: parent.bytes,
+            };
+            self.add_range(range, Placement::same_as(&parent));
         }
+
         self.refresh_policies();
         true
     }
 
     /// Adds a job, as it shows in `kwdb_internal.jobs`; returns its id.
     pub fn add_job(&mut self, job_type: &str, status: &str, description: &str) -> u64 {
-        let job_id = 600_000_000_000_000_000 + self.now / 1_000_000 + self.jobs.len() as u64;
+        let job_id = 600_000_000_000_000_000 + self.now / MILLISECOND + self.jobs.len() as u64;
         self.jobs.push(JobRow {
             job_id,
             job_type: job_type.to_owned(),
@@ -154,7 +202,7 @@ impl Cluster {
 
     /// Sets a job's status. Queries omit jobs that have succeeded, failed or been cancelled.
     pub fn set_job_status(&mut self, job_id: u64, status: &str) {
-        for job in self.jobs.iter_mut().filter(|j| j.job_id == job_id) {
+        for job in self.jobs.iter_mut().filter(|job| job.job_id == job_id) {
             job.status = status.to_owned();
         }
     }
@@ -169,13 +217,11 @@ impl Cluster {
         self.ranges.len()
     }
 
-    pub(crate) fn find_table(&self, database: &str, table: &str) -> Option<usize> {
-        self.tables.iter().position(|t| t.database == database && t.name == table)
+    pub(crate) fn find_table(&self, database: &str, name: &str) -> Option<usize> {
+        self.tables.iter().position(|table| table.database == database && table.name == name)
     }
 
     pub(crate) fn create_system_ranges(&mut self, store: StoreId) {
-        let at = || Some((vec![store], Some(store)));
-        let kind = RangeKind::Relational;
         let spans = [
             ("/Min", "meta", 66_360),
             ("/System/NodeLiveness", "liveness", 20_355),
@@ -185,27 +231,12 @@ impl Cluster {
             ("/Table/SystemConfigSpan/Start", SYSTEM_DATABASE, 9_000),
         ];
         for (key, zone, bytes) in spans {
-            self.add_range(key.to_owned(), None, None, zone, kind, bytes, at());
+            self.add_range(NewRange::system(key.to_owned(), zone, bytes), Placement::only_on(store));
         }
         for (id, name) in SYSTEM_TABLES {
-            let table = (!name.is_empty()).then(|| {
-                self.tables.push(Table {
-                    id,
-                    database: "system".to_owned(),
-                    name: name.to_owned(),
-                    partitions: Vec::new(),
-                    hash_points: false,
-                    dropped_after: None,
-                });
-                self.tables.len() - 1
-            });
-            let key = match id {
-                30 => "/NamespaceTable/30".to_owned(),
-                31 => "/NamespaceTable/Max".to_owned(),
-                _ => format!("/Table/{id}"),
-            };
-            self.add_range(key, table, None, SYSTEM_DATABASE, kind, 2_000, at());
+            self.add_system_table(id, name, store);
         }
+
         if self.mode == Some(StartMode::SingleNode) {
             // A single-node cluster sets every replication factor to one at its first start.
             for zone in self.zones.values_mut() {
@@ -213,45 +244,62 @@ impl Cluster {
             }
         } else if self.is_mpp() {
             for database in ["defaultdb", "postgres"] {
-                self.single_replica_zone(database);
+                self.set_single_replica_zone(database);
             }
         }
         self.refresh_policies();
+    }
+
+    /// Adds the range of an entry of `SYSTEM_TABLES`, and its table if it has a name.
+    fn add_system_table(&mut self, id: u64, name: &str, store: StoreId) {
+        let start_key = match id {
+            30 => "/NamespaceTable/30".to_owned(),
+            31 => "/NamespaceTable/Max".to_owned(),
+            _ => format!("/Table/{id}"),
+        };
+        let mut range = NewRange::system(start_key, SYSTEM_DATABASE, 2_000);
+
+        if !name.is_empty() {
+            range.table = Some(self.tables.len());
+            self.tables.push(Table {
+                id,
+                database: "system".to_owned(),
+                name: name.to_owned(),
+                partitions: Vec::new(),
+                hash_points: false,
+                dropped_after: None,
+            });
+        }
+        self.add_range(range, Placement::only_on(store));
     }
 
     /// Splits a fresh cluster's 40 ranges into 57, by adding one for each unused id between the system
     /// tables.
-    pub(crate) fn system_split(&mut self) {
+    pub(crate) fn split_system_ranges(&mut self) {
         for id in (37..=59).filter(|id| SYSTEM_TABLES.iter().all(|(table, _)| table != id)) {
-            let kind = RangeKind::Relational;
-            self.add_range(format!("/Table/{id}"), None, None, "default", kind, 500, None);
+            let range = NewRange::system(format!("/Table/{id}"), "default", 500);
+            self.add_range(range, self.placement_of_last_range());
         }
         self.refresh_policies();
     }
 
-    /// Adds a range with the voters and leaseholder in `at`, or else with those of the last range.
-    #[expect(clippy::too_many_arguments, reason = "one private constructor of a range")]
-    fn add_range(
-        &mut self,
-        start_key: String,
-        table: Option<usize>,
-        partition: Option<String>,
-        zone: &'static str,
-        kind: RangeKind,
-        bytes: u64,
-        at: Option<(Vec<StoreId>, Option<StoreId>)>,
-    ) {
-        let (voters, leaseholder) = at.unwrap_or_else(|| {
-            self.ranges.last().map(|r| (r.voters.clone(), r.leaseholder)).unwrap_or_default()
-        });
+    fn placement_of_last_range(&self) -> Placement {
+        self.ranges.last().map(Placement::same_as).unwrap_or_default()
+    }
+
+    fn add_range(&mut self, range: NewRange, placement: Placement) {
+        let NewRange { start_key, table, partition, zone, kind, bytes } = range;
+        let Placement { voters, leaseholder } = placement;
         let index = self.ranges.len();
-        for store in &voters {
-            if let Some(s) = self.store_mut(*store) {
-                s.replicas.insert(index);
-                s.bytes += bytes;
+
+        for id in &voters {
+            if let Some(store) = self.store_mut(*id) {
+                store.replicas.insert(index);
+                store.bytes += bytes;
             }
-            self.store_changed(*store);
+            self.schedule_gossip(*id);
         }
+
         self.ranges.push(Range {
             id: index as u64 + 1,
             kind,
@@ -271,32 +319,49 @@ impl Cluster {
             gauge: None,
         });
         self.set_lease(index, leaseholder);
+
         // A split puts the new range into the queue at once.
-        if let Some(store) = leaseholder {
-            self.enqueue(index, store, 1);
+        if let Some(holder) = leaseholder {
+            self.enqueue(index, holder, ROUTINE_PRIORITY);
         }
     }
 
-    fn round_robin(&self, n: usize) -> Option<(Vec<StoreId>, Option<StoreId>)> {
-        let live: Vec<NodeId> = self.members.iter().map(|m| m.id).filter(|n| self.node_live(*n)).collect();
-        let node = live.get(n % live.len().max(1))?;
-        let store = self.member(*node)?.stores.first().copied()?;
-        Some((vec![store], Some(store)))
+    /// Returns the first store of the live node whose turn it is.
+    fn round_robin_store(&self, turn: usize) -> Option<StoreId> {
+        let nodes = self.members.iter().map(|member| member.id);
+        let live: Vec<NodeId> = nodes.filter(|node| self.node_live(*node)).collect();
+
+        let node = live.get(turn % live.len().max(1))?;
+        self.member(*node)?.stores.first().copied()
     }
 
-    pub(crate) fn enqueue(&mut self, range: usize, store: StoreId, priority: u32) {
-        if !self.store_up(store) || self.is_mpp() {
+    /// Puts a range into the replicate queue of a store, and wakes that queue unless it waits for a copy.
+    pub(crate) fn enqueue(&mut self, range: usize, id: StoreId, priority: u32) {
+        if !self.store_up(id) || self.is_mpp() {
             return;
         }
-        let Some(process) = self.process_number(store) else { return };
-        let Some(s) = self.store_mut(store) else { return };
-        s.queue.insert(range, priority);
-        if s.busy.is_none() {
-            self.events.push(self.now + 1_000_000, Event::Work { process, store });
+        let Some(process) = self.process_number(id) else { return };
+        let Some(store) = self.store_mut(id) else { return };
+
+        store.queue.insert(range, priority);
+        if store.busy.is_none() {
+            self.events.push(self.now + MILLISECOND, Event::Work { process, store: id });
         }
     }
 
+    /// Returns the number of the process that last ran on a store.
     pub(crate) fn process_number(&self, store: StoreId) -> Option<usize> {
-        self.node_of(store).and_then(|n| self.member(n)).map(|m| m.process as usize)
+        Some(self.owner_of(store)?.process as usize)
+    }
+}
+
+/// Returns the start key of the range at `position` in a table, or in one of its partitions.
+fn table_range_key(table_id: u64, partition: Option<&str>, position: u32) -> String {
+    let first_row = position * 1000;
+    match (partition, position) {
+        (None, 0) => format!("/Table/{table_id}"),
+        (None, _) => format!("/Table/{table_id}/1/{first_row}"),
+        (Some(partition), 0) => format!("/Table/{table_id}/1/\"{partition}\""),
+        (Some(partition), _) => format!("/Table/{table_id}/1/\"{partition}\"/{first_row}"),
     }
 }

@@ -8,9 +8,10 @@ use kwdb_scale_core::words::{parse_size, size};
 
 /// Defaults for the release of that build tag.
 pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
-    let can = Capabilities::of(Version::parse(build).ok());
-    let rate = size(u64::from(can.snapshot_mib_per_s) << 20);
-    let mut all: BTreeMap<String, String> = [
+    let capabilities = Capabilities::of(Version::parse(build).ok());
+    let rate = size(u64::from(capabilities.snapshot_mib_per_s) << 20);
+
+    let mut settings: BTreeMap<String, String> = [
         ("cluster.organization", ""),
         ("default_transaction_read_only.enabled", "false"),
         ("kv.allocator.load_based_lease_rebalancing.enabled", "true"),
@@ -37,13 +38,14 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         ("ts.dedup.rule", "override"),
     ]
     .into_iter()
-    .map(|(k, v)| (k.to_owned(), v.to_owned()))
+    .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .collect();
-    if can.ts_store_dead_rebalance {
-        all.insert("kv.allocator.ts_store_dead_rebalance.enabled".to_owned(), "true".to_owned());
-        all.insert("ts.raft_log.sync_period".to_owned(), "0s".to_owned());
+
+    if capabilities.ts_store_dead_rebalance {
+        settings.insert("kv.allocator.ts_store_dead_rebalance.enabled".to_owned(), "true".to_owned());
+        settings.insert("ts.raft_log.sync_period".to_owned(), "0s".to_owned());
     }
-    all
+    settings
 }
 
 /// Parsed values of the settings that the model reads often.
@@ -68,39 +70,58 @@ impl ReadSettings {
 
 /// Parses `1h2m3s`, `75s`, `500ms` or `00:01:15`. Returns `None` for anything else, including a bare number.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    if let [h, m, s] = text.split(':').collect::<Vec<_>>().as_slice() {
-        let (h, m, s): (u64, u64, u64) = (h.parse().ok()?, m.parse().ok()?, s.parse().ok()?);
-        return Some(Duration::from_secs(h * 3600 + m * 60 + s));
+    let parts: Vec<&str> = text.split(':').collect();
+    let [hours, minutes, seconds] = parts.as_slice() else { return parse_go_duration(text) };
+
+    let hours: u64 = hours.parse().ok()?;
+    let minutes: u64 = minutes.parse().ok()?;
+    let seconds: u64 = seconds.parse().ok()?;
+    Some(Duration::from_secs(hours * 3600 + minutes * 60 + seconds))
+}
+
+/// Parses a sequence of numbers with units, such as `1h2m3.5s`.
+fn parse_go_duration(text: &str) -> Option<Duration> {
+    if text.is_empty() {
+        return None;
     }
+
     let mut total = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(digits);
-        let unit = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit);
-        let seconds = match unit {
+        let number_end = rest.find(|symbol: char| !symbol.is_ascii_digit() && symbol != '.')?;
+        let (number, after_number) = rest.split_at(number_end);
+        let unit_end =
+            after_number.find(|symbol: char| symbol.is_ascii_digit()).unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_end);
+
+        let number: f64 = number.parse().ok()?;
+        let seconds_per_unit = match unit {
             "h" => 3600.0,
             "m" => 60.0,
             "s" => 1.0,
             "ms" => 0.001,
             _ => return None,
         };
-        total += Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        rest = tail;
+        total += Duration::try_from_secs_f64(number * seconds_per_unit).ok()?;
+        rest = after_unit;
     }
-    (!text.is_empty()).then_some(total)
+    Some(total)
 }
 
 /// Formats a duration as Go does, to whole milliseconds.
-pub(crate) fn print_duration(d: Duration) -> String {
-    let (s, ms) = (d.as_secs(), d.subsec_millis());
-    let fraction = if ms == 0 { String::new() } else { format!(".{ms:03}").trim_end_matches('0').to_owned() };
-    match (s / 3600, s / 60 % 60, s % 60) {
-        (0, 0, 0) if ms > 0 => format!("{ms}ms"),
-        (0, 0, s) => format!("{s}{fraction}s"),
-        (0, m, s) => format!("{m}m{s}{fraction}s"),
-        (h, m, s) => format!("{h}h{m}m{s}{fraction}s"),
+pub(crate) fn print_duration(duration: Duration) -> String {
+    let hours = duration.as_secs() / 3600;
+    let minutes = duration.as_secs() / 60 % 60;
+    let seconds = duration.as_secs() % 60;
+    let millis = duration.subsec_millis();
+    let fraction =
+        if millis == 0 { String::new() } else { format!(".{millis:03}").trim_end_matches('0').to_owned() };
+
+    match (hours, minutes, seconds) {
+        (0, 0, 0) if millis > 0 => format!("{millis}ms"),
+        (0, 0, _) => format!("{seconds}{fraction}s"),
+        (0, _, _) => format!("{minutes}m{seconds}{fraction}s"),
+        _ => format!("{hours}h{minutes}m{seconds}{fraction}s"),
     }
 }
 

@@ -50,6 +50,11 @@ pub(crate) struct Process {
 }
 
 impl Process {
+    /// Returns `true` if the process has yet to join, and can still do so.
+    pub(crate) fn tries_to_join(&self) -> bool {
+        matches!(self.phase, Phase::Booting | Phase::Waiting) && !self.frozen && !self.foreign
+    }
+
     /// Returns `true` if the process has joined and is still running, even if it is draining.
     pub(crate) fn is_node(&self) -> bool {
         matches!(self.phase, Phase::Serving | Phase::Draining)
@@ -138,6 +143,33 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    pub(crate) fn empty(id: StoreId, node: NodeId) -> Self {
+        Self {
+            id,
+            node,
+            replicas: BTreeSet::new(),
+            gave_up_at: 0,
+            leases: 0,
+            bytes: 0,
+            under_replicated: 0,
+            unavailable: 0,
+            leftovers: 0,
+            old_files: Vec::new(),
+            gossiped: None,
+            gossip_pending: false,
+            last_gossip: None,
+            scan: Scan::default(),
+            queue: WorkQueue::default(),
+            busy: None,
+            purgatory: BTreeSet::new(),
+            refuses_series: false,
+            has_torn_files: false,
+            throttled_until: 0,
+            receives_until: 0,
+            catches_up_at: BTreeMap::new(),
+        }
+    }
+
     /// Returns the bytes of its replicas, and of the old files that are not yet freed.
     pub(crate) fn disk_bytes(&self, now: Nanos) -> u64 {
         let kept = self.old_files.iter().filter(|files| files.freed_at > now);
@@ -160,6 +192,21 @@ pub(crate) struct Scan {
     pub(crate) ahead: Vec<usize>,
     pub(crate) began: Nanos,
 }
+
+impl Scan {
+    /// Takes the next replica to visit. Skips those that have left `replicas` since the cycle began.
+    pub(crate) fn pop_next(&mut self, replicas: &BTreeSet<usize>) -> Option<usize> {
+        while let Some(range) = self.ahead.pop() {
+            if replicas.contains(&range) {
+                return Some(range);
+            }
+        }
+        None
+    }
+}
+
+/// The priority of a range that is queued only to see whether it needs anything.
+pub(crate) const ROUTINE_PRIORITY: u32 = 1;
 
 /// A priority queue of ranges. Among equal priorities, the lowest range index comes first.
 #[derive(Clone, Debug, Default)]
@@ -223,6 +270,14 @@ pub(crate) enum Activity {
     Electing,
 }
 
+/// What a range adds to the gauges of the one store on which it counts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct GaugeEntry {
+    pub(crate) store: StoreId,
+    pub(crate) is_under_replicated: bool,
+    pub(crate) is_unavailable: bool,
+}
+
 /// One range.
 #[derive(Clone, Debug)]
 pub(crate) struct Range {
@@ -246,11 +301,19 @@ pub(crate) struct Range {
     pub(crate) change: Option<Change>,
     /// Index of the policy in force, see `zones`.
     pub(crate) policy: usize,
-    /// The store on whose gauges the range counts, and its flags for under-replicated and unavailable.
-    pub(crate) gauge: Option<(StoreId, bool, bool)>,
+    pub(crate) gauge: Option<GaugeEntry>,
 }
 
 impl Range {
+    /// Returns the stores of the voters, and then those of the learners.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = StoreId> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
+    pub(crate) fn voters_except(&self, store: StoreId) -> Vec<StoreId> {
+        self.voters.iter().copied().filter(|voter| *voter != store).collect()
+    }
+
     pub(crate) fn is_leaderless(&self) -> bool {
         matches!(self.activity, Activity::Asleep | Activity::Electing)
     }

@@ -9,10 +9,14 @@ use super::types::QueryError;
 impl Cluster {
     /// Switches a stream on or off. Creates it if it does not exist.
     pub fn set_stream(&mut self, name: &str, is_enabled: bool) {
-        if self.streams.get(name).is_none_or(|stream| stream.is_enabled != is_enabled) {
-            let end_time = (!is_enabled && self.streams.contains_key(name)).then(|| self.now());
-            self.streams.insert(name.to_owned(), StreamRow::new(name, is_enabled, end_time));
+        let was_enabled = self.streams.get(name).map(|stream| stream.is_enabled);
+        if was_enabled == Some(is_enabled) {
+            return;
         }
+
+        let is_stopping = was_enabled == Some(true);
+        let end_time = is_stopping.then(|| self.now());
+        self.streams.insert(name.to_owned(), StreamRow::new(name, is_enabled, end_time));
     }
 
     pub(super) fn stream_rows(&self) -> Result<Vec<StreamRow>, QueryError> {

@@ -9,20 +9,22 @@ use jiff::{SignedDuration, Timestamp};
 /// Nanoseconds since the start of the virtual clock.
 pub(crate) type Nanos = u64;
 
-/// The length of `d` in nanoseconds.
-pub(crate) fn nanos(d: Duration) -> Nanos {
-    u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)
+pub(crate) const MILLISECOND: Nanos = 1_000_000;
+
+/// The length of `duration` in nanoseconds.
+pub(crate) fn nanos(duration: Duration) -> Nanos {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// `at` nanoseconds after `base`.
 pub(crate) fn to_timestamp(base: Timestamp, at: Nanos) -> Timestamp {
-    let d = SignedDuration::from_nanos(i64::try_from(at).unwrap_or(i64::MAX));
-    base.checked_add(d).unwrap_or(Timestamp::MAX)
+    let elapsed = SignedDuration::from_nanos(i64::try_from(at).unwrap_or(i64::MAX));
+    base.checked_add(elapsed).unwrap_or(Timestamp::MAX)
 }
 
-/// Nanoseconds from `base` to `t`; zero when `t` is earlier.
-pub(crate) fn from_timestamp(base: Timestamp, t: Timestamp) -> Nanos {
-    u64::try_from(t.duration_since(base).as_nanos()).unwrap_or(0)
+/// Nanoseconds from `base` to `time`; zero when `time` is earlier.
+pub(crate) fn from_timestamp(base: Timestamp, time: Timestamp) -> Nanos {
+    u64::try_from(time.duration_since(base).as_nanos()).unwrap_or(0)
 }
 
 /// A small generator (splitmix64). Seeded, so that a run can be repeated.
@@ -47,27 +49,29 @@ impl Rng {
     /// Shuffles `items` randomly.
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
-            items.swap(last, (self.next() % (last as u64 + 1)) as usize);
+            let drawn = self.next() % (last as u64 + 1);
+            items.swap(last, drawn as usize);
         }
     }
 }
 
 /// Returns a pseudo-random number that depends only on the arguments. Used for values that must not change
 /// with the number of queries.
-pub(crate) fn hash(seed: u64, a: u64, b: u64) -> u64 {
-    mix(mix(mix(seed).wrapping_add(a)).wrapping_add(b.rotate_left(32)))
+pub(crate) fn hash(seed: u64, first: u64, second: u64) -> u64 {
+    mix(mix(mix(seed).wrapping_add(first)).wrapping_add(second.rotate_left(32)))
 }
 
 /// Maps `number` to a duration between `low` and `high`.
 pub(crate) fn spread(number: u64, low: Duration, high: Duration) -> Nanos {
-    let (low, high) = (nanos(low), nanos(high));
-    low + number % (high.saturating_sub(low) + 1)
+    let width = nanos(high).saturating_sub(nanos(low));
+    nanos(low) + number % (width + 1)
 }
 
-fn mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+/// Scrambles a number, with the shifts and constants of splitmix64.
+fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -108,9 +112,9 @@ impl<E: Eq> Queue<E> {
 
     /// The next event, if it is due by `until`.
     pub(crate) fn pop_due(&mut self, until: Nanos) -> Option<(Nanos, E)> {
-        if self.heap.peek().is_none_or(|Reverse(i)| i.at > until) {
+        if self.heap.peek().is_none_or(|Reverse(item)| item.at > until) {
             return None;
         }
-        self.heap.pop().map(|Reverse(i)| (i.at, i.event))
+        self.heap.pop().map(|Reverse(item)| (item.at, item.event))
     }
 }

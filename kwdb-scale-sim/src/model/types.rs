@@ -257,6 +257,13 @@ impl fmt::Display for RpcError {
 
 impl std::error::Error for RpcError {}
 
+/// What a call does to the decommissioning mark of its nodes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum MarkChange {
+    Decommission,
+    Recommission,
+}
+
 /// The response of the HTTP health endpoint.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Health {

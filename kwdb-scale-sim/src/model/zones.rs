@@ -1,7 +1,6 @@
 //! Zone configurations, which set a range's number of replicas and its constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use kwdb_scale_core::topology::Locality;
 
@@ -45,23 +44,25 @@ impl Constraint {
     }
 }
 
+/// Returns the zone configurations of a fresh cluster.
 pub(crate) fn defaults() -> BTreeMap<ZoneTarget, ZoneConfig> {
-    let whole = |gc, n| ZoneConfig {
+    let full_zone = |gc_ttl_seconds, replicas| ZoneConfig {
         sized: true,
-        gc_seconds: Some(gc),
-        num_replicas: Some(n),
+        gc_seconds: Some(gc_ttl_seconds),
+        num_replicas: Some(replicas),
         ts_merge: false,
         constraints: Some("[]".to_owned()),
     };
     let gc_only =
         || ZoneConfig { gc_seconds: Some(600), constraints: Some("[]".to_owned()), ..ZoneConfig::default() };
     let table = |name: &str| ZoneTarget::Table { database: "system".to_owned(), table: name.to_owned() };
+
     BTreeMap::from([
-        (ZoneTarget::Range("default".to_owned()), ZoneConfig { ts_merge: true, ..whole(90_000, 3) }),
-        (ZoneTarget::Database("system".to_owned()), whole(90_000, 5)),
-        (ZoneTarget::Range("meta".to_owned()), whole(3_600, 5)),
-        (ZoneTarget::Range("system".to_owned()), whole(90_000, 5)),
-        (ZoneTarget::Range("liveness".to_owned()), whole(600, 5)),
+        (ZoneTarget::Range("default".to_owned()), ZoneConfig { ts_merge: true, ..full_zone(90_000, 3) }),
+        (ZoneTarget::Database("system".to_owned()), full_zone(90_000, 5)),
+        (ZoneTarget::Range("meta".to_owned()), full_zone(3_600, 5)),
+        (ZoneTarget::Range("system".to_owned()), full_zone(90_000, 5)),
+        (ZoneTarget::Range("liveness".to_owned()), full_zone(600, 5)),
         (table("replication_constraint_stats"), gc_only()),
         (table("replication_stats"), gc_only()),
     ])
@@ -81,29 +82,27 @@ pub(crate) fn target_name(target: &ZoneTarget) -> String {
 /// Formats a zone as `SHOW ZONE CONFIGURATIONS` does. Each field comes from the first configuration in
 /// `chain` that has it.
 pub(crate) fn config_sql(name: &str, chain: &[&ZoneConfig]) -> String {
-    let mut text = format!("ALTER {name} CONFIGURE ZONE USING\n");
     let mut fields = Vec::new();
-    if chain.iter().any(|z| z.sized) {
+    if chain.iter().any(|zone| zone.sized) {
         fields.push("range_min_bytes = 134217728".to_owned());
         fields.push("range_max_bytes = 536870912".to_owned());
     }
-    if let Some(gc) = chain.iter().find_map(|z| z.gc_seconds) {
+    if let Some(gc) = chain.iter().find_map(|zone| zone.gc_seconds) {
         fields.push(format!("gc.ttlseconds = {gc}"));
     }
-    if let Some(n) = chain.iter().find_map(|z| z.num_replicas) {
-        fields.push(format!("num_replicas = {n}"));
+    if let Some(replicas) = chain.iter().find_map(|zone| zone.num_replicas) {
+        fields.push(format!("num_replicas = {replicas}"));
     }
-    if chain.first().is_some_and(|z| z.ts_merge) {
+    if chain.first().is_some_and(|zone| zone.ts_merge) {
         fields.push("ts_merge.days = 240h0m0s".to_owned());
     }
-    if let Some(constraints) = chain.iter().find_map(|z| z.constraints.as_ref()) {
+    if let Some(constraints) = chain.iter().find_map(|zone| zone.constraints.as_ref()) {
         fields.push(format!("constraints = '{constraints}'"));
         fields.push("lease_preferences = '[]'".to_owned());
     }
-    for (i, field) in fields.iter().enumerate() {
-        let _ = write!(text, "{}\t{field}", if i == 0 { "" } else { ",\n" });
-    }
-    text
+
+    let lines: Vec<String> = fields.iter().map(|field| format!("\t{field}")).collect();
+    format!("ALTER {name} CONFIGURE ZONE USING\n{}", lines.join(",\n"))
 }
 
 /// Parses `[+region=a, -zone=b]` or `{"+region=a": 1, …}`. Returns `None` for anything else.
@@ -112,23 +111,35 @@ pub(crate) fn parse_constraints(text: &str) -> Option<Vec<Constraint>> {
     if text.is_empty() {
         return Some(Vec::new());
     }
-    let map = text.starts_with('{');
-    let inner = text.strip_prefix(['[', '{'])?.strip_suffix([']', '}'])?;
-    let mut all = Vec::new();
-    for piece in inner.split(',').map(str::trim).filter(|p| !p.is_empty()) {
-        let (rule, replicas) = if map {
-            let (rule, n) = piece.rsplit_once(':')?;
-            (rule.trim(), Some(n.trim().parse().ok()?))
-        } else {
-            (piece, None)
-        };
-        let rule = rule.trim_matches(['"', '\'']);
-        let prohibited = rule.starts_with('-');
-        let rule = rule.strip_prefix(['+', '-'])?;
-        let (key, value) = rule.split_once('=').unwrap_or(("", rule));
-        all.push(Constraint { prohibited, key: key.to_owned(), value: value.to_owned(), replicas });
+
+    let list = text.strip_prefix(['[', '{'])?.strip_suffix([']', '}'])?;
+    let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    if text.starts_with('{') {
+        entries.map(parse_counted_constraint).collect()
+    } else {
+        entries.map(parse_constraint).collect()
     }
-    Some(all)
+}
+
+/// Parses `"+region=a": 1`.
+fn parse_counted_constraint(entry: &str) -> Option<Constraint> {
+    let (rule, count) = entry.rsplit_once(':')?;
+    let mut constraint = parse_constraint(rule.trim())?;
+    constraint.replicas = Some(count.trim().parse().ok()?);
+    Some(constraint)
+}
+
+/// Parses `+region=a` or `-ssd`, with or without quotes.
+fn parse_constraint(rule: &str) -> Option<Constraint> {
+    let rule = rule.trim_matches(['"', '\'']);
+    let unsigned = rule.strip_prefix(['+', '-'])?;
+    let (key, value) = unsigned.split_once('=').unwrap_or(("", unsigned));
+    Some(Constraint {
+        prohibited: rule.starts_with('-'),
+        key: key.to_owned(),
+        value: value.to_owned(),
+        replicas: None,
+    })
 }
 
 #[cfg(test)]
@@ -142,8 +153,10 @@ mod tests {
         assert!(
             !list[0].allows(&"region=NODE3".into(), None) && list[0].allows(&"region=NODE1".into(), None)
         );
+
         let map = parse_constraints("{\"+region=NODE1\": 1, \"+region=NODE2\": 2}").unwrap();
         assert_eq!(map[1].replicas, Some(2));
+
         assert_eq!(parse_constraints("region"), None);
         assert_eq!(parse_constraints("[]"), Some(Vec::new()));
     }
