@@ -61,6 +61,16 @@ pub enum Which {
     All,
 }
 
+impl Which {
+    fn selects(self, number: u32) -> bool {
+        match self {
+            Self::Nth(only) => number == only,
+            Self::From(first) => number >= first,
+            Self::All => true,
+        }
+    }
+}
+
 /// A function that modifies the answer to a query before it is returned.
 pub type Edit = Arc<dyn Fn(&Query, &mut Answer) + Send + Sync>;
 
@@ -84,7 +94,7 @@ impl fmt::Debug for Fault {
         match self {
             Self::Fail(kind) => write!(f, "Fail({kind:?})"),
             Self::LoseAnswer(kind) => write!(f, "LoseAnswer({kind:?})"),
-            Self::Delay(d) => write!(f, "Delay({d:?})"),
+            Self::Delay(delay) => write!(f, "Delay({delay:?})"),
             Self::Twice => f.write_str("Twice"),
             Self::Falsify(_) => f.write_str("Falsify"),
         }
@@ -118,65 +128,65 @@ impl<T: ?Sized> Faulty<T> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).get(&call).copied().unwrap_or(0)
     }
 
+    /// Counts a call, and returns its number.
+    fn count_call(&self, call: Call) -> u32 {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = counts.entry(call).or_default();
+        *count += 1;
+        *count
+    }
+
     /// Counts the call, applies delays and failures, and returns the faults that are still to be applied.
-    fn enter(&self, call: Call) -> Result<Entered, PortError> {
-        let n = {
-            let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-            let n = counts.entry(call).or_default();
-            *n += 1;
-            *n
-        };
-        let mut entered = Entered { call, lose: None, twice: false, falsify: Vec::new() };
-        for (rule, which, fault) in &self.rules {
-            let hit = match which {
-                Which::Nth(k) => n == *k,
-                Which::From(k) => n >= *k,
-                Which::All => true,
-            };
-            if *rule != call || !hit {
+    fn begin_call(&self, call: Call) -> Result<PendingFaults, PortError> {
+        let number = self.count_call(call);
+
+        let mut pending = PendingFaults { call, lost_answer: None, twice: false, falsify: Vec::new() };
+        for (method, which, fault) in &self.rules {
+            if *method != call || !which.selects(number) {
                 continue;
             }
             match fault {
-                Fault::Fail(kind) => return Err(error(call, *kind)),
-                Fault::LoseAnswer(kind) => entered.lose = Some(*kind),
-                Fault::Delay(d) => self.world.advance(*d),
-                Fault::Twice => entered.twice = true,
-                Fault::Falsify(edit) => entered.falsify.push(Arc::clone(edit)),
+                Fault::Fail(kind) => return Err(injected_error(call, *kind)),
+                Fault::LoseAnswer(kind) => pending.lost_answer = Some(*kind),
+                Fault::Delay(delay) => self.world.advance(*delay),
+                Fault::Twice => pending.twice = true,
+                Fault::Falsify(edit) => pending.falsify.push(Arc::clone(edit)),
             }
         }
-        Ok(entered)
+        Ok(pending)
     }
 }
 
-fn error(call: Call, kind: PortErrorKind) -> PortError {
+fn injected_error(call: Call, kind: PortErrorKind) -> PortError {
     PortError::new(kind, format!("injected fault: {call:?} ended with {kind:?}"))
 }
 
-struct Entered {
+struct PendingFaults {
     call: Call,
-    lose: Option<PortErrorKind>,
+    lost_answer: Option<PortErrorKind>,
     twice: bool,
     falsify: Vec<Edit>,
 }
 
-impl Entered {
-    fn leave<R>(self, result: Result<R, PortError>) -> Result<R, PortError> {
-        match self.lose {
-            Some(kind) => Err(error(self.call, kind)),
+impl PendingFaults {
+    /// Returns the result of the call, unless its answer is to be lost.
+    fn end_call<R>(self, result: Result<R, PortError>) -> Result<R, PortError> {
+        match self.lost_answer {
+            Some(kind) => Err(injected_error(self.call, kind)),
             None => result,
         }
     }
 }
 
 /// Runs `$act` with the faults that are configured for `$call`.
-macro_rules! through {
+macro_rules! with_faults {
     ($self:ident, $call:ident, $act:expr) => {{
-        let entered = $self.enter(Call::$call)?;
-        if entered.twice {
+        let pending = $self.begin_call(Call::$call)?;
+        if pending.twice {
             let _ = $act;
         }
         let result = $act;
-        entered.leave(result)
+        pending.end_call(result)
     }};
 }
 
@@ -187,14 +197,14 @@ impl<T: FactSource + ?Sized> FactSource for Faulty<T> {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        let entered = self.enter(Call::Fetch)?;
+        let pending = self.begin_call(Call::Fetch)?;
         let mut answer = self.inner.fetch(gateway, query).await;
         if let Ok(answer) = &mut answer {
-            for edit in &entered.falsify {
+            for edit in &pending.falsify {
                 edit(query, answer);
             }
         }
-        entered.leave(answer)
+        pending.end_call(answer)
     }
 }
 
@@ -206,15 +216,15 @@ impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
     }
 
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
-        through!(self, GetSetting, self.inner.get(gateway, name).await)
+        with_faults!(self, GetSetting, self.inner.get(gateway, name).await)
     }
 
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
-        through!(self, SetSetting, self.inner.set(gateway, name, value).await)
+        with_faults!(self, SetSetting, self.inner.set(gateway, name, value).await)
     }
 
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
-        through!(self, SetSetting, self.inner.reset(gateway, name).await)
+        with_faults!(self, SetSetting, self.inner.reset(gateway, name).await)
     }
 }
 
@@ -235,7 +245,7 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        through!(self, Mark, self.inner.mark(via, nodes, deadline).await)
+        with_faults!(self, Mark, self.inner.mark(via, nodes, deadline).await)
     }
 
     async fn mark_gone(
@@ -244,7 +254,7 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        through!(self, Mark, self.inner.mark_gone(via, nodes, deadline).await)
+        with_faults!(self, Mark, self.inner.mark_gone(via, nodes, deadline).await)
     }
 
     async fn recommission(
@@ -253,7 +263,7 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        through!(self, Recommission, self.inner.recommission(via, nodes, deadline).await)
+        with_faults!(self, Recommission, self.inner.recommission(via, nodes, deadline).await)
     }
 
     async fn status(
@@ -262,7 +272,7 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
-        through!(self, Status, self.inner.status(via, nodes, deadline).await)
+        with_faults!(self, Status, self.inner.status(via, nodes, deadline).await)
     }
 
     async fn raft_progress(
@@ -271,11 +281,11 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         ranges: &[RangeId],
         deadline: Duration,
     ) -> Result<Option<Vec<RaftProgress>>, PortError> {
-        through!(self, Status, self.inner.raft_progress(node, ranges, deadline).await)
+        with_faults!(self, Status, self.inner.raft_progress(node, ranges, deadline).await)
     }
 
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
-        through!(self, MarkUnderWay, self.inner.mark_under_way(begun).await)
+        with_faults!(self, MarkUnderWay, self.inner.mark_under_way(begun).await)
     }
 }
 
@@ -297,7 +307,7 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
     }
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
-        through!(self, Inspect, self.inner.inspect(host).await)
+        with_faults!(self, Inspect, self.inner.inspect(host).await)
     }
 
     async fn resolve(
@@ -305,7 +315,7 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         host: &HostName,
         names: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
-        through!(self, Inspect, self.inner.resolve(host, names).await)
+        with_faults!(self, Inspect, self.inner.resolve(host, names).await)
     }
 
     async fn reach(
@@ -314,11 +324,11 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         to: &[Address],
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        through!(self, Inspect, self.inner.reach(host, to, deadline).await)
+        with_faults!(self, Inspect, self.inner.reach(host, to, deadline).await)
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        through!(self, Start, self.inner.start(node).await)
+        with_faults!(self, Start, self.inner.start(node).await)
     }
 
     async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
@@ -338,7 +348,7 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
-        through!(self, ClearData, self.inner.clear_data(job).await)
+        with_faults!(self, ClearData, self.inner.clear_data(job).await)
     }
 
     async fn write_start_mode(
@@ -351,11 +361,11 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        through!(self, Drain, self.inner.drain(node).await)
+        with_faults!(self, Drain, self.inner.drain(node).await)
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        through!(self, Stop, self.inner.stop(node).await)
+        with_faults!(self, Stop, self.inner.stop(node).await)
     }
 
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
@@ -367,11 +377,11 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
     }
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
-        through!(self, Process, self.inner.process(node).await)
+        with_faults!(self, Process, self.inner.process(node).await)
     }
 
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
-        through!(self, WorkUnderWay, self.inner.work_under_way(begun).await)
+        with_faults!(self, WorkUnderWay, self.inner.work_under_way(begun).await)
     }
 }
 
@@ -387,23 +397,23 @@ impl<T: CertificateControl + ?Sized> CertificateControl for Faulty<T> {
     }
 
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError> {
-        through!(self, Authority, self.inner.authority(members).await)
+        with_faults!(self, Authority, self.inner.authority(members).await)
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        through!(self, LookAtCertificates, self.inner.look(job).await)
+        with_faults!(self, LookAtCertificates, self.inner.look(job).await)
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        through!(self, InstallCertificates, self.inner.install(job).await)
+        with_faults!(self, InstallCertificates, self.inner.install(job).await)
     }
 
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
-        through!(self, RestoreCertificates, self.inner.restore(job).await)
+        with_faults!(self, RestoreCertificates, self.inner.restore(job).await)
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
-        through!(self, CleanCertificates, self.inner.clean(job).await)
+        with_faults!(self, CleanCertificates, self.inner.clean(job).await)
     }
 }
 
@@ -419,19 +429,19 @@ impl<T: HostTransport + ?Sized> HostTransport for Faulty<T> {
     }
 
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
-        through!(self, Run, self.inner.run(host, command).await)
+        with_faults!(self, Run, self.inner.run(host, command).await)
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        through!(self, Spawn, self.inner.spawn(host, detached).await)
+        with_faults!(self, Spawn, self.inner.spawn(host, detached).await)
     }
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], mode: u32) -> Result<(), PortError> {
-        through!(self, Put, self.inner.put(host, path, content, mode).await)
+        with_faults!(self, Put, self.inner.put(host, path, content, mode).await)
     }
 
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError> {
-        through!(self, Get, self.inner.get(host, path, max).await)
+        with_faults!(self, Get, self.inner.get(host, path, max).await)
     }
 
     async fn probe(
@@ -440,7 +450,7 @@ impl<T: HostTransport + ?Sized> HostTransport for Faulty<T> {
         address: &Address,
         deadline: Duration,
     ) -> Result<PortState, PortError> {
-        through!(self, Probe, self.inner.probe(host, address, deadline).await)
+        with_faults!(self, Probe, self.inner.probe(host, address, deadline).await)
     }
 
     async fn wait_idle(&self) -> Result<(), PortError> {

@@ -63,18 +63,15 @@ impl OperationLock for MemLock {
             let text = format!("the lock is held by: {holder}");
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
+
         // The label appears in error messages, which must be a single line.
-        *holder = Some(label.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
+        *holder = Some(label.replace(char::is_control, " "));
         Ok(Box::new(Guard(self.clone())))
     }
 
     async fn holder(&self) -> Result<Option<String>, PortError> {
-        Ok(self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .map(|holder| format!("the lock is held by: {holder}")))
+        let holder = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(holder.as_ref().map(|holder| format!("the lock is held by: {holder}")))
     }
 }
 
@@ -86,6 +83,7 @@ impl LockGuard for Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        let MemLock(holder) = &self.0;
+        *holder.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }

@@ -70,6 +70,13 @@ struct Holder {
     is_asked_to_pause: bool,
 }
 
+/// What a machine wants the lock for.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum LockPurpose {
+    Operation,
+    Repair,
+}
+
 impl MemStore {
     /// Creates an empty store that follows the clock of `world`.
     pub fn new(world: &World) -> Self {
@@ -98,6 +105,7 @@ impl MemStore {
         self.data.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Locks the store's data, or fails if this machine is cut off from it.
     fn reach(&self) -> Result<MutexGuard<'_, Data>, PortError> {
         let now = self.world.now();
         let data = self.data();
@@ -107,18 +115,18 @@ impl MemStore {
         }
     }
 
-    fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
+    fn take_lock(&self, label: &str, purpose: LockPurpose) -> Result<Box<dyn LockGuard>, PortError> {
         let now = self.world.now();
         let mut data = self.reach()?;
 
         if let Some((_, label)) = data.claims.get(&self.machine) {
-            return Err(busy(label));
+            return Err(lock_held_error(label));
         }
         if let Some(holder) = &data.holder
             && holder.machine != self.machine
-            && (data.is_renewed(holder, now) || !is_repair && now < holder.extended_until)
+            && data.keeps_lock(holder, purpose, now)
         {
-            return Err(busy(&holder.label));
+            return Err(lock_held_error(&holder.label));
         }
 
         data.tokens += 1;
@@ -160,23 +168,33 @@ impl Data {
         self.outages_of(machine).iter().find(|time| time.contains(&now)).map(|time| time.start)
     }
 
+    /// Returns the end of the holder's lease, which it renews until it is cut off or gone.
     fn renewed_until(&self, holder: &Holder, now: Timestamp) -> Timestamp {
-        holder.abandoned_at.or(self.cut_off_since(holder.machine, now)).unwrap_or(now) + LEASE
+        let renewals_ended = holder.abandoned_at.or(self.cut_off_since(holder.machine, now));
+        renewals_ended.unwrap_or(now) + LEASE
     }
 
     fn is_renewed(&self, holder: &Holder, now: Timestamp) -> bool {
         now < self.renewed_until(holder, now)
     }
 
+    /// Returns `true` if another machine must wait for `holder`. A repair does not wait for an extension.
+    fn keeps_lock(&self, holder: &Holder, rival: LockPurpose, now: Timestamp) -> bool {
+        let is_extended = now < holder.extended_until;
+        self.is_renewed(holder, now) || (is_extended && rival != LockPurpose::Repair)
+    }
+
     fn live_holder(&self, now: Timestamp) -> Option<&Holder> {
         self.holder.as_ref().filter(|holder| self.is_renewed(holder, now))
     }
 
+    /// Returns the holder of the lock, or fails unless it has this token.
     fn held_with(&mut self, token: u64) -> Result<&mut Holder, PortError> {
         let holder = self.holder.as_mut().filter(|holder| holder.token == token);
         holder.ok_or_else(|| PortError::new(PortErrorKind::Denied, "another process has taken over the lock"))
     }
 
+    /// Returns the holder of the lock, or fails unless it is this machine.
     fn held_by(&mut self, machine: Machine) -> Result<&mut Holder, PortError> {
         match self.claims.get(&machine) {
             Some(&(token, _)) => self.held_with(token),
@@ -187,7 +205,7 @@ impl Data {
     }
 }
 
-fn busy(label: &str) -> PortError {
+fn lock_held_error(label: &str) -> PortError {
     PortError::new(
         PortErrorKind::Denied,
         format!("another operation runs: the store's lock is held by {label}"),
@@ -197,16 +215,16 @@ fn busy(label: &str) -> PortError {
 #[async_trait]
 impl OperationLock for MemStore {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.take_lock(label, false)
+        self.take_lock(label, LockPurpose::Operation)
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.take_lock(label, true)
+        self.take_lock(label, LockPurpose::Repair)
     }
 
     async fn holder(&self) -> Result<Option<String>, PortError> {
         let now = self.world.now();
-        Ok(self.reach()?.live_holder(now).map(|holder| busy(&holder.label).to_string()))
+        Ok(self.reach()?.live_holder(now).map(|holder| lock_held_error(&holder.label).to_string()))
     }
 }
 
@@ -218,6 +236,7 @@ struct Guard {
 }
 
 impl Guard {
+    /// Releases the lock. A machine that is cut off cannot do that, so its lease runs out instead.
     fn give_up(&self) {
         let now = self.store.world.now();
         let mut data = self.store.data();
@@ -268,8 +287,11 @@ impl LockGuard for Guard {
         }
         data.held_with(self.token)?;
 
+        // Count the outages that have ended since the lock was taken, and were at least as long as the lease.
         let mut lapses = data.outages_of(self.store.machine);
-        lapses.retain(|time| self.since < time.end && time.end <= now && time.start + LEASE <= time.end);
+        lapses.retain(|outage| {
+            self.since < outage.end && outage.end <= now && outage.start + LEASE <= outage.end
+        });
         Ok(lapses.len() as u32)
     }
 

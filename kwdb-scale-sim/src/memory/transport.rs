@@ -9,6 +9,7 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::{Address, HostName};
 
+use super::ports::pid;
 use super::{SimHost, World};
 use crate::cli::{Next, Session};
 use crate::model::Security;
@@ -19,145 +20,190 @@ use crate::model::Security;
 #[derive(Clone, Debug)]
 pub struct SimTransport(World);
 
+/// What a simulated command has printed, and how it has ended.
+#[derive(Default)]
+struct Output {
+    stdout: String,
+    stderr: String,
+    /// `None` if the command still runs.
+    exit_code: Option<i32>,
+}
+
+impl Output {
+    fn success(stdout: String) -> Self {
+        Self { stdout, stderr: String::new(), exit_code: Some(0) }
+    }
+
+    /// Returns the output of a quit script that leaves the node running.
+    fn declined_quit(reason: &str) -> Self {
+        Self::success(format!("kwdb-scale {reason}\nkwdb-scale end\n"))
+    }
+}
+
 impl SimTransport {
     pub(crate) fn new(world: &World) -> Self {
         Self(world.clone())
     }
 
-    /// Runs a command until it exits or until `until`. Returns stdout, stderr and the exit code, if any.
-    fn session(&self, host: &SimHost, argv: &[String], until: Timestamp) -> (String, String, Option<i32>) {
+    /// Runs `kwbase` until it exits or until `until`.
+    fn run_kwbase(&self, host: &SimHost, argv: &[String], until: Timestamp) -> Output {
         let env = host.client_env();
         let mut session = Session::new(&mut self.0.cluster(), argv, &env);
-        let (mut stdout, mut stderr) = (String::new(), String::new());
+
+        let mut output = Output::default();
         loop {
             let poll = session.poll(&mut self.0.cluster());
-            stdout += &poll.stdout;
-            stderr += &poll.stderr;
-            let at = match poll.next {
-                Next::Done(code) => return (stdout, stderr, Some(code)),
+            output.stdout += &poll.stdout;
+            output.stderr += &poll.stderr;
+
+            let next_poll = match poll.next {
+                Next::Done(code) => return Output { exit_code: Some(code), ..output },
                 Next::At(at) => at,
                 Next::Hanging => self.0.now() + Duration::from_secs(1),
             };
             if self.0.now() >= until {
-                return (stdout, stderr, None);
+                return output;
             }
-            self.0.advance_to(at.min(until));
+            self.0.advance_to(next_poll.min(until));
+        }
+    }
+
+    fn run_kwbase_line(&self, host: &SimHost, line: &str, until: Timestamp) -> Result<Output, PortError> {
+        // Arguments on simulated hosts never need quoting, so splitting at whitespace is enough.
+        let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        match recognise_program(&argv)? {
+            Program::Kwbase(argv) => Ok(self.run_kwbase(host, argv, until)),
+            _ => Err(PortError::new(PortErrorKind::Unsupported, format!("'{line}' is not kwbase's"))),
         }
     }
 
     /// Simulates core's quit script: the safety checks, then `kwbase quit`. `words` are its arguments,
     /// starting with the node id.
-    fn quit(
-        &self,
-        host: &SimHost,
-        words: &[String],
-        until: Timestamp,
-    ) -> Result<(String, String, Option<i32>), PortError> {
-        let run = |at: usize| {
-            // Arguments on simulated hosts never need quoting, so splitting at whitespace is enough.
-            let line = words.get(at).map_or("", String::as_str);
-            let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            match program(&argv)? {
-                Program::Kwbase(argv) => Ok(self.session(host, argv, until)),
-                _ => Err(PortError::new(PortErrorKind::Unsupported, format!("'{line}' is not kwbase's"))),
+    fn quit(&self, host: &SimHost, words: &[String], until: Timestamp) -> Result<Output, PortError> {
+        let node = word_at(words, 0);
+        let status_command = word_at(words, 2);
+        let count_command = word_at(words, 3);
+        let quit_command = word_at(words, 4);
+        // Without a command that counts replicas, this is a dry run of the script.
+        let is_dry_run = words.get(3).is_some_and(String::is_empty);
+
+        let checks = [(status_command, "is_decommissioning", "true"), (count_command, "replicas", "0")];
+        for (command, column, expected) in checks {
+            let output = self.run_kwbase_line(host, command, until)?;
+            let Some(exit_code) = output.exit_code else { return Ok(output) };
+            if exit_code != 0 {
+                return Ok(Output::declined_quit(&format!("unasked {}", output.stderr.replace('\n', " "))));
             }
-        };
-        let id = words.first().map_or("", String::as_str);
-        let against =
-            |what: String| Ok((format!("kwdb-scale {what}\nkwdb-scale end\n"), String::new(), Some(0)));
-        for (at, wanted) in [(2, &[("is_decommissioning", "true")][..]), (3, &[("replicas", "0")])] {
-            let (stdout, stderr, end) = run(at)?;
-            match end {
-                Some(0) => {}
-                None => return Ok((stdout, stderr, None)),
-                Some(_) => return against(format!("unasked {}", stderr.replace('\n', " "))),
+            if is_dry_run {
+                return Ok(Output::success("kwdb-scale end\n".to_owned()));
             }
-            // Without a command that counts replicas, this is a dry run of the script.
-            if words.get(3).is_some_and(String::is_empty) {
-                return Ok(("kwdb-scale end\n".to_owned(), String::new(), Some(0)));
-            }
-            for (name, value) in wanted {
-                let found = field(&stdout, id, name);
-                if found != Some(value) {
-                    return against(format!("refused {name} of node {id} is {found:?}"));
-                }
+
+            let found = field(&output.stdout, node, column);
+            if found != Some(expected) {
+                return Ok(Output::declined_quit(&format!("refused {column} of node {node} is {found:?}")));
             }
         }
-        run(4)
+
+        self.run_kwbase_line(host, quit_command, until)
     }
 
     /// Returns the output of core's inspection script, limited to the facts that a simulated host has.
+    ///
+    /// The first letter of an item gives its kind: `K` a key with its value, `S` a store, `N` a name in that
+    /// store, `C` a certificate file, and `L` a listening port. `T` opens the ports; `E` and `Z` mark the end.
     fn inspect(&self, host: &SimHost, words: &[String]) -> String {
         let time = self.0.now();
         let cluster = self.0.cluster();
+
         // The outer script is given the command line of the inner one: `… sh -c SCRIPT sh PROGRAM CERTS CA_KEY NAME N DIR…`.
-        let inner =
-            words.iter().position(|w| w == "-c").and_then(|at| words.get(at + 3..)).unwrap_or_default();
-        let word = |at: usize| inner.get(at).map_or("", String::as_str);
-        let (certs, count) = (word(1), word(4).parse().unwrap_or(0));
+        let arguments =
+            words.iter().position(|word| word == "-c").and_then(|at| words.get(at + 3..)).unwrap_or_default();
+        let certs_dir = word_at(arguments, 1);
+        let store_count = word_at(arguments, 4).parse().unwrap_or(0);
+        let store_dirs = arguments.iter().skip(5).take(store_count);
+
         let clock = format!("Kclock {}.{:09}", time.as_second(), time.subsec_nanosecond());
         let mut items = vec![clock.clone()];
         items.extend(
             ["Kuser sim", "Ksudo no", "Kmode-state absent", "Knode-state absent", "Kunit-state absent"]
                 .map(str::to_owned),
         );
-        for dir in inner.iter().skip(5).take(count) {
+
+        for dir in store_dirs {
             let files = cluster.store_files(&host.store_key(dir));
             items.push(if files.is_empty() { "Sabsent".to_owned() } else { "Sdir".to_owned() });
-            items.extend(files.iter().map(|f| format!("N{f}")));
+            items.extend(files.iter().map(|file| format!("N{file}")));
         }
+
         let build = host.build.as_ref().unwrap_or(&cluster.config().version);
         items.push("Kversion-state 0".to_owned());
         items.push(format!("Kversion KaiwuDB Version:  {build}"));
-        if !certs.is_empty() {
-            let there = matches!(host.security, Security::Ca(_)) && certs == host.certs_dir;
-            let sign = |yes: bool| if yes { '+' } else { '-' };
-            items.push(format!("C{}ca.crt", sign(there)));
-            for file in ["client.root.crt", "client.root.key"] {
-                items.push(format!("C{}{file}", sign(there && host.root_certificate)));
-            }
+        if !certs_dir.is_empty() {
+            items.extend(certificate_items(host, certs_dir));
         }
+
         items.push("T".to_owned());
-        let own = [Some(&host.address), host.sql_address.as_ref(), host.http_address.as_ref()];
-        let ports = own.into_iter().flatten().filter(|a| cluster.listening(a)).filter_map(Address::port);
-        items.extend(ports.map(|p| format!("L00000000:{p:04X}")));
+        let ports = host.addresses().filter(|address| cluster.listening(address)).filter_map(Address::port);
+        items.extend(ports.map(|port| format!("L00000000:{port:04X}")));
+
         items.extend(["E".to_owned(), clock, "Z0".to_owned()]);
-        items.iter().map(|i| format!("{i}\0")).collect()
+        items.iter().map(|item| format!("{item}\0")).collect()
     }
 }
 
-fn cap(text: String, limit: usize, truncated: &mut bool) -> String {
-    if text.len() <= limit {
-        return text;
+/// Returns the inspection's item for each file that a client needs: `C+` if it exists, or else `C-`.
+fn certificate_items(host: &SimHost, certs_dir: &str) -> [String; 3] {
+    let has_ca = matches!(host.security, Security::Ca(_)) && certs_dir == host.certs_dir;
+    let has_root = has_ca && host.root_certificate;
+
+    let files = [("ca.crt", has_ca), ("client.root.crt", has_root), ("client.root.key", has_root)];
+    files.map(|(file, exists)| if exists { format!("C+{file}") } else { format!("C-{file}") })
+}
+
+/// Returns an argument of a script. As in a shell, a missing one is empty.
+fn word_at(words: &[String], position: usize) -> &str {
+    words.get(position).map_or("", String::as_str)
+}
+
+/// Cuts a text to at most `limit` bytes, without splitting a character.
+fn cut_to(mut text: String, limit: usize) -> String {
+    while text.len() > limit {
+        text.pop();
     }
-    *truncated = true;
-    let end = (0..=limit).rev().find(|i| text.is_char_boundary(*i)).unwrap_or(0);
-    text.get(..end).unwrap_or_default().to_owned()
+    text
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
 }
 
 /// Returns a field of a node's row in `--format=csv` output. Columns are counted from the right, since a
 /// locality may contain commas.
-fn field<'a>(table: &'a str, id: &str, name: &str) -> Option<&'a str> {
+fn field<'a>(table: &'a str, node: &str, name: &str) -> Option<&'a str> {
     let mut lines = table.lines();
-    let at = lines.next()?.rsplit(',').position(|column| column == name)?;
-    lines.find(|line| line.split(',').next() == Some(id))?.rsplit(',').nth(at)
+    let from_right = lines.next()?.rsplit(',').position(|column| column == name)?;
+    let row = lines.find(|line| line.split(',').next() == Some(node))?;
+    row.rsplit(',').nth(from_right)
 }
 
 /// A supported program with its arguments.
 enum Program<'a> {
     Kwbase(&'a [String]),
-    Look(&'a [String]),
+    Inspect(&'a [String]),
     Quit(&'a [String]),
 }
 
-fn program(argv: &[String]) -> Result<Program<'_>, PortError> {
-    let name = |w: &String| w.rsplit('/').next().unwrap_or_default().to_owned();
-    let at = argv.iter().position(|w| matches!(name(w).as_str(), "kwbase" | "sh"));
-    let tail = at.and_then(|at| argv.get(at..)).unwrap_or_default();
-    match tail {
-        [first, ..] if name(first) == "kwbase" => Ok(Program::Kwbase(tail)),
-        [_, dash_c, _, zeroth, rest @ ..] if dash_c == "-c" && zeroth == "sh" => Ok(Program::Look(rest)),
-        [_, _, _, zeroth, quit, _, _, rest @ ..] if zeroth == "kwdb-scale" && quit == "quit" => {
+/// Recognises `kwbase …` and core's two `sh -c SCRIPT NAME …` command lines, after any prefix.
+fn recognise_program(argv: &[String]) -> Result<Program<'_>, PortError> {
+    let start = argv.iter().position(|word| matches!(file_name(word), "kwbase" | "sh"));
+    let command = start.and_then(|start| argv.get(start..)).unwrap_or_default();
+
+    match command {
+        [first, ..] if file_name(first) == "kwbase" => Ok(Program::Kwbase(command)),
+        [_, dash_c, _, script_name, rest @ ..] if dash_c == "-c" && script_name == "sh" => {
+            Ok(Program::Inspect(rest))
+        }
+        [_, _, _, script_name, quit, _, _, rest @ ..] if script_name == "kwdb-scale" && quit == "quit" => {
             Ok(Program::Quit(rest))
         }
         _ => {
@@ -175,42 +221,46 @@ impl HostTransport for SimTransport {
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
         let host = self.0.connect_to_host(host).await?;
         let until = self.0.now() + command.deadline;
-        let (stdout, stderr, end) = match program(&command.argv)? {
-            Program::Look(words) => {
+
+        let Output { stdout, stderr, exit_code } = match recognise_program(&command.argv)? {
+            Program::Inspect(words) => {
                 self.0.advance(Duration::from_millis(10));
-                (self.inspect(&host, words), String::new(), Some(0))
+                Output::success(self.inspect(&host, words))
             }
             Program::Quit(words) => self.quit(&host, words, until)?,
-            Program::Kwbase(argv) => self.session(&host, argv, until),
+            Program::Kwbase(argv) => self.run_kwbase(&host, argv, until),
         };
-        let Some(code) = end else {
+        let Some(code) = exit_code else {
             let text = format!("{} did not end in {:?}", command.argv.join(" "), command.deadline);
             return Err(PortError::new(PortErrorKind::Deadline, text));
         };
-        let mut truncated = false;
-        let stdout = cap(stdout, command.output_cap, &mut truncated);
-        let stderr = cap(stderr, command.output_cap, &mut truncated);
+
+        let truncated = stdout.len().max(stderr.len()) > command.output_cap;
+        let stdout = cut_to(stdout, command.output_cap);
+        let stderr = cut_to(stderr, command.output_cap);
         Ok(CommandOutput { end: CommandEnd::Exit(code), stdout, stderr, truncated })
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        let known = self.0.connect_to_host(host).await?;
-        let Program::Kwbase(argv) = program(&detached.command.argv)? else {
+        let machine = self.0.connect_to_host(host).await?;
+        let Program::Kwbase(argv) = recognise_program(&detached.command.argv)? else {
             return Err(PortError::new(PortErrorKind::Unsupported, "only kwbase can be spawned here"));
         };
         if !detached.output_file.starts_with('/') {
             let text = format!("the output file '{}' is not an absolute path", detached.output_file);
             return Err(PortError::new(PortErrorKind::Config, text));
         }
+
         let until = self.0.now() + detached.wait;
-        let (stdout, stderr, end) = self.session(&known, argv, until);
-        let key = (host.clone(), detached.output_file.clone());
-        self.0.files().entry(key).or_default().extend((stderr + &stdout).into_bytes());
-        match end {
+        let Output { stdout, stderr, exit_code } = self.run_kwbase(&machine, argv, until);
+        let output_file = (host.clone(), detached.output_file.clone());
+        self.0.files().entry(output_file).or_default().extend((stderr + &stdout).into_bytes());
+
+        match exit_code {
             Some(code) => Ok(Spawned::Ended(CommandEnd::Exit(code))),
             None => {
-                let number = self.0.cluster().process(&known.address).map_or(0, |p| p.process);
-                Ok(Spawned::Running(1000 + number as u32))
+                let number = self.0.cluster().process(&machine.address).map_or(0, |view| view.process);
+                Ok(Spawned::Running(pid(number)))
             }
         }
     }
