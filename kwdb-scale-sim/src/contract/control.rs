@@ -5,10 +5,10 @@ use std::time::Duration;
 use kwdb_scale_core::ports::{
     Clock, DecommissionControl, DecommissionStatus, FactSource, Gateway, PortErrorKind,
 };
-use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::rows::{LivenessRow, Query, Rows, StoreRow};
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
-use super::wait::{bits, fails, in_time, liveness, must, rows};
+use super::wait::{assert_kind, expect_error, expect_ok, fetch_liveness, fetch_rows, wait_on_clock};
 
 /// A healthy multi-replica cluster with two nodes that can be decommissioned.
 #[derive(Debug)]
@@ -31,6 +31,13 @@ pub struct ControlFixture<'a> {
 const NO_NODE: NodeId = NodeId(999_999);
 const DEADLINE: Duration = Duration::from_secs(60);
 
+/// The expected state of a node's decommissioning flag.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Mark {
+    Set,
+    Cleared,
+}
+
 /// Checks the contract of a `DecommissionControl` on a multi-replica cluster.
 ///
 /// * An empty list of nodes fails with `Config`, an unknown id with `UnknownNode`, and a gateway that does
@@ -43,33 +50,22 @@ const DEADLINE: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn decommission_control(f: &ControlFixture<'_>) {
-    refusals(f).await;
-    let one = [f.leaving[0]];
-    status(f, &one, false).await;
-    none_is_marked(f, &[]).await;
+pub async fn decommission_control(fixture: &ControlFixture<'_>) {
+    empty_list_is_refused(fixture).await;
+    unknown_node_is_refused(fixture).await;
+    closed_port_is_unreachable(fixture).await;
+    assert_none_marked_except(fixture, &[]).await;
+
+    status_only_reports_the_mark(fixture, &fixture.leaving[..1], Mark::Cleared).await;
+    assert_none_marked_except(fixture, &[]).await;
 
     // Mark the nodes, and recommission them before many replicas have moved.
-    let marked = must("marking two nodes", f.control.mark(&f.via, &f.leaving, DEADLINE).await);
-    answered(&f.leaving, &marked, true);
-    assert!(marked.iter().all(|s| s.is_live && !s.draining), "they live and serve: {marked:?}");
-    seen(f, &f.leaving, true).await;
-    none_is_marked(f, &f.leaving).await;
-    answered(&one, &must("marking again", f.control.mark(&f.via, &one, DEADLINE).await), true);
-    status(f, &f.leaving, true).await;
-    for _ in 0..2 {
-        let cleared = f.control.recommission(&f.via, &f.leaving, DEADLINE).await;
-        answered(&f.leaving, &must("recommissioning, and again", cleared), false);
-    }
-    seen(f, &f.leaving, false).await;
-    status(f, &f.leaving, false).await;
+    mark_affects_only_the_named_nodes(fixture).await;
+    mark_can_be_repeated(fixture).await;
+    recommission_can_be_repeated(fixture).await;
 
-    drained(f).await;
-    answered(&one, &must("clearing one", f.control.recommission(&f.via, &one, DEADLINE).await), false);
-    seen(f, &one, false).await;
-    seen(f, &f.leaving[1..], true).await;
-    must("clearing the other", f.control.recommission(&f.via, &f.leaving[1..], DEADLINE).await);
-    seen(f, &f.leaving, false).await;
+    replica_counts_fall_to_zero(fixture).await;
+    recommission_affects_only_the_named_nodes(fixture).await;
 }
 
 /// Checks that marking a node of a `start-single-replica` cluster fails with `SingleReplica`. The fixture's
@@ -77,105 +73,201 @@ pub async fn decommission_control(f: &ControlFixture<'_>) {
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn decommission_control_single_replica(f: &ControlFixture<'_>) {
-    let marked = f.control.mark(&f.via, &f.leaving[..1], DEADLINE).await;
-    let error = fails("marking on a single-replica cluster", marked);
-    assert_eq!(error.kind(), PortErrorKind::SingleReplica, "{}", error.chain());
-    none_is_marked(f, &[]).await;
+pub async fn decommission_control_single_replica(fixture: &ControlFixture<'_>) {
+    let marked = fixture.control.mark(&fixture.via, &fixture.leaving[..1], DEADLINE).await;
+    let error = expect_error("marking on a single-replica cluster", marked);
+    assert_kind(&error, PortErrorKind::SingleReplica);
+    assert_none_marked_except(fixture, &[]).await;
 }
 
-async fn refusals(f: &ControlFixture<'_>) {
+async fn empty_list_is_refused(fixture: &ControlFixture<'_>) {
     // To the server an empty list means the gateway itself.
-    let empty = [
-        fails("marking nobody", f.control.mark(&f.via, &[], DEADLINE).await),
-        fails("recommissioning nobody", f.control.recommission(&f.via, &[], DEADLINE).await),
+    let errors = [
+        expect_error("marking nobody", fixture.control.mark(&fixture.via, &[], DEADLINE).await),
+        expect_error(
+            "recommissioning nobody",
+            fixture.control.recommission(&fixture.via, &[], DEADLINE).await,
+        ),
     ];
-    for error in empty {
-        assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
+    for error in errors {
+        assert_kind(&error, PortErrorKind::Config);
     }
-    let unknown = [
-        fails("marking an unknown node", f.control.mark(&f.via, &[NO_NODE], DEADLINE).await),
-        fails("recommissioning one", f.control.recommission(&f.via, &[NO_NODE], DEADLINE).await),
-    ];
-    for error in unknown {
-        assert_eq!(error.kind(), PortErrorKind::UnknownNode, "{}", error.chain());
-    }
-    let nobody = Gateway { address: f.nobody.clone(), sql_address: f.nobody.clone(), ..f.via.clone() };
-    let closed = [
-        fails("marking through nobody", f.control.mark(&nobody, &f.leaving, DEADLINE).await),
-        fails("recommissioning", f.control.recommission(&nobody, &f.leaving, DEADLINE).await),
-    ];
-    for error in closed {
-        assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
-    }
-    none_is_marked(f, &[]).await;
 }
 
-/// Asserts that `found` has exactly one entry for each node in `asked`, with `decommissioning` equal to
-/// `bit`.
-fn answered(asked: &[NodeId], found: &[DecommissionStatus], bit: bool) {
-    let mut ids: Vec<NodeId> = found.iter().map(|s| s.node).collect();
+async fn unknown_node_is_refused(fixture: &ControlFixture<'_>) {
+    let errors = [
+        expect_error(
+            "marking an unknown node",
+            fixture.control.mark(&fixture.via, &[NO_NODE], DEADLINE).await,
+        ),
+        expect_error(
+            "recommissioning one",
+            fixture.control.recommission(&fixture.via, &[NO_NODE], DEADLINE).await,
+        ),
+    ];
+    for error in errors {
+        assert_kind(&error, PortErrorKind::UnknownNode);
+    }
+}
+
+async fn closed_port_is_unreachable(fixture: &ControlFixture<'_>) {
+    let nobody = Gateway {
+        address: fixture.nobody.clone(),
+        sql_address: fixture.nobody.clone(),
+        ..fixture.via.clone()
+    };
+    let errors = [
+        expect_error(
+            "marking through nobody",
+            fixture.control.mark(&nobody, &fixture.leaving, DEADLINE).await,
+        ),
+        expect_error(
+            "recommissioning",
+            fixture.control.recommission(&nobody, &fixture.leaving, DEADLINE).await,
+        ),
+    ];
+    for error in errors {
+        assert_kind(&error, PortErrorKind::Unreachable);
+    }
+}
+
+async fn mark_affects_only_the_named_nodes(fixture: &ControlFixture<'_>) {
+    let marked =
+        expect_ok("marking two nodes", fixture.control.mark(&fixture.via, &fixture.leaving, DEADLINE).await);
+    assert_statuses(&fixture.leaving, &marked, Mark::Set);
+    assert!(
+        marked.iter().all(|status| status.is_live && !status.draining),
+        "they live and serve: {marked:?}"
+    );
+
+    wait_for_mark(fixture, &fixture.leaving, Mark::Set).await;
+    assert_none_marked_except(fixture, &fixture.leaving).await;
+}
+
+async fn mark_can_be_repeated(fixture: &ControlFixture<'_>) {
+    let first = &fixture.leaving[..1];
+    let marked = expect_ok("marking again", fixture.control.mark(&fixture.via, first, DEADLINE).await);
+    assert_statuses(first, &marked, Mark::Set);
+    status_only_reports_the_mark(fixture, &fixture.leaving, Mark::Set).await;
+}
+
+async fn recommission_can_be_repeated(fixture: &ControlFixture<'_>) {
+    for _ in 0..2 {
+        let cleared = fixture.control.recommission(&fixture.via, &fixture.leaving, DEADLINE).await;
+        assert_statuses(&fixture.leaving, &expect_ok("recommissioning, and again", cleared), Mark::Cleared);
+    }
+
+    wait_for_mark(fixture, &fixture.leaving, Mark::Cleared).await;
+    status_only_reports_the_mark(fixture, &fixture.leaving, Mark::Cleared).await;
+}
+
+async fn recommission_affects_only_the_named_nodes(fixture: &ControlFixture<'_>) {
+    let (first, second) = fixture.leaving.split_at(1);
+
+    let cleared =
+        expect_ok("clearing one", fixture.control.recommission(&fixture.via, first, DEADLINE).await);
+    assert_statuses(first, &cleared, Mark::Cleared);
+    wait_for_mark(fixture, first, Mark::Cleared).await;
+    wait_for_mark(fixture, second, Mark::Set).await;
+
+    expect_ok("clearing the other", fixture.control.recommission(&fixture.via, second, DEADLINE).await);
+    wait_for_mark(fixture, &fixture.leaving, Mark::Cleared).await;
+}
+
+/// Asserts that `found` has exactly one entry for each node in `asked`, and that each shows `mark`.
+fn assert_statuses(asked: &[NodeId], found: &[DecommissionStatus], mark: Mark) {
+    let mut ids: Vec<NodeId> = found.iter().map(|status| status.node).collect();
     ids.sort();
     let mut expected = asked.to_vec();
     expected.sort();
     assert_eq!(ids, expected, "the answer is about the nodes that were named");
-    assert!(found.iter().all(|s| s.decommissioning == bit), "the bit is {bit}: {found:?}");
+
+    let is_set = mark == Mark::Set;
+    assert!(found.iter().all(|status| status.decommissioning == is_set), "the bit is {is_set}: {found:?}");
 }
 
-async fn seen(f: &ControlFixture<'_>, nodes: &[NodeId], bit: bool) {
-    bits(f.clock, f.facts, &f.via.sql_address, nodes, bit).await;
+/// Waits until the gateway's liveness rows show `mark` for all `nodes`.
+async fn wait_for_mark(fixture: &ControlFixture<'_>, nodes: &[NodeId], mark: Mark) {
+    let gateway = &fixture.via.sql_address;
+    let is_set = mark == Mark::Set;
+
+    wait_on_clock(
+        fixture.clock,
+        &format!("{gateway} hears that the bit of {nodes:?} is {is_set}"),
+        async || {
+            let mut rows = fetch_liveness(fixture.facts, gateway).await;
+            rows.retain(|row| row.decommissioning == Some(is_set));
+            let all_show_it = nodes.iter().all(|node| rows.iter().any(|row| row.node_id == *node));
+            all_show_it.then_some(())
+        },
+    )
+    .await;
 }
 
-/// Asserts that no node outside `but` is marked as decommissioning.
-async fn none_is_marked(f: &ControlFixture<'_>, but: &[NodeId]) {
-    let rows = liveness(f.facts, &f.via.sql_address).await;
-    let others = rows.iter().filter(|r| !but.contains(&r.node_id) && r.decommissioning != Some(false));
-    assert_eq!(others.collect::<Vec<_>>(), Vec::<&kwdb_scale_core::rows::LivenessRow>::new(), "nobody else");
+/// Asserts that no node outside `allowed` is marked as decommissioning.
+async fn assert_none_marked_except(fixture: &ControlFixture<'_>, allowed: &[NodeId]) {
+    let rows = fetch_liveness(fixture.facts, &fixture.via.sql_address).await;
+    let others =
+        rows.iter().filter(|row| !allowed.contains(&row.node_id) && row.decommissioning != Some(false));
+    assert_eq!(others.collect::<Vec<_>>(), Vec::<&LivenessRow>::new(), "nobody else");
 }
 
 /// Checks that `status`, if implemented, reports the expected mark and does not set one.
-async fn status(f: &ControlFixture<'_>, nodes: &[NodeId], bit: bool) {
-    let found = must("asking the status", f.control.status(&f.via, nodes, DEADLINE).await);
+async fn status_only_reports_the_mark(fixture: &ControlFixture<'_>, nodes: &[NodeId], mark: Mark) {
+    let found = expect_ok("asking the status", fixture.control.status(&fixture.via, nodes, DEADLINE).await);
     if let Some(found) = found {
-        answered(nodes, &found, bit);
-        if !bit {
-            none_is_marked(f, &[]).await;
+        assert_statuses(nodes, &found, mark);
+        if mark == Mark::Cleared {
+            assert_none_marked_except(fixture, &[]).await;
         }
     }
 }
 
 /// Marks the nodes and waits until both `mark` and the SQL rows show them empty. `mark` must never report
 /// fewer replicas than the rows.
-async fn drained(f: &ControlFixture<'_>) {
-    let via = &f.via.sql_address;
-    let Rows::Stores(stores) = rows(f.facts, via, &Query::Stores).await else { panic!("stores") };
-    let of = |node: NodeId| stores.iter().filter(move |s| s.node_id == node).map(|s| s.store_id).collect();
-    let stores: [Vec<StoreId>; 2] = f.leaving.map(of);
-    let count = async |stores: &[StoreId]| {
-        let query = Query::ReplicaCounts(stores.to_vec());
-        let Rows::ReplicaCounts(found) = rows(f.facts, via, &query).await else { panic!("replica counts") };
-        found.iter().map(|r| r.replicas).sum::<u64>()
-    };
-    let mut most = 0;
-    in_time(f.clock, "the nodes are empty", async || {
-        let before = [count(&stores[0]).await, count(&stores[1]).await];
-        let marked = must("marking", f.control.mark(&f.via, &f.leaving, DEADLINE).await);
-        let after = [count(&stores[0]).await, count(&stores[1]).await];
-        answered(&f.leaving, &marked, true);
-        for (i, node) in f.leaving.iter().enumerate() {
-            let said = marked.iter().find(|s| s.node == *node).map(|s| s.replicas);
-            // The server counts every replica of a descriptor. `ranges_no_leases` omits those that a joint
-            // configuration is about to remove (V3.2.1 lists full and incoming voters, and learners). So
-            // `mark` may report more replicas than the rows, but never fewer.
-            let least = before[i].min(after[i]);
-            assert!(
-                said.is_some_and(|s| s >= least),
-                "{node}: the rows name it {least} times or more, the answer is {said:?}"
-            );
+async fn replica_counts_fall_to_zero(fixture: &ControlFixture<'_>) {
+    let via = &fixture.via.sql_address;
+    let Rows::Stores(stores) = fetch_rows(fixture.facts, via, &Query::Stores).await else { panic!("stores") };
+    let stores = fixture.leaving.map(|node| stores_of(node, &stores));
+
+    let mut most_replicas = 0;
+    wait_on_clock(fixture.clock, "the nodes are empty", async || {
+        let before = [count_replicas(fixture, &stores[0]).await, count_replicas(fixture, &stores[1]).await];
+        let marked =
+            expect_ok("marking", fixture.control.mark(&fixture.via, &fixture.leaving, DEADLINE).await);
+        let after = [count_replicas(fixture, &stores[0]).await, count_replicas(fixture, &stores[1]).await];
+
+        assert_statuses(&fixture.leaving, &marked, Mark::Set);
+        for (index, node) in fixture.leaving.iter().enumerate() {
+            assert_reports_at_least(&marked, *node, before[index].min(after[index]));
         }
-        most = most.max(before[0] + before[1]);
-        (after == [0, 0] && marked.iter().all(|s| s.replicas == 0)).then_some(())
+
+        most_replicas = most_replicas.max(before[0] + before[1]);
+        (after == [0, 0] && marked.iter().all(|status| status.replicas == 0)).then_some(())
     })
     .await;
-    assert!(most > 0, "there was nothing to drain, so nothing was shown");
+    assert!(most_replicas > 0, "there was nothing to drain, so nothing was shown");
+}
+
+fn stores_of(node: NodeId, stores: &[StoreRow]) -> Vec<StoreId> {
+    stores.iter().filter(|store| store.node_id == node).map(|store| store.store_id).collect()
+}
+
+async fn count_replicas(fixture: &ControlFixture<'_>, stores: &[StoreId]) -> u64 {
+    let query = Query::ReplicaCounts(stores.to_vec());
+    let answer = fetch_rows(fixture.facts, &fixture.via.sql_address, &query).await;
+    let Rows::ReplicaCounts(counts) = answer else { panic!("replica counts") };
+    counts.iter().map(|count| count.replicas).sum()
+}
+
+/// Asserts that `statuses` give `node` no fewer replicas than the SQL rows do.
+///
+/// They may give it more. The server counts every replica of a descriptor, but `ranges_no_leases` omits those
+/// that a joint configuration is about to remove (V3.2.1 lists full and incoming voters, and learners).
+fn assert_reports_at_least(statuses: &[DecommissionStatus], node: NodeId, in_rows: u64) {
+    let reported = statuses.iter().find(|status| status.node == node).map(|status| status.replicas);
+    assert!(
+        reported.is_some_and(|replicas| replicas >= in_rows),
+        "{node}: the rows name it {in_rows} times or more, the answer is {reported:?}"
+    );
 }

@@ -8,7 +8,10 @@ use kwdb_scale_core::ports::{Clock, FactSource, PortErrorKind};
 use kwdb_scale_core::rows::{Answer, Query, RangeRow, ReplicaCountRow, Rows};
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
-use super::wait::{fails, in_time, liveness, must, nodes, ranges, rows};
+use super::wait::{
+    assert_kind, expect_error, expect_ok, fetch_liveness, fetch_nodes, fetch_ranges, fetch_rows,
+    wait_on_clock,
+};
 
 /// A function that kills the node at the given gateway address.
 pub type KillNode<'a> = Box<dyn FnOnce(&Address) + Send + 'a>;
@@ -50,32 +53,38 @@ const NO_RANGE: RangeId = RangeId(9_000_000_000);
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn fact_source(f: &FactsFixture<'_>) {
-    assert!(f.gateways.len() >= 2, "the suite needs two gateways");
-    assert!(!f.source.seeds().is_empty(), "a source has at least one seed");
+pub async fn fact_source(fixture: &FactsFixture<'_>) {
+    assert!(fixture.gateways.len() >= 2, "the suite needs two gateways");
+    assert!(!fixture.source.seeds().is_empty(), "a source has at least one seed");
+
     let mut clusters = BTreeSet::new();
-    let mut asked = BTreeSet::new();
-    for gateway in &f.gateways {
-        let stores = stores(f, gateway).await;
-        for query in closed_set(stores) {
-            let answer = must(&format!("{query:?} through {gateway}"), f.source.fetch(gateway, &query).await);
-            matches(&query, &answer, gateway);
+    let mut answering_nodes = BTreeSet::new();
+    for gateway in &fixture.gateways {
+        let stores = fetch_store_ids(fixture, gateway).await;
+        for query in queries_to_check(stores) {
+            let answer = expect_ok(
+                &format!("{query:?} through {gateway}"),
+                fixture.source.fetch(gateway, &query).await,
+            );
+            answer_fits_the_query(&query, &answer, gateway);
             if let Rows::Cluster(row) = &answer.rows {
                 clusters.insert(row.cluster_id.clone());
-                assert!(asked.insert(row.gateway_node), "{gateway} answers for another: {row:?}");
-                membership(f, gateway, row.gateway_node).await;
+                assert!(answering_nodes.insert(row.gateway_node), "{gateway} answers for another: {row:?}");
+                gateway_lists_itself_as_live(fixture, gateway, row.gateway_node).await;
             }
         }
-        time_moves(f, gateway).await;
-        counts(f, gateway).await;
-        unknown_stays_unknown(f, gateway).await;
+
+        server_time_advances(fixture, gateway).await;
+        range_queries_agree(fixture, gateway).await;
+        unknown_stays_unknown(fixture, gateway).await;
     }
     assert_eq!(clusters.len(), 1, "all gateways are of one cluster: {clusters:?}");
-    unreachable(f).await;
-    dead(f).await;
+
+    closed_port_is_unreachable(fixture).await;
+    dead_gateway_fails_but_stays_listed(fixture).await;
 }
 
-fn closed_set(stores: Vec<StoreId>) -> Vec<Query> {
+fn queries_to_check(stores: Vec<StoreId>) -> Vec<Query> {
     vec![
         Query::Cluster,
         Query::Liveness,
@@ -97,7 +106,7 @@ fn closed_set(stores: Vec<StoreId>) -> Vec<Query> {
     ]
 }
 
-fn matches(query: &Query, answer: &Answer, gateway: &Address) {
+fn answer_fits_the_query(query: &Query, answer: &Answer, gateway: &Address) {
     assert_eq!(&answer.gateway, gateway, "the answer names who gave it");
     let fits = match (query, &answer.rows) {
         (Query::Cluster, Rows::Cluster(_)) | (Query::Jobs, Rows::Jobs(_)) => true,
@@ -118,161 +127,275 @@ fn matches(query: &Query, answer: &Answer, gateway: &Address) {
 
 /// Checks that node ids are unique, and that the gateway lists itself as live at the address that was
 /// queried.
-async fn membership(f: &FactsFixture<'_>, gateway: &Address, own: NodeId) {
-    let answer = must("liveness", f.source.fetch(gateway, &Query::Liveness).await);
-    let Rows::Liveness(live) = &answer.rows else { panic!("{answer:?}") };
-    let ids: BTreeSet<NodeId> = live.iter().map(|r| r.node_id).collect();
-    assert_eq!(ids.len(), live.len(), "each node has one liveness row: {live:?}");
-    let row =
-        live.iter().find(|r| r.node_id == own).unwrap_or_else(|| panic!("{gateway} lacks itself: {live:?}"));
+async fn gateway_lists_itself_as_live(fixture: &FactsFixture<'_>, gateway: &Address, gateway_node: NodeId) {
+    let answer = expect_ok("liveness", fixture.source.fetch(gateway, &Query::Liveness).await);
+    let Rows::Liveness(liveness_rows) = &answer.rows else { panic!("{answer:?}") };
+    let ids: BTreeSet<NodeId> = liveness_rows.iter().map(|row| row.node_id).collect();
+    assert_eq!(ids.len(), liveness_rows.len(), "each node has one liveness row: {liveness_rows:?}");
+
+    let row = liveness_rows
+        .iter()
+        .find(|row| row.node_id == gateway_node)
+        .unwrap_or_else(|| panic!("{gateway} lacks itself: {liveness_rows:?}"));
     assert!(
-        row.expiration.is_some_and(|e| e > answer.server_time),
+        row.expiration.is_some_and(|expiration| expiration > answer.server_time),
         "{gateway} answers, so by its own time {} it is live: {row:?}",
         answer.server_time
     );
-    let nodes = nodes(f.source, gateway).await;
+
+    let nodes = fetch_nodes(fixture.source, gateway).await;
     let row = nodes
         .iter()
-        .find(|n| n.node_id == own)
+        .find(|node| node.node_id == gateway_node)
         .unwrap_or_else(|| panic!("{gateway} lacks itself: {nodes:?}"));
     assert_eq!(row.sql_address.as_ref(), Some(gateway), "{row:?}");
 }
 
-async fn stores(f: &FactsFixture<'_>, gateway: &Address) -> Vec<StoreId> {
-    let Rows::Stores(stores) = rows(f.source, gateway, &Query::Stores).await else { panic!("stores") };
-    let ids: BTreeSet<StoreId> = stores.iter().map(|s| s.store_id).collect();
+async fn fetch_store_ids(fixture: &FactsFixture<'_>, gateway: &Address) -> Vec<StoreId> {
+    let Rows::Stores(stores) = fetch_rows(fixture.source, gateway, &Query::Stores).await else {
+        panic!("stores")
+    };
+    let ids: BTreeSet<StoreId> = stores.iter().map(|store| store.store_id).collect();
     assert_eq!(ids.len(), stores.len(), "each store has one row: {stores:?}");
     ids.into_iter().collect()
 }
 
 /// Checks that the reported server time advances and never goes back.
-async fn time_moves(f: &FactsFixture<'_>, gateway: &Address) {
-    let time = async || must("liveness", f.source.fetch(gateway, &Query::Liveness).await).server_time;
-    let first = time().await;
-    in_time(f.clock, "the server's time moves", async || {
-        let next = time().await;
+async fn server_time_advances(fixture: &FactsFixture<'_>, gateway: &Address) {
+    let server_time =
+        async || expect_ok("liveness", fixture.source.fetch(gateway, &Query::Liveness).await).server_time;
+    let first = server_time().await;
+    wait_on_clock(fixture.clock, "the server's time moves", async || {
+        let next = server_time().await;
         assert!(next >= first, "the time of {gateway} went back from {first} to {next}");
         (next > first).then_some(())
     })
     .await;
 }
 
-fn on(range: &RangeRow, store: StoreId) -> bool {
+fn is_on_store(range: &RangeRow, store: StoreId) -> bool {
     range.replicas.contains(&store) || range.learners.contains(&store)
+}
+
+/// The answers to the queries about ranges, all read while no range moved.
+struct RangeAnswers {
+    ranges: Vec<RangeRow>,
+    replica_counts: Rows,
+    all_on_first_store: Rows,
+    two_on_first_store: Rows,
+    on_unknown_store: Rows,
+    two_leases_on_first_store: Rows,
+    leases_of_first_two_ranges: Rows,
 }
 
 /// Checks that the queries for replica counts, ranges on stores and leases agree with `Ranges`. Retries if a
 /// range moves between the queries.
-async fn counts(f: &FactsFixture<'_>, gateway: &Address) {
-    let mut stores = stores(f, gateway).await;
+async fn range_queries_agree(fixture: &FactsFixture<'_>, gateway: &Address) {
+    let mut stores = fetch_store_ids(fixture, gateway).await;
     stores.push(NO_STORE);
-    let some = vec![stores[0], NO_STORE];
-    in_time(f.clock, "two readings of the ranges agree", async || {
-        let before = ranges(f.source, gateway).await;
-        let counts = rows(f.source, gateway, &Query::ReplicaCounts(stores.clone())).await;
-        let all = rows(f.source, gateway, &Query::RangesOn { stores: some.clone(), limit: 1_000_000 }).await;
-        let two = rows(f.source, gateway, &Query::RangesOn { stores: some.clone(), limit: 2 }).await;
-        let nowhere = rows(f.source, gateway, &Query::RangesOn { stores: vec![NO_STORE], limit: 2 }).await;
-        let leases = rows(f.source, gateway, &Query::LeasesOn { stores: some.clone(), limit: 2 }).await;
-        let named = before.iter().take(2).map(|r| r.range_id).chain([NO_RANGE]).collect();
-        let leases_of = rows(f.source, gateway, &Query::LeasesOf(named)).await;
-        if ranges(f.source, gateway).await != before {
-            return None;
-        }
-        let ids: BTreeSet<_> = before.iter().map(|r| r.range_id).collect();
-        assert_eq!(ids.len(), before.len(), "each range has one row");
-        assert!(before.iter().all(|r| !r.replicas.is_empty()), "each range has a replica: {before:?}");
-
-        let Rows::ReplicaCounts(mut counts) = counts else { panic!("replica counts") };
-        counts.sort_by_key(|c| c.store_id);
-        let count = |s: StoreId| before.iter().filter(|r| on(r, s)).count() as u64;
-        let expected: Vec<_> =
-            stores.iter().map(|s| ReplicaCountRow { store_id: *s, replicas: count(*s) }).collect();
-        assert_eq!(counts, expected, "every store asked about has its count, one that nothing names zero");
-
-        let mut expected: Vec<_> = before.iter().filter(|r| on(r, stores[0])).cloned().collect();
-        expected.sort_by_key(|r| r.range_id);
-        assert_eq!(all, Rows::Ranges(expected.clone()), "the ranges on {some:?}, lowest id first");
-        // The lease queries skip ranges that have a learner, since those are already being copied.
-        let still: Vec<_> = expected.iter().filter(|r| r.learners.is_empty()).take(2).cloned().collect();
-        expected.truncate(2);
-        let Rows::Leases(leases) = leases else { panic!("leases") };
-        let of = |r: &RangeRow| leases.iter().find(|l| l.range_id == r.range_id).cloned();
-        let held = |r: &RangeRow| of(r).is_some_and(|l| l.lease_store.is_none_or(|s| on(r, s)));
-        assert!(leases.len() == still.len() && still.iter().all(held), "{leases:?} of {still:?}");
-        assert_eq!(two, Rows::Ranges(expected), "the two lowest of them");
-        let Rows::Leases(leases) = leases_of else { panic!("leases") };
-        let named = before.iter().take(2).filter(|r| r.learners.is_empty());
-        let named: BTreeSet<_> = named.map(|r| r.range_id).collect();
-        let told: BTreeSet<_> = leases.iter().map(|l| l.range_id).collect();
-        assert_eq!(told, named, "the leases of the ranges that were named and are there");
-        assert_eq!(nowhere, Rows::Ranges(Vec::new()), "no range is on a store that is not there");
-        Some(())
+    let answers = wait_on_clock(fixture.clock, "two readings of the ranges agree", async || {
+        ask_about_ranges(fixture.source, gateway, &stores).await
     })
     .await;
+
+    each_range_has_one_row_and_a_replica(&answers.ranges);
+    replica_counts_match_the_ranges(&answers, &stores);
+    ranges_on_a_store_come_lowest_id_first(&answers, stores[0]);
+    leases_on_a_store_are_held_by_replicas(&answers, stores[0]);
+    leases_are_listed_for_named_ranges_that_exist(&answers);
+}
+
+/// Runs every query about ranges. Returns `None` if a range moved meanwhile.
+async fn ask_about_ranges(
+    source: &dyn FactSource,
+    gateway: &Address,
+    stores: &[StoreId],
+) -> Option<RangeAnswers> {
+    let before = fetch_ranges(source, gateway).await;
+
+    let first_store = vec![stores[0], NO_STORE];
+    let first_two_ranges = before.iter().take(2).map(|range| range.range_id).chain([NO_RANGE]).collect();
+    let ask = async |query: Query| fetch_rows(source, gateway, &query).await;
+    let answers = RangeAnswers {
+        ranges: before,
+        replica_counts: ask(Query::ReplicaCounts(stores.to_vec())).await,
+        all_on_first_store: ask(Query::RangesOn { stores: first_store.clone(), limit: 1_000_000 }).await,
+        two_on_first_store: ask(Query::RangesOn { stores: first_store.clone(), limit: 2 }).await,
+        on_unknown_store: ask(Query::RangesOn { stores: vec![NO_STORE], limit: 2 }).await,
+        two_leases_on_first_store: ask(Query::LeasesOn { stores: first_store, limit: 2 }).await,
+        leases_of_first_two_ranges: ask(Query::LeasesOf(first_two_ranges)).await,
+    };
+
+    let after = fetch_ranges(source, gateway).await;
+    (after == answers.ranges).then_some(answers)
+}
+
+/// Returns the ranges that have a replica or a learner on `store`, lowest id first.
+fn ranges_on(ranges: &[RangeRow], store: StoreId) -> Vec<RangeRow> {
+    let mut found: Vec<_> = ranges.iter().filter(|range| is_on_store(range, store)).cloned().collect();
+    found.sort_by_key(|range| range.range_id);
+    found
+}
+
+fn each_range_has_one_row_and_a_replica(ranges: &[RangeRow]) {
+    let ids: BTreeSet<_> = ranges.iter().map(|range| range.range_id).collect();
+    assert_eq!(ids.len(), ranges.len(), "each range has one row");
+    assert!(ranges.iter().all(|range| !range.replicas.is_empty()), "each range has a replica: {ranges:?}");
+}
+
+fn replica_counts_match_the_ranges(answers: &RangeAnswers, stores: &[StoreId]) {
+    let Rows::ReplicaCounts(mut counts) = answers.replica_counts.clone() else { panic!("replica counts") };
+    counts.sort_by_key(|count| count.store_id);
+
+    let mut expected = Vec::new();
+    for &store_id in stores {
+        let replicas = ranges_on(&answers.ranges, store_id).len() as u64;
+        expected.push(ReplicaCountRow { store_id, replicas });
+    }
+    assert_eq!(counts, expected, "every store asked about has its count, one that nothing names zero");
+}
+
+fn ranges_on_a_store_come_lowest_id_first(answers: &RangeAnswers, store: StoreId) {
+    let asked = [store, NO_STORE];
+    let all = ranges_on(&answers.ranges, store);
+    let lowest_two = all.iter().take(2).cloned().collect();
+
+    assert_eq!(answers.all_on_first_store, Rows::Ranges(all), "the ranges on {asked:?}, lowest id first");
+    assert_eq!(answers.two_on_first_store, Rows::Ranges(lowest_two), "the two lowest of them");
+    assert_eq!(
+        answers.on_unknown_store,
+        Rows::Ranges(Vec::new()),
+        "no range is on a store that is not there"
+    );
+}
+
+fn leases_on_a_store_are_held_by_replicas(answers: &RangeAnswers, store: StoreId) {
+    let Rows::Leases(leases) = &answers.two_leases_on_first_store else { panic!("leases") };
+
+    // The lease queries skip ranges that have a learner, since those are already being copied.
+    let mut expected = ranges_on(&answers.ranges, store);
+    expected.retain(|range| range.learners.is_empty());
+    expected.truncate(2);
+
+    assert_eq!(leases.len(), expected.len(), "{leases:?} of {expected:?}");
+    for range in &expected {
+        let lease = leases.iter().find(|lease| lease.range_id == range.range_id);
+        let Some(lease) = lease else { panic!("{leases:?} of {expected:?}") };
+        assert!(
+            lease.lease_store.is_none_or(|holder| is_on_store(range, holder)),
+            "{leases:?} of {expected:?}"
+        );
+    }
+}
+
+fn leases_are_listed_for_named_ranges_that_exist(answers: &RangeAnswers) {
+    let Rows::Leases(leases) = &answers.leases_of_first_two_ranges else { panic!("leases") };
+    let listed: BTreeSet<_> = leases.iter().map(|lease| lease.range_id).collect();
+
+    let without_learners = answers.ranges.iter().take(2).filter(|range| range.learners.is_empty());
+    let expected: BTreeSet<_> = without_learners.map(|range| range.range_id).collect();
+    assert_eq!(listed, expected, "the leases of the ranges that were named and are there");
 }
 
 /// Checks that a NULL becomes `None` rather than an empty string or a number, and that an unknown setting has
 /// no row.
-async fn unknown_stays_unknown(f: &FactsFixture<'_>, gateway: &Address) {
+async fn unknown_stays_unknown(fixture: &FactsFixture<'_>, gateway: &Address) {
+    unknown_setting_has_no_row(fixture, gateway).await;
+    default_zone_names_no_table(fixture, gateway).await;
+    first_range_names_no_table(fixture, gateway).await;
+    node_rows_have_no_empty_strings(fixture, gateway).await;
+}
+
+async fn unknown_setting_has_no_row(fixture: &FactsFixture<'_>, gateway: &Address) {
     let names = vec!["kwdb_scale.no_such_setting".to_owned(), "server.time_until_store_dead".to_owned()];
-    let Rows::Settings(found) = rows(f.source, gateway, &Query::Settings(names)).await else {
+    let Rows::Settings(found) = fetch_rows(fixture.source, gateway, &Query::Settings(names)).await else {
         panic!("settings")
     };
-    let found: Vec<_> = found.iter().map(|s| (s.name.as_str(), s.value.is_empty())).collect();
+    let found: Vec<_> =
+        found.iter().map(|setting| (setting.name.as_str(), setting.value.is_empty())).collect();
     assert_eq!(found, [("server.time_until_store_dead", false)], "only what the server knows");
+}
 
-    let Rows::Zones(zones) = rows(f.source, gateway, &Query::Zones).await else { panic!("zones") };
-    let default = zones.iter().find(|z| z.range_name.as_deref() == Some("default"));
+async fn default_zone_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
+    let Rows::Zones(zones) = fetch_rows(fixture.source, gateway, &Query::Zones).await else {
+        panic!("zones")
+    };
+    let default = zones.iter().find(|zone| zone.range_name.as_deref() == Some("default"));
     let default = default.unwrap_or_else(|| panic!("RANGE default has a zone: {zones:?}"));
     assert!(default.full_config_sql.is_some(), "{default:?}");
     let names = [&default.database, &default.table, &default.index, &default.partition];
     assert_eq!(names, [&None; 4], "RANGE default is of no table: {default:?}");
+}
 
-    let ranges = ranges(f.source, gateway).await;
-    let meta =
-        ranges.iter().find(|r| r.start_key == "/Min").unwrap_or_else(|| panic!("there is a first range"));
+async fn first_range_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
+    let ranges = fetch_ranges(fixture.source, gateway).await;
+    let first_range = ranges
+        .iter()
+        .find(|range| range.start_key == "/Min")
+        .unwrap_or_else(|| panic!("there is a first range"));
     assert_eq!(
-        (meta.table_id, &meta.database, &meta.table, &meta.index),
+        (first_range.table_id, &first_range.database, &first_range.table, &first_range.index),
         (None, &None, &None, &None),
-        "the first range is of no table: {meta:?}"
+        "the first range is of no table: {first_range:?}"
     );
-    for node in nodes(f.source, gateway).await {
-        let empty = |a: &Option<Address>| a.as_ref().is_some_and(|a| a.as_str().is_empty());
-        let build = node.build.as_deref() == Some("");
-        assert!(!empty(&node.address) && !empty(&node.sql_address) && !build, "unknown is None: {node:?}");
+}
+
+async fn node_rows_have_no_empty_strings(fixture: &FactsFixture<'_>, gateway: &Address) {
+    for node in fetch_nodes(fixture.source, gateway).await {
+        let is_blank =
+            |address: &Option<Address>| address.as_ref().is_some_and(|address| address.as_str().is_empty());
+        let build_is_blank = node.build.as_deref() == Some("");
+        assert!(
+            !is_blank(&node.address) && !is_blank(&node.sql_address) && !build_is_blank,
+            "unknown is None: {node:?}"
+        );
     }
 }
 
-async fn unreachable(f: &FactsFixture<'_>) {
+async fn closed_port_is_unreachable(fixture: &FactsFixture<'_>) {
     for query in [Query::Cluster, Query::ReplicaCounts(vec![NO_STORE])] {
-        let error = fails("asking where nobody listens", f.source.fetch(&f.nobody, &query).await);
-        assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
-        assert!(error.chain().contains(f.nobody.as_str()), "it names {}: {}", f.nobody, error.chain());
+        let error =
+            expect_error("asking where nobody listens", fixture.source.fetch(&fixture.nobody, &query).await);
+        assert_kind(&error, PortErrorKind::Unreachable);
+        assert!(
+            error.chain().contains(fixture.nobody.as_str()),
+            "it names {}: {}",
+            fixture.nobody,
+            error.chain()
+        );
     }
 }
 
-async fn dead(f: &FactsFixture<'_>) {
-    let kill = f.kill.lock().expect("the fixture is used by one test").take();
-    let (Some(kill), Some((last, others))) = (kill, f.gateways.split_last()) else { return };
-    let Rows::Cluster(row) = rows(f.source, last, &Query::Cluster).await else { panic!("cluster") };
-    kill(last);
+async fn dead_gateway_fails_but_stays_listed(fixture: &FactsFixture<'_>) {
+    let kill = fixture.kill.lock().expect("the fixture is used by one test").take();
+    let Some(kill) = kill else { return };
+    let Some((victim, survivors)) = fixture.gateways.split_last() else { return };
+    let Rows::Cluster(row) = fetch_rows(fixture.source, victim, &Query::Cluster).await else {
+        panic!("cluster")
+    };
+
+    kill(victim);
     // The port may close a moment after the process.
-    in_time(f.clock, "a dead gateway fails", async || {
-        let error = f.source.fetch(last, &Query::Liveness).await.err()?;
+    wait_on_clock(fixture.clock, "a dead gateway fails", async || {
+        let error = fixture.source.fetch(victim, &Query::Liveness).await.err()?;
         assert!(error.kind().is_transient(), "{:?}: {}", error.kind(), error.chain());
         Some(())
     })
     .await;
-    for other in others {
-        in_time(f.clock, "the dead node's liveness expires", async || {
-            let answer = must("liveness", f.source.fetch(other, &Query::Liveness).await);
-            let Rows::Liveness(rows) = &answer.rows else { panic!("{answer:?}") };
-            let row = rows.iter().find(|r| r.node_id == row.gateway_node);
-            let row = row.unwrap_or_else(|| panic!("the row of a dead node stays: {rows:?}"));
-            row.expiration.is_some_and(|e| e <= answer.server_time).then_some(())
-        })
-        .await;
-        assert!(liveness(f.source, other).await.len() >= f.gateways.len(), "no row goes");
+
+    for survivor in survivors {
+        liveness_row_expires_but_stays(fixture, survivor, row.gateway_node).await;
     }
+}
+
+async fn liveness_row_expires_but_stays(fixture: &FactsFixture<'_>, survivor: &Address, dead_node: NodeId) {
+    wait_on_clock(fixture.clock, "the dead node's liveness expires", async || {
+        let answer = expect_ok("liveness", fixture.source.fetch(survivor, &Query::Liveness).await);
+        let Rows::Liveness(rows) = &answer.rows else { panic!("{answer:?}") };
+        let row = rows.iter().find(|row| row.node_id == dead_node);
+        let row = row.unwrap_or_else(|| panic!("the row of a dead node stays: {rows:?}"));
+        row.expiration.is_some_and(|expiration| expiration <= answer.server_time).then_some(())
+    })
+    .await;
+    assert!(fetch_liveness(fixture.source, survivor).await.len() >= fixture.gateways.len(), "no row goes");
 }

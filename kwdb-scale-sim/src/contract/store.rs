@@ -1,10 +1,10 @@
 //! The contract of a `SharedStore`.
 
 use kwdb_scale_core::execute::{JournalRecord, Record};
-use kwdb_scale_core::ports::{PortErrorKind, SharedStore};
+use kwdb_scale_core::ports::{Journal, PortErrorKind, SharedStore};
 
-use super::records::{journals, operation_lock, record};
-use super::wait::{fails, must};
+use super::records::{journals, operation_lock, sample_record};
+use super::wait::{expect_error, expect_ok};
 
 /// Runs the suites of the lock and the journals, and checks fencing, events and pause requests.
 ///
@@ -14,60 +14,89 @@ use super::wait::{fails, must};
 /// Panics if the implementation breaks the contract.
 pub async fn shared_store(first: &dyn SharedStore, second: &dyn SharedStore) {
     operation_lock(first, second).await;
-    let held = must("taking the lock", first.acquire("journals").await);
+
+    let held = expect_ok("taking the lock", first.acquire("journals").await);
     journals(first).await;
-    must("releasing the lock", held.release().await);
-    fencing(first, second).await;
-    progress(first, second).await;
+    expect_ok("releasing the lock", held.release().await);
+
+    only_the_lock_holder_appends_records(first, second).await;
+    each_run_reports_its_progress(first, second).await;
 }
 
-async fn fencing(first: &dyn SharedStore, second: &dyn SharedStore) {
-    let ours = must("opening a journal", first.open("2").await);
-    let theirs = must("opening a journal", second.open("2").await);
-    let held = must("taking the lock", first.acquire("fencing").await);
-    must("appending", ours.append(&record(1)).await);
-    must("repeating an append", ours.append(&record(1)).await);
-    let other = JournalRecord { record: Record::Admitted, ..record(1) };
-    for (what, wrong) in [("replacing a record", other), ("leaving a gap", record(3))] {
-        assert_eq!(fails(what, ours.append(&wrong).await).kind(), PortErrorKind::Config, "{what}");
+async fn only_the_lock_holder_appends_records(first: &dyn SharedStore, second: &dyn SharedStore) {
+    let ours = expect_ok("opening a journal", first.open("2").await);
+    let theirs = expect_ok("opening a journal", second.open("2").await);
+
+    let held = expect_ok("taking the lock", first.acquire("fencing").await);
+    append_can_be_repeated_but_not_replace_or_skip(&*ours).await;
+    let error = expect_error("appending without the lock", theirs.append(&sample_record(2)).await);
+    assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
+    expect_ok("releasing the lock", held.release().await);
+
+    let held = expect_ok("taking the lock", second.acquire("fencing").await);
+    let error = expect_error("appending after a release", ours.append(&sample_record(2)).await);
+    assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
+    expect_ok("continuing the journal", theirs.append(&sample_record(2)).await);
+    assert_eq!(expect_ok("reading the journal", ours.records().await), [sample_record(1), sample_record(2)]);
+    expect_ok("releasing the lock", held.release().await);
+}
+
+async fn append_can_be_repeated_but_not_replace_or_skip(journal: &dyn Journal) {
+    expect_ok("appending", journal.append(&sample_record(1)).await);
+    expect_ok("repeating an append", journal.append(&sample_record(1)).await);
+
+    let other = JournalRecord { record: Record::Admitted, ..sample_record(1) };
+    for (what, wrong) in [("replacing a record", other), ("leaving a gap", sample_record(3))] {
+        assert_eq!(expect_error(what, journal.append(&wrong).await).kind(), PortErrorKind::Config, "{what}");
     }
-    let error = fails("appending without the lock", theirs.append(&record(2)).await);
-    assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
-    must("releasing the lock", held.release().await);
-    let held = must("taking the lock", second.acquire("fencing").await);
-    let error = fails("appending after a release", ours.append(&record(2)).await);
-    assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
-    must("continuing the journal", theirs.append(&record(2)).await);
-    assert_eq!(must("reading the journal", ours.records().await), [record(1), record(2)]);
-    must("releasing the lock", held.release().await);
 }
 
-async fn progress(first: &dyn SharedStore, second: &dyn SharedStore) {
-    let is_running = async || must("asking whether an operation runs", second.is_running().await);
-    let is_asked = async || must("asking for a pause request", first.is_pause_requested().await);
-    let lines = Vec::from_iter((0..1200).map(|n| format!("{{\"text\":\"'{n}' 数据库\"}}")));
-    let mut last = 0;
+async fn each_run_reports_its_progress(first: &dyn SharedStore, second: &dyn SharedStore) {
+    let lines = Vec::from_iter((0..1200).map(|number| format!("{{\"text\":\"'{number}' 数据库\"}}")));
+    let mut last_event = 0;
     for _run in 0..2 {
-        must("asking a free lock for a pause", second.request_pause().await);
-        let held = must("taking the lock", first.acquire("progress").await);
-        assert!(!is_running().await, "this holder has appended no events");
-        assert!(!is_asked().await, "an earlier request is not for this holder");
-        let error = fails("appending events without the lock", second.append_events(&lines).await);
-        assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
-        for batch in lines.chunks(400) {
-            must("appending events", first.append_events(batch).await);
-        }
-        assert!(is_running().await, "the holder has appended events");
-        must("asking for a pause", second.request_pause().await);
-        assert!(is_asked().await && is_asked().await, "reading a request does not remove it");
-        must("releasing the lock", held.release().await);
-        assert!(!is_running().await, "the lock is free");
+        events_and_pause_requests_belong_to_the_holder(first, second, &lines).await;
 
-        let (numbers, read): (Vec<u64>, Vec<String>) =
-            must("reading events", second.events(last).await).into_iter().unzip();
-        assert!(read.len() >= 1000 && lines.ends_with(&read), "the newest lines, not {} others", read.len());
-        assert!(numbers[0] > last && numbers.is_sorted_by(|a, b| a < b), "rising numbers");
-        last = numbers[numbers.len() - 1];
-        assert_eq!(must("reading events", second.events(last).await), []);
+        last_event = newest_events_are_read_in_order(second, &lines, last_event).await;
     }
+}
+
+async fn events_and_pause_requests_belong_to_the_holder(
+    first: &dyn SharedStore,
+    second: &dyn SharedStore,
+    lines: &[String],
+) {
+    let is_running = async || expect_ok("asking whether an operation runs", second.is_running().await);
+    let is_pause_requested =
+        async || expect_ok("asking for a pause request", first.is_pause_requested().await);
+
+    expect_ok("asking a free lock for a pause", second.request_pause().await);
+    let held = expect_ok("taking the lock", first.acquire("progress").await);
+    assert!(!is_running().await, "this holder has appended no events");
+    assert!(!is_pause_requested().await, "an earlier request is not for this holder");
+
+    let error = expect_error("appending events without the lock", second.append_events(lines).await);
+    assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
+    for batch in lines.chunks(400) {
+        expect_ok("appending events", first.append_events(batch).await);
+    }
+    assert!(is_running().await, "the holder has appended events");
+
+    expect_ok("asking for a pause", second.request_pause().await);
+    assert!(is_pause_requested().await && is_pause_requested().await, "reading a request does not remove it");
+
+    expect_ok("releasing the lock", held.release().await);
+    assert!(!is_running().await, "the lock is free");
+}
+
+/// Checks the events that follow the number `after`, and returns the number of the last one.
+async fn newest_events_are_read_in_order(store: &dyn SharedStore, appended: &[String], after: u64) -> u64 {
+    let events = expect_ok("reading events", store.events(after).await);
+    let (numbers, read): (Vec<u64>, Vec<String>) = events.into_iter().unzip();
+    assert!(read.len() >= 1000 && appended.ends_with(&read), "the newest lines, not {} others", read.len());
+    assert!(numbers[0] > after && numbers.is_sorted_by(|a, b| a < b), "rising numbers");
+
+    let last = numbers[numbers.len() - 1];
+    assert_eq!(expect_ok("reading events", store.events(last).await), []);
+    last
 }

@@ -12,7 +12,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{Address, HostName};
 use tokio::time::sleep;
 
-use super::wait::{PATIENCE, fails, must, until};
+use super::wait::{TIMEOUT, assert_kind, expect_error, expect_ok, wait_until};
 
 /// A transport, one of its hosts and an empty directory on that host.
 pub struct TransportFixture {
@@ -40,16 +40,17 @@ impl std::fmt::Debug for TransportFixture {
 }
 
 impl TransportFixture {
+    /// Returns the path of `name` in the scratch directory.
     pub(super) fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.scratch)
     }
 
     pub(super) async fn run(&self, command: &Command) -> CommandOutput {
-        must(&format!("running {:?}", command.argv), self.transport.run(&self.host, command).await)
+        expect_ok(&format!("running {:?}", command.argv), self.transport.run(&self.host, command).await)
     }
 
     /// Runs a command and returns its stdout. Panics if it fails or writes to stderr.
-    pub(super) async fn ok(&self, argv: &[&str]) -> String {
+    pub(super) async fn run_ok(&self, argv: &[&str]) -> String {
         let output = self.run(&Command::new(argv.iter().copied())).await;
         assert_eq!((output.end, output.stderr.as_str()), (CommandEnd::Exit(0), ""), "{argv:?}");
         output.stdout
@@ -57,20 +58,21 @@ impl TransportFixture {
 
     pub(super) async fn put(&self, name: &str, content: &[u8], mode: u32) {
         let put = self.transport.put(&self.host, &self.path(name), content, mode).await;
-        must(&format!("writing {name}"), put);
+        expect_ok(&format!("writing {name}"), put);
     }
 
+    /// Reads a file of the scratch directory. Returns `None` if it does not exist.
     pub(super) async fn get(&self, name: &str) -> Option<Vec<u8>> {
         match self.transport.get(&self.host, &self.path(name), 64 << 20).await {
             Ok(content) => Some(content),
-            Err(e) if e.kind() == PortErrorKind::NotFound => None,
-            Err(e) => panic!("{}", e.chain()),
+            Err(error) if error.kind() == PortErrorKind::NotFound => None,
+            Err(error) => panic!("{}", error.chain()),
         }
     }
 
     pub(super) async fn spawn(&self, argv: &[&str], output: &str, wait: Duration) -> Spawned {
         let detached = self.detached(argv, output, wait);
-        must(&format!("starting {argv:?}"), self.transport.spawn(&self.host, &detached).await)
+        expect_ok(&format!("starting {argv:?}"), self.transport.spawn(&self.host, &detached).await)
     }
 
     pub(super) fn detached(&self, argv: &[&str], output: &str, wait: Duration) -> Detached {
@@ -79,13 +81,13 @@ impl TransportFixture {
 
     /// Returns a shell loop that appends to the file `name` several times a second, until the directory is
     /// removed.
-    pub(super) fn beat(&self, name: &str) -> String {
+    pub(super) fn heartbeat_script(&self, name: &str) -> String {
         format!("while echo x >>'{}'; do sleep 0.1; done", self.path(name))
     }
 
-    /// Waits until the file `name` stops growing, which shows that the `beat` loop has ended.
-    pub(super) async fn beat_stops(&self, name: &str) {
-        until("the process is gone", async || {
+    /// Waits until the file `name` stops growing, which shows that the `heartbeat_script` loop has ended.
+    pub(super) async fn wait_until_heartbeat_stops(&self, name: &str) {
+        wait_until("the process is gone", async || {
             let before = self.get(name).await.expect("it has beaten");
             sleep(Duration::from_secs(1)).await;
             (self.get(name).await.expect("the file stays") == before).then_some(())
@@ -134,21 +136,23 @@ macro_rules! transport_contract {
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn unknown_host(f: &TransportFixture) {
+pub async fn unknown_host(fixture: &TransportFixture) {
     let stranger = HostName::from("no-such-host");
-    let command = Command::new(f.says.clone());
-    let detached = Detached { command: command.clone(), output_file: f.path("log"), wait: PATIENCE };
-    let path = f.path("file");
-    let address = &f.open_and_closed.0;
+    let command = Command::new(fixture.says.clone());
+    let detached = Detached { command: command.clone(), output_file: fixture.path("log"), wait: TIMEOUT };
+    let path = fixture.path("file");
+    let address = &fixture.open_and_closed.0;
+
     let errors = [
-        fails("run", f.transport.run(&stranger, &command).await),
-        fails("spawn", f.transport.spawn(&stranger, &detached).await),
-        fails("put", f.transport.put(&stranger, &path, b"x", 0o600).await),
-        fails("get", f.transport.get(&stranger, &path, 1).await),
-        fails("probe", f.transport.probe(&stranger, address, PATIENCE).await),
+        expect_error("run", fixture.transport.run(&stranger, &command).await),
+        expect_error("spawn", fixture.transport.spawn(&stranger, &detached).await),
+        expect_error("put", fixture.transport.put(&stranger, &path, b"x", 0o600).await),
+        expect_error("get", fixture.transport.get(&stranger, &path, 1).await),
+        expect_error("probe", fixture.transport.probe(&stranger, address, TIMEOUT).await),
     ];
+
     for error in errors {
-        assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
+        assert_kind(&error, PortErrorKind::Config);
         assert!(error.chain().contains("no-such-host"), "it names the host: {}", error.chain());
     }
 }
@@ -157,13 +161,14 @@ pub async fn unknown_host(f: &TransportFixture) {
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn command_ends(f: &TransportFixture) {
+pub async fn command_ends(fixture: &TransportFixture) {
     for _ in 0..2 {
-        let said = f.run(&Command::new(f.says.clone())).await;
-        assert_eq!(said.end, CommandEnd::Exit(0), "{said:?}");
-        assert!(said.stdout.len() > 3 && said.stderr.is_empty() && !said.truncated, "{said:?}");
+        let output = fixture.run(&Command::new(fixture.says.clone())).await;
+        assert_eq!(output.end, CommandEnd::Exit(0), "{output:?}");
+        assert!(output.stdout.len() > 3 && output.stderr.is_empty() && !output.truncated, "{output:?}");
     }
-    let failed = f.run(&Command::new(f.fails.clone())).await;
+
+    let failed = fixture.run(&Command::new(fixture.fails.clone())).await;
     assert!(!failed.end.success(), "{failed:?}");
 }
 
@@ -171,15 +176,17 @@ pub async fn command_ends(f: &TransportFixture) {
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn output_is_cut(f: &TransportFixture) {
-    let mut command = Command::new(f.says.clone());
-    let whole = f.run(&command).await;
+pub async fn output_is_cut(fixture: &TransportFixture) {
+    let mut command = Command::new(fixture.says.clone());
+    let whole = fixture.run(&command).await;
+
     command.output_cap = 3;
-    let cut = f.run(&command).await;
+    let cut = fixture.run(&command).await;
     assert_eq!(cut.end, CommandEnd::Exit(0), "a cut does not end the command: {cut:?}");
     assert_eq!((Some(cut.stdout.as_str()), cut.truncated), (whole.stdout.get(..3), true));
+
     command.output_cap = whole.stdout.len();
-    assert_eq!(f.run(&command).await, whole, "exactly the cap is not cut");
+    assert_eq!(fixture.run(&command).await, whole, "exactly the cap is not cut");
 }
 
 /// Checks that a missing program fails with a `NotFound` that names it, and an empty command line with
@@ -187,40 +194,46 @@ pub async fn output_is_cut(f: &TransportFixture) {
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn no_such_program(f: &TransportFixture) {
+pub async fn no_such_program(fixture: &TransportFixture) {
     let argv = ["kwdb-scale-no-such-program", "hunter2"];
-    let detached = f.detached(&argv, "log", PATIENCE);
+    let detached = fixture.detached(&argv, "log", TIMEOUT);
     let errors = [
-        fails("run", f.transport.run(&f.host, &Command::new(argv)).await),
-        fails("spawn", f.transport.spawn(&f.host, &detached).await),
+        expect_error("run", fixture.transport.run(&fixture.host, &Command::new(argv)).await),
+        expect_error("spawn", fixture.transport.spawn(&fixture.host, &detached).await),
     ];
     for error in errors {
-        assert_eq!(error.kind(), PortErrorKind::NotFound, "{}", error.chain());
+        assert_kind(&error, PortErrorKind::NotFound);
         assert!(error.to_string().contains(argv[0]), "{error}");
         assert!(!error.chain().contains("hunter2"), "it does not show arguments: {}", error.chain());
     }
-    let none = Command::new(Vec::<String>::new());
-    let error = fails("an empty command line", f.transport.run(&f.host, &none).await);
-    assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
+
+    let empty_command = Command::new(Vec::<String>::new());
+    let error =
+        expect_error("an empty command line", fixture.transport.run(&fixture.host, &empty_command).await);
+    assert_kind(&error, PortErrorKind::Config);
 }
 
 /// Checks that a detached command reports how it ended, and that its output is appended to the file.
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn detached_ends(f: &TransportFixture) {
-    let says: Vec<&str> = f.says.iter().map(String::as_str).collect();
-    let fail: Vec<&str> = f.fails.iter().map(String::as_str).collect();
-    let said = f.run(&Command::new(f.says.clone())).await.stdout;
+pub async fn detached_ends(fixture: &TransportFixture) {
+    let succeeding: Vec<&str> = fixture.says.iter().map(String::as_str).collect();
+    let failing: Vec<&str> = fixture.fails.iter().map(String::as_str).collect();
+    let stdout = fixture.run(&Command::new(fixture.says.clone())).await.stdout;
+
     for times in 1..=2 {
-        assert_eq!(f.spawn(&says, "log", PATIENCE).await, Spawned::Ended(CommandEnd::Exit(0)));
-        assert_eq!(f.get("log").await, Some(said.repeat(times).into_bytes()), "appended");
+        assert_eq!(fixture.spawn(&succeeding, "log", TIMEOUT).await, Spawned::Ended(CommandEnd::Exit(0)));
+        assert_eq!(fixture.get("log").await, Some(stdout.repeat(times).into_bytes()), "appended");
     }
-    let ended = f.spawn(&fail, "other", PATIENCE).await;
+
+    let ended = fixture.spawn(&failing, "other", TIMEOUT).await;
     assert!(matches!(ended, Spawned::Ended(end) if !end.success()), "{ended:?}");
-    let relative = Detached { output_file: "log".to_owned(), ..f.detached(&says, "", PATIENCE) };
-    let error = fails("a relative output file", f.transport.spawn(&f.host, &relative).await);
-    assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
+
+    let relative = Detached { output_file: "log".to_owned(), ..fixture.detached(&succeeding, "", TIMEOUT) };
+    let error =
+        expect_error("a relative output file", fixture.transport.spawn(&fixture.host, &relative).await);
+    assert_kind(&error, PortErrorKind::Config);
 }
 
 /// Checks that files are read back byte for byte, and that `put` replaces an existing file. `get` must fail
@@ -228,30 +241,35 @@ pub async fn detached_ends(f: &TransportFixture) {
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn files(f: &TransportFixture) {
+pub async fn files(fixture: &TransportFixture) {
     let every_byte: Vec<u8> = (0..=255).cycle().take(1 << 16).collect();
     for content in [&every_byte[..], b"", b"1234"] {
         for _ in 0..2 {
-            f.put("it's a $(file)", content, 0o600).await;
-            assert!(f.get("it's a $(file)").await.as_deref() == Some(content), "it comes back");
+            fixture.put("it's a $(file)", content, 0o600).await;
+            assert!(fixture.get("it's a $(file)").await.as_deref() == Some(content), "it comes back");
         }
     }
-    let path = f.path("it's a $(file)");
-    assert_eq!(must("exactly the limit", f.transport.get(&f.host, &path, 4).await), b"1234");
-    let error = fails("one more than the limit", f.transport.get(&f.host, &path, 3).await);
-    assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
-    let error = fails("an absent file", f.transport.get(&f.host, &f.path("absent"), 9).await);
-    assert_eq!(error.kind(), PortErrorKind::NotFound, "{}", error.chain());
+
+    let path = fixture.path("it's a $(file)");
+    assert_eq!(expect_ok("exactly the limit", fixture.transport.get(&fixture.host, &path, 4).await), b"1234");
+    let error = expect_error("one more than the limit", fixture.transport.get(&fixture.host, &path, 3).await);
+    assert_kind(&error, PortErrorKind::Malformed);
+
+    let error = expect_error(
+        "an absent file",
+        fixture.transport.get(&fixture.host, &fixture.path("absent"), 9).await,
+    );
+    assert_kind(&error, PortErrorKind::NotFound);
 }
 
 /// Checks that `probe` distinguishes an open port from a closed one.
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
-pub async fn probes(f: &TransportFixture) {
-    let (open, closed) = &f.open_and_closed;
+pub async fn probes(fixture: &TransportFixture) {
+    let (open, closed) = &fixture.open_and_closed;
     for (address, expected) in [(open, PortState::Open), (closed, PortState::Closed)] {
-        let found = must("probing", f.transport.probe(&f.host, address, PATIENCE).await);
+        let found = expect_ok("probing", fixture.transport.probe(&fixture.host, address, TIMEOUT).await);
         assert_eq!(found, expected, "{address}");
     }
 }

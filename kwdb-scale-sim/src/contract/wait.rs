@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::ports::{Clock, FactSource, PortError};
+use kwdb_scale_core::ports::{Clock, FactSource, PortError, PortErrorKind};
 use kwdb_scale_core::rows::{LivenessRow, NodeRow, Query, RangeRow, Rows};
-use kwdb_scale_core::topology::{Address, NodeId};
+use kwdb_scale_core::topology::Address;
 
 /// Timeout in real time. Long enough for a busy machine, so only a failing test reaches it.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the cluster's background work, such as moving replicas.
-pub(super) const CLUSTER: SignedDuration = SignedDuration::from_mins(10);
+pub(super) const CLUSTER_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// Interval between two polls of the cluster.
-const PAUSE: SignedDuration = SignedDuration::from_millis(250);
+const POLL_INTERVAL: SignedDuration = SignedDuration::from_millis(250);
 
 /// A real-time clock on tokio, for tests that use network ports. Programs should use the clock of
 /// `kwdb-scale-local`.
@@ -42,37 +42,41 @@ impl Clock for WallClock {
     }
 }
 
-/// Polls `ask` in real time until it returns a value. Panics after `PATIENCE`.
-pub(super) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+/// Polls `ask` in real time until it returns a value. Panics after `TIMEOUT`.
+pub(super) async fn wait_until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(answer) = ask().await {
             return answer;
         }
-        assert!(start.elapsed() < PATIENCE, "gave up waiting until {what}");
+        assert!(start.elapsed() < TIMEOUT, "gave up waiting until {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Polls `ask` on `clock` until it returns a value. Panics after `CLUSTER`.
-pub(super) async fn in_time<T>(clock: &dyn Clock, what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = clock.now() + CLUSTER;
+/// Polls `ask` on `clock` until it returns a value. Panics after `CLUSTER_TIMEOUT`.
+pub(super) async fn wait_on_clock<T>(
+    clock: &dyn Clock,
+    what: &str,
+    mut ask: impl AsyncFnMut() -> Option<T>,
+) -> T {
+    let end = clock.now() + CLUSTER_TIMEOUT;
     loop {
         if let Some(answer) = ask().await {
             return answer;
         }
         assert!(clock.now() < end, "gave up waiting until {what}");
-        clock.sleep_until(clock.now() + PAUSE).await;
+        clock.sleep_until(clock.now() + POLL_INTERVAL).await;
     }
 }
 
 /// Unwraps `result`, or panics with `what` and the error's chain of causes.
-pub(super) fn must<T>(what: &str, result: Result<T, PortError>) -> T {
-    result.unwrap_or_else(|e| panic!("{what}: {:?}: {}", e.kind(), e.chain()))
+pub(super) fn expect_ok<T>(what: &str, result: Result<T, PortError>) -> T {
+    result.unwrap_or_else(|error| panic!("{what}: {:?}: {}", error.kind(), error.chain()))
 }
 
 /// Returns the error of `result`. Panics if the call succeeded, or if the message is not a single line.
-pub(super) fn fails<T: std::fmt::Debug>(what: &str, result: Result<T, PortError>) -> PortError {
+pub(super) fn expect_error<T: std::fmt::Debug>(what: &str, result: Result<T, PortError>) -> PortError {
     match result {
         Ok(value) => panic!("{what} must fail, and gave {value:?}"),
         Err(error) => {
@@ -86,48 +90,39 @@ pub(super) fn fails<T: std::fmt::Debug>(what: &str, result: Result<T, PortError>
     }
 }
 
-pub(super) async fn rows(facts: &dyn FactSource, gateway: &Address, query: &Query) -> Rows {
-    must(&format!("{query:?} through {gateway}"), facts.fetch(gateway, query).await).rows
+/// Asserts the kind of an error, and shows its chain of causes if it has another.
+#[track_caller]
+pub(super) fn assert_kind(error: &PortError, expected: PortErrorKind) {
+    assert_eq!(error.kind(), expected, "{}", error.chain());
 }
 
-pub(super) async fn liveness(facts: &dyn FactSource, gateway: &Address) -> Vec<LivenessRow> {
-    match rows(facts, gateway, &Query::Liveness).await {
+pub(super) async fn fetch_rows(facts: &dyn FactSource, gateway: &Address, query: &Query) -> Rows {
+    expect_ok(&format!("{query:?} through {gateway}"), facts.fetch(gateway, query).await).rows
+}
+
+pub(super) async fn fetch_liveness(facts: &dyn FactSource, gateway: &Address) -> Vec<LivenessRow> {
+    match fetch_rows(facts, gateway, &Query::Liveness).await {
         Rows::Liveness(rows) => rows,
         other => panic!("liveness was answered with {other:?}"),
     }
 }
 
-pub(super) async fn nodes(facts: &dyn FactSource, gateway: &Address) -> Vec<NodeRow> {
-    match rows(facts, gateway, &Query::Nodes).await {
+pub(super) async fn fetch_nodes(facts: &dyn FactSource, gateway: &Address) -> Vec<NodeRow> {
+    match fetch_rows(facts, gateway, &Query::Nodes).await {
         Rows::Nodes(rows) => rows,
         other => panic!("nodes were answered with {other:?}"),
     }
 }
 
-pub(super) async fn ranges(facts: &dyn FactSource, gateway: &Address) -> Vec<RangeRow> {
-    match rows(facts, gateway, &Query::Ranges).await {
+pub(super) async fn fetch_ranges(facts: &dyn FactSource, gateway: &Address) -> Vec<RangeRow> {
+    match fetch_rows(facts, gateway, &Query::Ranges).await {
         Rows::Ranges(rows) => rows,
         other => panic!("ranges were answered with {other:?}"),
     }
 }
 
-/// Waits until `gateway` reports that the decommissioning flag of every node in `of` equals `marked`.
-pub(super) async fn bits(
-    clock: &dyn Clock,
-    facts: &dyn FactSource,
-    gateway: &Address,
-    of: &[NodeId],
-    marked: bool,
-) {
-    in_time(clock, &format!("{gateway} hears that the bit of {of:?} is {marked}"), async || {
-        let rows = liveness(facts, gateway).await;
-        let so = |n: &NodeId| rows.iter().any(|r| r.node_id == *n && r.decommissioning == Some(marked));
-        of.iter().all(so).then_some(())
-    })
-    .await;
-}
-
-pub(super) fn known<'a, T>(what: &str, fact: &'a Fact<T>) -> &'a T {
+/// Returns the value of a fact. Panics with `what` if it is unknown.
+pub(super) fn expect_known<'a, T>(what: &str, fact: &'a Fact<T>) -> &'a T {
     match fact {
         Fact::Known(value) => value,
         Fact::Unknown(why) => panic!("{what} is unknown: {why}"),
