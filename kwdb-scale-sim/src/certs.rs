@@ -35,7 +35,7 @@ pub(crate) const CA_HOURS: u64 = 87_840;
 pub(crate) const CERT_HOURS: u64 = 43_920;
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn lifetime_of(hours: u64) -> Duration {
+fn from_hours(hours: u64) -> Duration {
     Duration::from_secs(hours * HOUR.as_secs())
 }
 
@@ -52,7 +52,7 @@ impl Key {
         let text = fs::read_to_string(path)?;
         match PrivateKey::from_pkcs1_pem(&text) {
             Ok(key) => Ok(Self(key)),
-            Err(e) => PrivateKey::from_pkcs8_pem(&text).map(Self).map_err(|_| io::Error::other(e)),
+            Err(error) => PrivateKey::from_pkcs8_pem(&text).map(Self).map_err(|_| io::Error::other(error)),
         }
     }
 
@@ -64,19 +64,21 @@ impl Key {
         Ok(self.0.to_pkcs8_der().map_err(io::Error::other)?.as_bytes().to_vec())
     }
 
-    fn pair(&self) -> io::Result<KeyPair> {
+    fn signing_pair(&self) -> io::Result<KeyPair> {
         let der = self.0.to_pkcs8_der().map_err(io::Error::other)?;
-        let signs = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_bytes().into(), &PKCS_RSA_SHA256);
-        signs.map_err(io::Error::other)
+        let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_bytes().into(), &PKCS_RSA_SHA256);
+        pair.map_err(io::Error::other)
     }
 
-    /// Generates `n` keys in parallel, since finding primes takes nearly all of the time.
-    fn many(n: usize) -> io::Result<Vec<Self>> {
+    /// Generates `count` keys in parallel, since finding primes takes nearly all of the time.
+    fn generate_many(count: usize) -> io::Result<Vec<Self>> {
         std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..n).map(|_| scope.spawn(|| Self::new(2048))).collect();
+            let threads: Vec<_> = (0..count).map(|_| scope.spawn(|| Self::new(2048))).collect();
             threads
                 .into_iter()
-                .map(|t| t.join().unwrap_or_else(|_| Err(io::Error::other("key generation failed"))))
+                .map(|thread| {
+                    thread.join().unwrap_or_else(|_| Err(io::Error::other("key generation failed")))
+                })
                 .collect()
         })
     }
@@ -88,7 +90,7 @@ pub(crate) struct Authority(Issuer<'static, KeyPair>);
 impl Authority {
     /// Creates a self-signed CA, and returns it with its certificate in PEM.
     pub(crate) fn new(key: &Key, lifetime: Duration) -> io::Result<(Self, String)> {
-        let mut ca = params("KWDB CA", lifetime);
+        let mut ca = common_params("KWDB CA", lifetime);
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         ca.key_usages = vec![
             KeyUsagePurpose::DigitalSignature,
@@ -96,32 +98,32 @@ impl Authority {
             KeyUsagePurpose::KeyCertSign,
             KeyUsagePurpose::KeyEncipherment,
         ];
-        let pair = key.pair()?;
+        let pair = key.signing_pair()?;
         let cert = ca.self_signed(&pair).map_err(io::Error::other)?;
         Ok((Self(Issuer::new(ca, pair)), cert.pem()))
     }
 
     /// Loads an existing CA from its key and certificate.
-    pub(crate) fn of(key: &Key, certificate: &Path) -> io::Result<Self> {
-        let mut ca = params("KWDB CA", lifetime_of(CA_HOURS));
+    pub(crate) fn load(key: &Key, certificate: &Path) -> io::Result<Self> {
+        let mut ca = common_params("KWDB CA", from_hours(CA_HOURS));
         let der = CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?;
-        if let Some(id) = subject_key(&der) {
+        if let Some(id) = subject_key_id(&der) {
             ca.key_identifier_method = KeyIdMethod::PreSpecified(id);
         }
-        Ok(Self(Issuer::new(ca, key.pair()?)))
+        Ok(Self(Issuer::new(ca, key.signing_pair()?)))
     }
 
     /// Returns `true` if the certificate contains this CA's public key.
-    pub(crate) fn fits(&self, certificate: &Path) -> io::Result<bool> {
+    pub(crate) fn is_key_of(&self, certificate: &Path) -> io::Result<bool> {
         let der = CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?;
         let public = self.0.key().public_key_raw();
-        Ok(der.windows(public.len()).any(|w| w == public))
+        Ok(der.windows(public.len()).any(|window| window == public))
     }
 
     /// Issues a node certificate in PEM, valid for these names and addresses.
-    pub(crate) fn node(&self, key: &Key, hosts: &[&str], lifetime: Duration) -> io::Result<String> {
-        let mut node = params("node", lifetime);
-        let names: Vec<String> = hosts.iter().map(|h| (*h).to_owned()).collect();
+    pub(crate) fn issue_node(&self, key: &Key, hosts: &[&str], lifetime: Duration) -> io::Result<String> {
+        let mut node = common_params("node", lifetime);
+        let names: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         node.subject_alt_names = CertificateParams::new(names).map_err(io::Error::other)?.subject_alt_names;
         node.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -129,8 +131,8 @@ impl Authority {
     }
 
     /// Issues a client certificate for `user` in PEM.
-    pub(crate) fn client(&self, key: &Key, user: &str, lifetime: Duration) -> io::Result<String> {
-        let mut client = params(user, lifetime);
+    pub(crate) fn issue_client(&self, key: &Key, user: &str, lifetime: Duration) -> io::Result<String> {
+        let mut client = common_params(user, lifetime);
         client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(client, key)
     }
@@ -138,7 +140,7 @@ impl Authority {
     fn sign(&self, mut params: CertificateParams, key: &Key) -> io::Result<String> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.use_authority_key_identifier_extension = true;
-        let cert: Certificate = params.signed_by(&key.pair()?, &self.0).map_err(io::Error::other)?;
+        let cert: Certificate = params.signed_by(&key.signing_pair()?, &self.0).map_err(io::Error::other)?;
         Ok(cert.pem())
     }
 }
@@ -158,7 +160,7 @@ pub fn create_ca(dir: &Path) -> io::Result<()> {
 /// Fails if `ca` has no usable `ca.key`, or if a file already exists or cannot be written.
 pub fn create_node(ca: &Path, dir: &Path, hosts: &[&str]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let authority = Authority::of(&Key::read(&ca.join("ca.key"))?, &ca.join("ca.crt"))?;
+    let authority = Authority::load(&Key::read(&ca.join("ca.key"))?, &ca.join("ca.crt"))?;
     write_node(dir, hosts, &Key::new(2048)?, &authority)
 }
 
@@ -172,14 +174,18 @@ pub fn create_node(ca: &Path, dir: &Path, hosts: &[&str]) -> io::Result<()> {
 /// Fails if a file cannot be written, or with `AlreadyExists` if one exists. Nothing is overwritten.
 pub fn create(dir: &Path, hosts: &[&str], users: &[&str]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let mut keys = Key::many(2 + users.len())?.into_iter();
-    let mut key = || keys.next().ok_or_else(|| io::Error::other("a key is missing"));
-    let authority = write_ca(dir, &key()?)?;
-    write_node(dir, hosts, &key()?, &authority)?;
+    let mut keys = Key::generate_many(2 + users.len())?.into_iter();
+
+    let authority = write_ca(dir, &next_key(&mut keys)?)?;
+    write_node(dir, hosts, &next_key(&mut keys)?, &authority)?;
     for user in users {
-        write_client(dir, user, &key()?, &authority)?;
+        write_client(dir, user, &next_key(&mut keys)?, &authority)?;
     }
     Ok(())
+}
+
+fn next_key(keys: &mut impl Iterator<Item = Key>) -> io::Result<Key> {
+    keys.next().ok_or_else(|| io::Error::other("a key is missing"))
 }
 
 /// Creates `client.<user>.crt` and `client.<user>.key`, signed by the CA in `dir`.
@@ -187,75 +193,99 @@ pub fn create(dir: &Path, hosts: &[&str], users: &[&str]) -> io::Result<()> {
 /// # Errors
 /// Fails if `dir` has no usable `ca.crt` and `ca.key`, or if a file already exists or cannot be written.
 pub fn create_client(dir: &Path, user: &str) -> io::Result<()> {
-    let authority = Authority::of(&Key::read(&dir.join("ca.key"))?, &dir.join("ca.crt"))?;
+    let authority = Authority::load(&Key::read(&dir.join("ca.key"))?, &dir.join("ca.crt"))?;
     write_client(dir, user, &Key::new(2048)?, &authority)
 }
 
 fn write_ca(dir: &Path, key: &Key) -> io::Result<Authority> {
-    let (authority, cert) = Authority::new(key, lifetime_of(CA_HOURS))?;
-    write(dir, "ca.key", 0o600, &key.pkcs1_pem()?)?;
-    write(dir, "ca.crt", 0o644, &cert)?;
+    let (authority, cert) = Authority::new(key, from_hours(CA_HOURS))?;
+    write_new_file(dir, "ca.key", 0o600, &key.pkcs1_pem()?)?;
+    write_new_file(dir, "ca.crt", 0o644, &cert)?;
     Ok(authority)
 }
 
 fn write_node(dir: &Path, hosts: &[&str], key: &Key, authority: &Authority) -> io::Result<()> {
-    let cert = authority.node(key, hosts, lifetime_of(CERT_HOURS))?;
-    write(dir, "node.key", 0o600, &key.pkcs1_pem()?)?;
-    write(dir, "node.crt", 0o644, &cert)
+    let cert = authority.issue_node(key, hosts, from_hours(CERT_HOURS))?;
+    write_new_file(dir, "node.key", 0o600, &key.pkcs1_pem()?)?;
+    write_new_file(dir, "node.crt", 0o644, &cert)
 }
 
 fn write_client(dir: &Path, user: &str, key: &Key, authority: &Authority) -> io::Result<()> {
-    let cert = authority.client(key, user, lifetime_of(CERT_HOURS))?;
-    write(dir, &format!("client.{user}.key"), 0o600, &key.pkcs1_pem()?)?;
-    write(dir, &format!("client.{user}.crt"), 0o644, &cert)
+    let cert = authority.issue_client(key, user, from_hours(CERT_HOURS))?;
+    write_new_file(dir, &format!("client.{user}.key"), 0o600, &key.pkcs1_pem()?)?;
+    write_new_file(dir, &format!("client.{user}.crt"), 0o644, &cert)
 }
 
 /// The subject's common name of a certificate in DER.
 pub(crate) fn common_name(der: &[u8]) -> Option<String> {
-    let (_, certificate, _) = tlv(der)?;
-    let (_, mut rest, _) = tlv(certificate)?;
-    // [0] version, serial number, signature algorithm, issuer, validity; then the subject.
+    const COMMON_NAME_OID: [u8; 3] = [0x55, 0x04, 0x03];
+
+    let certificate = first_element(der)?.content;
+    let mut fields = first_element(certificate)?.content;
+    // The version, serial number, signature algorithm, issuer and validity come before the subject.
     for _ in 0..5 {
-        rest = tlv(rest)?.2;
+        fields = first_element(fields)?.rest;
     }
-    let (_, mut names, _) = tlv(rest)?;
-    while !names.is_empty() {
-        let (_, set, after) = tlv(names)?;
-        let (_, attribute, _) = tlv(set)?;
-        let (_, oid, value) = tlv(attribute)?;
-        if oid == [0x55, 0x04, 0x03] {
-            return String::from_utf8(tlv(value)?.1.to_vec()).ok();
+
+    // The subject is a list of sets. Each holds an attribute, which is an OID followed by a value.
+    let mut subject = first_element(fields)?.content;
+    while !subject.is_empty() {
+        let set = first_element(subject)?;
+        let attribute = first_element(set.content)?;
+        let oid = first_element(attribute.content)?;
+        if oid.content == COMMON_NAME_OID {
+            let value = first_element(oid.rest)?;
+            return String::from_utf8(value.content.to_vec()).ok();
         }
-        names = after;
+        subject = set.rest;
     }
     None
 }
 
-/// Splits off the first DER element, and returns its tag, its content and the remaining bytes.
-fn tlv(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&tag, rest) = der.split_first()?;
-    let (&first, rest) = rest.split_first()?;
-    let (len, rest) = if first < 0x80 {
-        (usize::from(first), rest)
-    } else {
-        let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-        (bytes.iter().try_fold(0usize, |n, b| n.checked_mul(256)?.checked_add(usize::from(*b)))?, rest)
-    };
-    let (content, rest) = rest.split_at_checked(len)?;
-    Some((tag, content, rest))
+/// The content of a DER element, and the bytes that follow it.
+struct Element<'a> {
+    content: &'a [u8],
+    rest: &'a [u8],
+}
+
+/// Splits off the first DER element, which is a tag, a length and the content.
+fn first_element(der: &[u8]) -> Option<Element<'_>> {
+    let (_tag, rest) = der.split_first()?;
+    let (length, rest) = split_length(rest)?;
+    let (content, rest) = rest.split_at_checked(length)?;
+    Some(Element { content, rest })
+}
+
+/// Decodes a DER length, and also returns the bytes that follow it.
+fn split_length(der: &[u8]) -> Option<(usize, &[u8])> {
+    let (&first, rest) = der.split_first()?;
+    if first < 0x80 {
+        return Some((usize::from(first), rest));
+    }
+
+    // In the long form, the low bits of the first byte count the bytes of a big-endian number.
+    let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+    let mut length = 0_usize;
+    for &byte in bytes {
+        length = length.checked_mul(256)?.checked_add(usize::from(byte))?;
+    }
+    Some((length, rest))
 }
 
 /// The subject key identifier of a certificate in DER.
-fn subject_key(der: &[u8]) -> Option<Vec<u8>> {
+fn subject_key_id(der: &[u8]) -> Option<Vec<u8>> {
     const OID: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x0e];
-    let at = der.windows(OID.len()).position(|w| w == OID)?;
-    let (_, value, _) = tlv(der.get(at + OID.len()..)?)?;
-    Some(tlv(value)?.1.to_vec())
+    let oid_start = der.windows(OID.len()).position(|window| window == OID)?;
+    let extension = first_element(der.get(oid_start + OID.len()..)?)?;
+    let identifier = first_element(extension.content)?;
+    Some(identifier.content.to_vec())
 }
 
-fn params(common_name: &str, lifetime: Duration) -> CertificateParams {
+/// Returns the parameters that all certificates share. They are valid from one day ago.
+fn common_params(common_name: &str, lifetime: Duration) -> CertificateParams {
     let now = Duration::from_secs(u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default());
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
+
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "KWDB");
@@ -265,7 +295,7 @@ fn params(common_name: &str, lifetime: Duration) -> CertificateParams {
     params
 }
 
-fn write(dir: &Path, name: &str, mode: u32, content: &str) -> io::Result<()> {
+fn write_new_file(dir: &Path, name: &str, mode: u32, content: &str) -> io::Result<()> {
     fs::OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -283,11 +313,14 @@ mod tests {
     #[test]
     fn reads_pkcs1_and_pkcs8_keys() {
         let tmp = tempfile::tempdir().unwrap();
-        let (key, path) = (Key::new(2048).unwrap(), tmp.path().join("ca.key"));
+        let key = Key::new(2048).unwrap();
+        let path = tmp.path().join("ca.key");
+
         for pem in [key.pkcs1_pem().unwrap(), key.0.to_pkcs8_pem(LineEnding::LF).unwrap().to_string()] {
             fs::write(&path, pem).unwrap();
             assert_eq!(Key::read(&path).unwrap().0, key.0);
         }
+
         fs::write(&path, "garbage").unwrap();
         assert!(Key::read(&path).is_err());
     }
@@ -298,6 +331,7 @@ mod tests {
         let dir = tmp.path().join("certs");
         create(&dir, &["127.0.0.1", "localhost"], &["root"]).unwrap();
         create_client(&dir, "alice").unwrap();
+
         for (file, name) in
             [("ca", "KWDB CA"), ("node", "node"), ("client.root", "root"), ("client.alice", "alice")]
         {
@@ -307,13 +341,15 @@ mod tests {
             assert!(fs::read_to_string(&key).unwrap().starts_with("-----BEGIN RSA PRIVATE KEY-----\n"));
             assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
         }
+
         // Like those of the real kwbase, the certificates contain the identifier of the CA's key.
         let ca = CertificateDer::from_pem_file(dir.join("ca.crt")).unwrap();
-        let id = subject_key(&ca).unwrap();
+        let id = subject_key_id(&ca).unwrap();
         for file in ["node.crt", "client.root.crt", "client.alice.crt"] {
             let cert = CertificateDer::from_pem_file(dir.join(file)).unwrap();
-            assert!(cert.windows(id.len()).any(|w| w == id), "{file}");
+            assert!(cert.windows(id.len()).any(|window| window == id), "{file}");
         }
+
         assert_eq!(create(&dir, &["127.0.0.1"], &[]).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio_rustls::TlsAcceptor;
 
-use crate::pgwire::{Stream, with_prefix};
+use crate::pgwire::{Stream, TLS_HANDSHAKE, with_prefix};
 
 /// The result of `/health?ready=1`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -26,55 +26,96 @@ pub(crate) async fn serve<S: Stream>(
     let first = stream.read_u8().await?;
     let stream = with_prefix(vec![first], stream);
     match tls {
-        Some(acceptor) if first == 0x16 => requests(acceptor.accept(stream).await?, false, readiness).await,
-        tls => requests(stream, tls.is_some(), readiness).await,
+        Some(acceptor) if first == TLS_HANDSHAKE => {
+            let stream = acceptor.accept(stream).await?;
+            serve_requests(stream, OtherPaths::NotFound, readiness).await
+        }
+        Some(_) => serve_requests(stream, OtherPaths::RedirectToHttps, readiness).await,
+        None => serve_requests(stream, OtherPaths::NotFound, readiness).await,
     }
 }
 
-async fn requests<S: Stream>(stream: S, redirect: bool, readiness: impl Fn() -> Readiness) -> io::Result<()> {
+/// The response to every path except `/health`.
+#[derive(Clone, Copy)]
+enum OtherPaths {
+    NotFound,
+    RedirectToHttps,
+}
+
+/// The parts of a request that the response depends on.
+struct Request {
+    /// The path and the query.
+    target: String,
+    host: String,
+    closes_connection: bool,
+}
+
+async fn serve_requests<S: Stream>(
+    stream: S,
+    other_paths: OtherPaths,
+    readiness: impl Fn() -> Readiness,
+) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
-    loop {
-        let mut head = (&mut stream).take(MAX_HEAD);
-        let mut request = String::new();
-        if head.read_line(&mut request).await? == 0 {
-            return Ok(());
-        }
-        let (mut line, mut host, mut close) =
-            (String::new(), String::new(), request.ends_with("HTTP/1.0\r\n"));
-        while head.read_line(&mut line).await? > 2 {
-            let (name, value) = line.split_once(':').unwrap_or_default();
-            match name.to_ascii_lowercase().as_str() {
-                "host" => value.trim().clone_into(&mut host),
-                "connection" => close |= value.trim().eq_ignore_ascii_case("close"),
-                _ => {}
-            }
-            line.clear();
-        }
-        let target = request.split_whitespace().nth(1).unwrap_or_default();
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let answer = match path {
-            "/health" if query.split('&').any(|p| matches!(p, "ready=1" | "ready=true")) => match readiness()
-            {
-                Readiness::Ready => response("200 OK", HEALTHY),
-                Readiness::Not(why) => unavailable(why),
-            },
-            "/health" => response("200 OK", HEALTHY),
-            _ if redirect => format!(
-                "HTTP/1.1 307 Temporary Redirect\r\nLocation: https://{host}{target}\r\nContent-Length: 0\r\n\r\n"
-            ),
-            _ => response("404 Not Found", "Not Found\n"),
-        };
+    while let Some(request) = read_request(&mut stream).await? {
+        let answer = respond(&request, other_paths, &readiness);
         stream.write_all(answer.as_bytes()).await?;
         stream.flush().await?;
-        if close {
+
+        if request.closes_connection {
             return stream.shutdown().await;
         }
+    }
+    Ok(())
+}
+
+/// Reads a request line and its headers. Returns `None` at the end of the stream.
+async fn read_request<S: Stream>(stream: &mut BufReader<S>) -> io::Result<Option<Request>> {
+    let mut head = stream.take(MAX_HEAD);
+    let mut request_line = String::new();
+    if head.read_line(&mut request_line).await? == 0 {
+        return Ok(None);
+    }
+    let mut request = Request {
+        target: request_line.split_whitespace().nth(1).unwrap_or_default().to_owned(),
+        host: String::new(),
+        closes_connection: request_line.ends_with("HTTP/1.0\r\n"),
+    };
+
+    // An empty line ends the headers.
+    let mut header = String::new();
+    while head.read_line(&mut header).await? > "\r\n".len() {
+        let (name, value) = header.split_once(':').unwrap_or_default();
+        match name.to_ascii_lowercase().as_str() {
+            "host" => value.trim().clone_into(&mut request.host),
+            "connection" => request.closes_connection |= value.trim().eq_ignore_ascii_case("close"),
+            _ => {}
+        }
+        header.clear();
+    }
+    Ok(Some(request))
+}
+
+fn respond(request: &Request, other_paths: OtherPaths, readiness: &impl Fn() -> Readiness) -> String {
+    let Request { target, host, .. } = request;
+    let (path, query) = target.split_once('?').unwrap_or((target.as_str(), ""));
+    let asks_readiness = query.split('&').any(|parameter| matches!(parameter, "ready=1" | "ready=true"));
+
+    match (path, other_paths) {
+        ("/health", _) if asks_readiness => match readiness() {
+            Readiness::Ready => response("200 OK", HEALTHY),
+            Readiness::Not(why) => unavailable_response(why),
+        },
+        ("/health", _) => response("200 OK", HEALTHY),
+        (_, OtherPaths::RedirectToHttps) => format!(
+            "HTTP/1.1 307 Temporary Redirect\r\nLocation: https://{host}{target}\r\nContent-Length: 0\r\n\r\n"
+        ),
+        (_, OtherPaths::NotFound) => response("404 Not Found", "Not Found\n"),
     }
 }
 
 const HEALTHY: &str = "{\n\n}";
 
-fn unavailable(message: &str) -> String {
+fn unavailable_response(message: &str) -> String {
     let body = format!(
         "{{\n  \"error\": \"{message}\",\n  \"message\": \"{message}\",\n  \"code\": 14,\n  \"details\": [\n  ]\n}}"
     );

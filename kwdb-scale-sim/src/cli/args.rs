@@ -18,23 +18,71 @@ pub(crate) struct Args {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct BadFlag(pub(crate) String);
 
-/// A flag: long name, its one-letter form, and whether it takes a value.
-pub(crate) type Flag = (&'static str, &'static str, bool);
+/// A flag that a command accepts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flag {
+    name: &'static str,
+    short: Option<&'static str>,
+    takes_value: bool,
+}
+
+impl Flag {
+    /// A flag that needs a value.
+    pub(crate) const fn with_value(name: &'static str) -> Self {
+        Self { name, short: None, takes_value: true }
+    }
+
+    /// A flag that is on or off.
+    pub(crate) const fn switch(name: &'static str) -> Self {
+        Self { name, short: None, takes_value: false }
+    }
+
+    /// Adds the flag's one-letter form.
+    pub(crate) const fn or_short(self, letter: &'static str) -> Self {
+        Self { short: Some(letter), ..self }
+    }
+
+    /// Finds the flag that is written `--name` or `-n`.
+    fn find(written: &str, known: &[&[Self]]) -> Result<Self, BadFlag> {
+        let mut flags = known.iter().flat_map(|group| group.iter().copied());
+        if let Some(long) = written.strip_prefix("--") {
+            let found = flags.find(|flag| flag.name == long);
+            return found.ok_or_else(|| BadFlag(format!("unknown flag: {written}")));
+        }
+
+        let short = written.strip_prefix('-').unwrap_or(written);
+        flags.find(|flag| flag.short == Some(short)).ok_or_else(|| {
+            let letter: String = short.chars().take(1).collect();
+            BadFlag(format!("unknown shorthand flag: '{letter}' in {written}"))
+        })
+    }
+
+    /// Fails if a switch has a value other than `true` or `false`. `--logtostderr` also takes a severity.
+    fn check_value(self, value: &str) -> Result<(), BadFlag> {
+        let name = self.name;
+        if self.takes_value || matches!(value, "true" | "false") || name == "logtostderr" {
+            return Ok(());
+        }
+        Err(BadFlag(format!(
+            "invalid argument \"{value}\" for \"--{name}\" flag: strconv.ParseBool: parsing \"{value}\": invalid syntax"
+        )))
+    }
+}
 
 /// Flags of every client command.
 pub(crate) const CLIENT: &[Flag] = &[
-    ("host", "", true),
-    ("port", "p", true),
-    ("insecure", "", false),
-    ("certs-dir", "", true),
-    ("cert-principal-map", "", true),
-    ("url", "", true),
-    ("cluster-name", "", true),
-    ("disable-cluster-name-verification", "", false),
-    ("logtostderr", "", false),
-    ("no-color", "", false),
-    ("vmodule", "", true),
-    ("help", "h", false),
+    Flag::with_value("host"),
+    Flag::with_value("port").or_short("p"),
+    Flag::switch("insecure"),
+    Flag::with_value("certs-dir"),
+    Flag::with_value("cert-principal-map"),
+    Flag::with_value("url"),
+    Flag::with_value("cluster-name"),
+    Flag::switch("disable-cluster-name-verification"),
+    Flag::switch("logtostderr"),
+    Flag::switch("no-color"),
+    Flag::with_value("vmodule"),
+    Flag::switch("help").or_short("h"),
 ];
 
 impl Args {
@@ -42,59 +90,51 @@ impl Args {
     pub(crate) fn parse(words: &[String], known: &[&[Flag]]) -> Result<Self, BadFlag> {
         let mut args = Self::default();
         let mut rest = words.iter();
-        let mut only_words = false;
+        let mut flags_have_ended = false;
         while let Some(word) = rest.next() {
-            if only_words || !word.starts_with('-') || word == "-" {
+            if flags_have_ended || !word.starts_with('-') || word == "-" {
                 args.words.push(word.clone());
                 continue;
             }
             if word == "--" {
-                only_words = true;
+                flags_have_ended = true;
                 continue;
             }
-            let (name, mut value) = match word.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
+
+            let (name, attached_value) = match word.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
                 None => (word.as_str(), None),
             };
-            let mut all = known.iter().flat_map(|k| k.iter());
-            let found = match name.strip_prefix("--") {
-                Some(long) => all.find(|f| f.0 == long),
-                None => all.find(|f| !f.1.is_empty() && name.strip_prefix('-') == Some(f.1)),
+            let flag = Flag::find(name, known)?;
+
+            let value = match attached_value {
+                Some(value) => value,
+                None if flag.takes_value => match rest.next() {
+                    Some(next_word) => next_word.as_str(),
+                    None => return Err(BadFlag(format!("flag needs an argument: {name}"))),
+                },
+                None => "true",
             };
-            let Some((flag, _, takes_value)) = found else {
-                return Err(BadFlag(match name.strip_prefix("--") {
-                    Some(_) => format!("unknown flag: {name}"),
-                    None => {
-                        let letter: String = name.chars().skip(1).take(1).collect();
-                        format!("unknown shorthand flag: '{letter}' in {name}")
-                    }
-                }));
-            };
-            if value.is_none() {
-                value = if *takes_value { rest.next().cloned() } else { Some("true".to_owned()) };
-            }
-            let Some(value) = value else {
-                return Err(BadFlag(format!("flag needs an argument: {name}")));
-            };
-            if !takes_value && value != "true" && value != "false" && *flag != "logtostderr" {
-                return Err(BadFlag(format!(
-                    "invalid argument \"{value}\" for \"--{flag}\" flag: strconv.ParseBool: parsing \"{value}\": invalid syntax"
-                )));
-            }
-            args.flags.entry(flag).or_default().push(value);
+            flag.check_value(value)?;
+            args.flags.entry(flag.name).or_default().push(value.to_owned());
         }
         Ok(args)
     }
 
     /// The last value of a flag.
     pub(crate) fn get(&self, flag: &str) -> Option<&str> {
-        self.flags.get(flag).and_then(|v| v.last()).map(String::as_str)
+        self.flags.get(flag).and_then(|values| values.last()).map(String::as_str)
     }
 
     /// All values of a flag, lists split at commas.
     pub(crate) fn list(&self, flag: &str) -> Vec<String> {
         let values = self.flags.get(flag).map(Vec::as_slice).unwrap_or_default();
-        values.iter().flat_map(|v| v.split(',')).filter(|v| !v.is_empty()).map(str::to_owned).collect()
+        values
+            .iter()
+            .flat_map(|value| value.split(','))
+            .filter(|value| !value.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns all values of a flag, without splitting them.
@@ -103,7 +143,7 @@ impl Args {
     }
 
     pub(crate) fn is_set(&self, flag: &str) -> bool {
-        self.get(flag).is_some_and(|v| v != "false")
+        self.get(flag).is_some_and(|value| value != "false")
     }
 }
 
@@ -111,11 +151,13 @@ impl Args {
 pub(crate) fn full_address(text: &str, default_port: &str) -> Address {
     let bare = text.trim();
     let (host, port) = match bare.rsplit_once(':') {
-        Some((h, p)) if !h.contains(':') || h.ends_with(']') => (h, p),
+        // The colons of an IPv6 address without brackets do not begin a port.
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port),
         _ => (bare, ""),
     };
     let host = if host.is_empty() { "localhost" } else { host };
-    Address::new(format!("{host}:{}", if port.is_empty() { default_port } else { port }))
+    let port = if port.is_empty() { default_port } else { port };
+    Address::new(format!("{host}:{port}"))
 }
 
 #[cfg(test)]
@@ -124,7 +166,7 @@ mod tests {
 
     fn parse(line: &str) -> Result<Args, BadFlag> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        Args::parse(&words, &[CLIENT, &[("wait", "", true)]])
+        Args::parse(&words, &[CLIENT, &[Flag::with_value("wait")]])
     }
 
     #[test]

@@ -7,7 +7,7 @@ use kwdb_scale_core::topology::Address;
 
 use super::ClientEnv;
 use super::args::{Args, full_address};
-use crate::model::{Cluster, Phase, QueryError, RpcError, Security};
+use crate::model::{Cluster, Phase, ProcessView, QueryError, RpcError, Security};
 
 /// Time that a command takes to start and connect.
 pub(crate) const LATENCY: Duration = Duration::from_millis(70);
@@ -25,166 +25,171 @@ pub(crate) struct Client {
     /// The CA that the client trusts, unless it is insecure.
     security: Security,
     /// True if the client has root's certificate.
-    root: bool,
+    has_root_certificate: bool,
     /// The value of `--cluster-name`, empty if not given. `None` if verification is disabled.
     cluster_name: Option<String>,
     pub(crate) warnings: String,
 }
 
 impl Client {
+    /// Reads the connection flags of `command`. Fails with kwbase's message if the CA's certificate is missing.
     pub(crate) fn new(args: &Args, env: &ClientEnv, command: &str) -> Result<Self, String> {
         let mut warnings = String::new();
-        let mut host = args.get("host").unwrap_or_default().to_owned();
-        if let Some(url) = args.get("url") {
-            let rest = url.split_once("://").map_or(url, |(_, r)| r);
-            let rest = rest.split(['?']).next().unwrap_or(rest);
-            let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
-            let (user, place) = authority.rsplit_once('@').unwrap_or(("", authority));
-            if !user.is_empty() {
-                warnings += &format!(
-                    "warning: --url specifies user/password, but command \"{command}\" does not accept user/password details - details ignored\n"
-                );
-            }
-            if !database.is_empty() {
-                warnings += &format!(
-                    "warning: --url specifies database \"{database}\", but command \"{command}\" does not accept a database name - database name ignored\n"
-                );
-            }
-            host = place.to_owned();
-        }
-        let address = full_address(&host, args.get("port").unwrap_or("26257"));
+        let host = match args.get("url") {
+            Some(url) => host_of_url(url, command, &mut warnings),
+            None => args.get("host").unwrap_or_default(),
+        };
+        let address = full_address(host, args.get("port").unwrap_or("26257"));
+
         let cluster_name = (!args.is_set("disable-cluster-name-verification"))
             .then(|| args.get("cluster-name").unwrap_or_default().to_owned());
         if args.is_set("insecure") {
-            return Ok(Self { address, security: Security::Insecure, root: false, cluster_name, warnings });
+            return Ok(Self {
+                address,
+                security: Security::Insecure,
+                has_root_certificate: false,
+                cluster_name,
+                warnings,
+            });
         }
+
         let dir = args.get("certs-dir").map(str::to_owned).or_else(|| env.default_certs.clone());
-        let certs = dir.and_then(|d| env.certs.get(d.trim_end_matches('/')));
-        let Some(ca) = certs.and_then(|c| c.ca.clone()) else {
+        let certs = dir.and_then(|dir| env.certs.get(dir.trim_end_matches('/')));
+        let Some(ca) = certs.and_then(|certs| certs.ca.clone()) else {
             return Err(format!("{NO_CERTS}problem with CA certificate: not found"));
         };
-        let root = certs.is_some_and(|c| c.clients.iter().any(|u| u == "root"));
-        Ok(Self { address, security: Security::Ca(ca), root, cluster_name, warnings })
+        let has_root_certificate = certs.is_some_and(|certs| certs.clients.iter().any(|user| user == "root"));
+        Ok(Self { address, security: Security::Ca(ca), has_root_certificate, cluster_name, warnings })
     }
 
     /// Returns the address as the server spells it, treating `localhost` and 127.0.0.1 as the same.
-    fn resolved(&self, cluster: &Cluster) -> Address {
+    fn server_address(&self, cluster: &Cluster) -> Address {
         let port = self.address.port().unwrap_or(26257);
-        let other = match self.address.host() {
+        let alias = match self.address.host() {
             "localhost" => Some(Address::new(format!("127.0.0.1:{port}"))),
             "127.0.0.1" => Some(Address::new(format!("localhost:{port}"))),
             _ => None,
         };
-        match other {
-            Some(other) if !cluster.listening(&self.address) && cluster.listening(&other) => other,
+        match alias {
+            Some(alias) if !cluster.listening(&self.address) && cluster.listening(&alias) => alias,
             _ => self.address.clone(),
         }
     }
 
     /// Connects over SQL. Returns `Ok(None)` while the server has not replied yet.
-    pub(crate) fn sql(
+    pub(crate) fn connect_sql(
         &self,
         cluster: &Cluster,
         since: Timestamp,
         stdout: &mut String,
     ) -> Result<Option<Address>, String> {
-        let address = self.resolved(cluster);
-        let Some(process) = cluster.process(&address).filter(|p| !matches!(p.phase, Phase::Exited { .. }))
-        else {
+        let address = self.server_address(cluster);
+        let Some(process) = running_process(cluster, &address) else {
             return Err(format!("{DIAL}dial tcp {}: connect: connection refused", self.address));
         };
         if process.sql_address != address {
             return Err("server closed the connection.\nIs this a KwDB node?\n\nEOF".to_owned());
         }
+
         let answers = cluster.gateway(&address) != Err(QueryError::Hang);
         if process.frozen || (!answers && process.node.is_none()) {
-            return self.stalled(cluster, since);
+            return self.wait_or_time_out(cluster, since);
         }
-        match (&self.security, &process.security) {
-            (Security::Insecure, Security::Ca(_)) => {
-                return Err("password authentication failed for user root".to_owned());
-            }
-            (Security::Ca(_), Security::Insecure) => {
-                return Err("cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\npq: SSL is not enabled on the server".to_owned());
-            }
-            (own, other) if !own.meets(other) => {
-                return Err("SSL authentication error while connecting.\n\nx509: certificate signed by unknown authority".to_owned());
-            }
-            (Security::Ca(_), _) if !self.root => {
-                stdout.push_str("Enter password: ");
-                return Err("inappropriate ioctl for device".to_owned());
-            }
-            _ => {}
-        }
+
+        self.check_sql_security(&process.security, stdout)?;
         match cluster.gateway(&address) {
             Ok(_) => Ok(Some(address)),
             Err(QueryError::NotAccepting) => {
                 Err("server is not accepting clients\nSQLSTATE: 57P01".to_owned())
             }
-            Err(_) => self.stalled(cluster, since),
+            Err(_) => self.wait_or_time_out(cluster, since),
         }
     }
 
-    fn stalled(&self, cluster: &Cluster, since: Timestamp) -> Result<Option<Address>, String> {
+    /// Fails with kwbase's message if this client cannot log in over SQL to a server with this security.
+    fn check_sql_security(&self, server: &Security, stdout: &mut String) -> Result<(), String> {
+        let error = match (&self.security, server) {
+            (Security::Insecure, Security::Ca(_)) => "password authentication failed for user root",
+            (Security::Ca(_), Security::Insecure) => {
+                "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\npq: SSL is not enabled on the server"
+            }
+            (own, other) if !own.meets(other) => {
+                "SSL authentication error while connecting.\n\nx509: certificate signed by unknown authority"
+            }
+            (Security::Ca(_), _) if !self.has_root_certificate => {
+                // The real kwbase prompts for a password, and fails because there is no terminal.
+                stdout.push_str("Enter password: ");
+                "inappropriate ioctl for device"
+            }
+            _ => return Ok(()),
+        };
+        Err(error.to_owned())
+    }
+
+    /// Returns `Ok(None)` until a connection that was opened at `since` times out, and then the error.
+    fn wait_or_time_out(&self, cluster: &Cluster, since: Timestamp) -> Result<Option<Address>, String> {
         if cluster.now() < since + CONNECT_TIMEOUT {
             return Ok(None);
         }
+
+        // The message shows the client's ephemeral port, so make one up.
         let port = 40_000 + since.subsec_microsecond() % 20_000;
         Err(format!("{DIAL}read tcp 127.0.0.1:{port}->{}: i/o timeout", self.address))
     }
 
     /// Returns the time at which an unanswered connection times out.
-    pub(crate) fn gives_up(since: Timestamp) -> Timestamp {
+    pub(crate) fn connect_deadline(since: Timestamp) -> Timestamp {
         since + CONNECT_TIMEOUT
     }
 
     /// Connects to the admin service. Returns the node's address, or kwbase's error message.
-    pub(crate) fn rpc(&self, cluster: &Cluster) -> Result<Address, String> {
-        let failed = |reason: &str| {
-            format!(
-                "Failed to connect to the node: initial connection heartbeat failed: rpc error: code = Unavailable desc = all SubConns are in TransientFailure, latest connection error: {reason}"
-            )
-        };
-        let handshake = |e: &str| {
-            failed(&format!("connection error: desc = \"transport: authentication handshake failed: {e}\""))
-        };
-        if self.security.is_secure() && !self.root {
+    pub(crate) fn connect_rpc(&self, cluster: &Cluster) -> Result<Address, String> {
+        if self.security.is_secure() && !self.has_root_certificate {
             return Err(format!("{NO_CERTS}problem with client cert for user root: not found"));
         }
-        let address = self.resolved(cluster);
-        let process = cluster.process(&address).filter(|p| !matches!(p.phase, Phase::Exited { .. }));
-        let Some(process) = process else {
-            let e = format!("dial tcp {}: connect: connection refused", self.address);
-            let e = format!("connection error: desc = \"transport: Error while dialing {e}\"");
-            return Err(format!("{DIAL}{}", failed(&e)));
+
+        let address = self.server_address(cluster);
+        let Some(process) = running_process(cluster, &address) else {
+            let reason = format!("dial tcp {}: connect: connection refused", self.address);
+            let reason = format!("connection error: desc = \"transport: Error while dialing {reason}\"");
+            return Err(format!("{DIAL}{}", heartbeat_error(&reason)));
         };
         if process.address != address {
-            return Err(failed("connection closed"));
+            return Err(heartbeat_error("connection closed"));
         }
-        match (&self.security, &process.security) {
+
+        self.check_rpc_security(&process.security)?;
+        self.check_cluster_name(cluster, &process.address)?;
+        Ok(process.address)
+    }
+
+    /// Fails with kwbase's message if this client cannot call a server with this security.
+    fn check_rpc_security(&self, server: &Security) -> Result<(), String> {
+        match (&self.security, server) {
             (Security::Insecure, Security::Ca(_)) => Err(format!(
                 "server closed the connection.\nIs this a KwDB node?\n\nIf the node is configured to require secure connections,\nremove --insecure and configure secure credentials instead.\n\n{}",
-                failed("connection closed")
+                heartbeat_error("connection closed")
             )),
             (Security::Ca(_), Security::Insecure) => Err(format!(
                 "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\n{}",
-                handshake("tls: first record does not look like a TLS handshake")
+                handshake_error("tls: first record does not look like a TLS handshake")
             )),
             (own, other) if !own.meets(other) => Err(format!(
                 "SSL authentication error while connecting.\n\n{}",
-                handshake("x509: certificate signed by unknown authority")
+                handshake_error("x509: certificate signed by unknown authority")
             )),
-            _ => self.check_name(cluster, &process.address).map(|()| process.address),
+            _ => Ok(()),
         }
     }
 
     /// Compares the cluster names as `checkClusterName` does (rpc/heartbeat.go).
-    fn check_name(&self, cluster: &Cluster, node: &Address) -> Result<(), String> {
+    fn check_cluster_name(&self, cluster: &Cluster, node: &Address) -> Result<(), String> {
         let flags = cluster.start_flags(node);
-        let Some(own) = self.cluster_name.as_deref().filter(|_| !flags.disable_cluster_name_verification)
-        else {
+        if flags.disable_cluster_name_verification {
             return Ok(());
-        };
+        }
+        let Some(own) = self.cluster_name.as_deref() else { return Ok(()) };
+
         let why = match (own, flags.cluster_name.as_deref().unwrap_or_default()) {
             (own, peer) if own == peer => return Ok(()),
             ("", peer) => format!("peer node expects cluster name {peer:?}, use --cluster-name to configure"),
@@ -199,8 +204,44 @@ impl Client {
     }
 }
 
+/// Returns the `host:port` of `--url`, and warns about the parts of it that `command` ignores.
+fn host_of_url<'a>(url: &'a str, command: &str, warnings: &mut String) -> &'a str {
+    let rest = url.split_once("://").map_or(url, |(_scheme, rest)| rest);
+    let rest = rest.split_once('?').map_or(rest, |(rest, _query)| rest);
+    let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+
+    if !user.is_empty() {
+        *warnings += &format!(
+            "warning: --url specifies user/password, but command \"{command}\" does not accept user/password details - details ignored\n"
+        );
+    }
+    if !database.is_empty() {
+        *warnings += &format!(
+            "warning: --url specifies database \"{database}\", but command \"{command}\" does not accept a database name - database name ignored\n"
+        );
+    }
+    host
+}
+
+fn running_process(cluster: &Cluster, address: &Address) -> Option<ProcessView> {
+    cluster.process(address).filter(|process| !matches!(process.phase, Phase::Exited { .. }))
+}
+
+fn heartbeat_error(reason: &str) -> String {
+    format!(
+        "Failed to connect to the node: initial connection heartbeat failed: rpc error: code = Unavailable desc = all SubConns are in TransientFailure, latest connection error: {reason}"
+    )
+}
+
+fn handshake_error(reason: &str) -> String {
+    heartbeat_error(&format!(
+        "connection error: desc = \"transport: authentication handshake failed: {reason}\""
+    ))
+}
+
 /// The gRPC error text of a call that failed.
-pub(crate) fn rpc_text(error: &RpcError, method: &str) -> String {
+pub(crate) fn rpc_error_text(error: &RpcError, method: &str) -> String {
     match error {
         RpcError::WaitingForInit => format!(
             "rpc error: code = Unavailable desc = node waiting for init; /kwbase.server.serverpb.Admin/{method} not available"

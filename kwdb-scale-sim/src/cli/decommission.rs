@@ -7,7 +7,7 @@ use kwdb_scale_core::ports::DecommissionStatus;
 use kwdb_scale_core::topology::NodeId;
 
 use super::args::Args;
-use super::connect::{Client, LATENCY, rpc_text};
+use super::connect::{Client, LATENCY, rpc_error_text};
 use super::status::format_of;
 use super::{Output, Step};
 use crate::model::{Cluster, MembershipStatus, RpcError};
@@ -25,14 +25,22 @@ pub(crate) struct Wait {
     client: Client,
     due: Option<Timestamp>,
     nodes: Option<Vec<NodeId>>,
-    shown: Option<Vec<DecommissionStatus>>,
-    least: u64,
+    last_printed: Option<Vec<DecommissionStatus>>,
+    fewest_replicas: u64,
     pause: Duration,
 }
 
 impl Wait {
     pub(crate) fn new(args: Args, client: Client) -> Self {
-        Self { args, client, due: None, nodes: None, shown: None, least: u64::MAX, pause: FIRST_PAUSE }
+        Self {
+            args,
+            client,
+            due: None,
+            nodes: None,
+            last_printed: None,
+            fewest_replicas: u64::MAX,
+            pause: FIRST_PAUSE,
+        }
     }
 
     pub(crate) fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
@@ -41,64 +49,81 @@ impl Wait {
         if now < due {
             return Step::At(due);
         }
-        let nodes = match &self.nodes {
-            Some(nodes) => nodes.clone(),
-            None => match self.begin(cluster, out) {
-                Ok(nodes) => nodes,
-                Err(step) => return step,
-            },
+
+        let statuses = match self.mark(cluster, out) {
+            Ok(statuses) => statuses,
+            Err(step) => return step,
         };
-        let via = match self.client.rpc(cluster) {
-            Ok(via) => via,
-            Err(text) => return Step::Fail(text),
-        };
-        let status = match cluster.decommission(&via, &nodes) {
-            Ok(status) => status,
-            Err(RpcError::Hang) => return Step::Hang,
-            Err(error) => {
-                out.stderr.push('\n');
-                let text = rpc_text(&error, "Decommission");
-                return Step::Fail(format!("while trying to mark as decommissioning: {text}"));
-            }
-        };
-        let left: u64 = status.iter().map(|s| s.replicas).sum();
-        let marked = status.iter().all(|s| s.decommissioning);
-        if self.shown.as_ref() == Some(&status) {
-            out.stderr.push('.');
-        } else {
-            out.stderr.push('\n');
-            out.stdout += &table(&self.args, &status);
-            self.shown = Some(status);
-        }
-        if left == 0 && marked {
+
+        let replicas_left: u64 = statuses.iter().map(|status| status.replicas).sum();
+        let all_marked = statuses.iter().all(|status| status.decommissioning);
+        self.print_progress(statuses, out);
+        if replicas_left == 0 && all_marked {
             out.stdout += "\nNo more data reported on target nodes. Please verify cluster health before removing the nodes.\n";
             return Step::Done;
         }
         if self.args.get("wait") == Some("none") {
             return Step::Done;
         }
+
         // The call itself takes a few milliseconds.
-        let call = Duration::from_millis(3);
-        let again = if left < self.least {
-            self.least = left;
-            self.pause = FIRST_PAUSE;
-            now + call
-        } else {
-            let pause = self.pause;
-            self.pause = (pause * 2).min(LONGEST_PAUSE);
-            now + pause + call
-        };
-        self.due = Some(again);
-        Step::At(again)
+        let next_call = now + self.next_pause(replicas_left) + Duration::from_millis(3);
+        self.due = Some(next_call);
+        Step::At(next_call)
     }
 
-    fn begin(&mut self, cluster: &Cluster, out: &mut Output) -> Result<Vec<NodeId>, Step> {
-        let nodes = ids(&self.args).map_err(Step::Fail)?;
+    /// Marks the nodes and returns their status. The error is the step that the command takes instead.
+    fn mark(&mut self, cluster: &mut Cluster, out: &mut Output) -> Result<Vec<DecommissionStatus>, Step> {
+        let nodes = match &self.nodes {
+            Some(nodes) => nodes.clone(),
+            None => self.read_nodes_and_warn(cluster, out)?,
+        };
+        let via = self.client.connect_rpc(cluster).map_err(Step::Fail)?;
+
+        match cluster.decommission(&via, &nodes) {
+            Ok(statuses) => Ok(statuses),
+            Err(RpcError::Hang) => Err(Step::Hang),
+            Err(error) => {
+                out.stderr.push('\n');
+                let text = rpc_error_text(&error, "Decommission");
+                Err(Step::Fail(format!("while trying to mark as decommissioning: {text}")))
+            }
+        }
+    }
+
+    /// Prints the table if it has changed, and otherwise a dot.
+    fn print_progress(&mut self, statuses: Vec<DecommissionStatus>, out: &mut Output) {
+        if self.last_printed.as_ref() == Some(&statuses) {
+            out.stderr.push('.');
+        } else {
+            out.stderr.push('\n');
+            out.stdout += &status_table(&self.args, &statuses);
+            self.last_printed = Some(statuses);
+        }
+    }
+
+    /// Returns the pause before the next call: none after progress, and otherwise one that keeps doubling.
+    fn next_pause(&mut self, replicas_left: u64) -> Duration {
+        if replicas_left < self.fewest_replicas {
+            self.fewest_replicas = replicas_left;
+            self.pause = FIRST_PAUSE;
+            return Duration::ZERO;
+        }
+
+        let pause = self.pause;
+        self.pause = (pause * 2).min(LONGEST_PAUSE);
+        pause
+    }
+
+    /// Parses and remembers the node ids, and prints the warnings that precede the first call.
+    fn read_nodes_and_warn(&mut self, cluster: &Cluster, out: &mut Output) -> Result<Vec<NodeId>, Step> {
+        let nodes = parse_node_ids(&self.args).map_err(Step::Fail)?;
         if self.args.get("wait") == Some("live") {
             out.stderr += "\n--wait=live is deprecated and is treated as --wait=all\n";
-            self.shown = None;
+            self.last_printed = None;
         }
-        self.client.rpc(cluster).map_err(Step::Fail)?;
+
+        self.client.connect_rpc(cluster).map_err(Step::Fail)?;
         for id in &nodes {
             match cluster.membership_status(*id) {
                 None => out.stderr += &format!("warning: cannot find status of node {}\n", id.0),
@@ -109,20 +134,22 @@ impl Wait {
                 Some(_) => {}
             }
         }
+
         self.nodes = Some(nodes.clone());
         Ok(nodes)
     }
 }
 
 pub(crate) fn recommission(cluster: &mut Cluster, args: &Args, client: &Client, out: &mut Output) -> Step {
-    let nodes = match ids(args) {
+    let nodes = match parse_node_ids(args) {
         Ok(nodes) => nodes,
         Err(text) => return Step::Fail(text),
     };
-    let via = match client.rpc(cluster) {
+    let via = match client.connect_rpc(cluster) {
         Ok(via) => via,
         Err(text) => return Step::Fail(text),
     };
+
     for id in &nodes {
         match cluster.membership_status(*id) {
             None => out.stderr += &format!("warning: cannot find status of node {}\n", id.0),
@@ -135,36 +162,36 @@ pub(crate) fn recommission(cluster: &mut Cluster, args: &Args, client: &Client, 
             }
         }
     }
+
     match cluster.recommission(&via, &nodes) {
-        Ok(status) => {
-            out.stdout += &table(args, &status);
+        Ok(statuses) => {
+            out.stdout += &status_table(args, &statuses);
             Step::Done
         }
         Err(RpcError::Hang) => Step::Hang,
-        Err(error) => Step::Fail(rpc_text(&error, "Decommission")),
+        Err(error) => Step::Fail(rpc_error_text(&error, "Decommission")),
     }
 }
 
-fn ids(args: &Args) -> Result<Vec<NodeId>, String> {
-    args.words
-        .iter()
-        .map(|w| {
-            let bad = || format!("unable to parse {w}: strconv.ParseInt: parsing \"{w}\": invalid syntax");
-            w.parse().map(NodeId).map_err(|_| bad())
-        })
-        .collect()
+fn parse_node_ids(args: &Args) -> Result<Vec<NodeId>, String> {
+    args.words.iter().map(|word| parse_node_id(word)).collect()
 }
 
-fn table(args: &Args, status: &[DecommissionStatus]) -> String {
-    let rows: Vec<Vec<String>> = status
+fn parse_node_id(word: &str) -> Result<NodeId, String> {
+    let id = word.parse().map(NodeId);
+    id.map_err(|_| format!("unable to parse {word}: strconv.ParseInt: parsing \"{word}\": invalid syntax"))
+}
+
+fn status_table(args: &Args, statuses: &[DecommissionStatus]) -> String {
+    let rows: Vec<Vec<String>> = statuses
         .iter()
-        .map(|s| {
+        .map(|status| {
             vec![
-                s.node.0.to_string(),
-                s.is_live.to_string(),
-                s.replicas.to_string(),
-                s.decommissioning.to_string(),
-                s.draining.to_string(),
+                status.node.0.to_string(),
+                status.is_live.to_string(),
+                status.replicas.to_string(),
+                status.decommissioning.to_string(),
+                status.draining.to_string(),
             ]
         })
         .collect();

@@ -3,21 +3,30 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kwdb_scale_core::topology::Address;
 
 use super::args::Args;
-use super::connect::{Client, LATENCY, rpc_text};
+use super::connect::{Client, LATENCY, rpc_error_text};
 use super::{Output, Step};
 use crate::model::{Cluster, RpcError};
 
 /// Duration of one `Drain` call.
-const CALL: Duration = Duration::from_millis(1_005);
+const CALL_DURATION: Duration = Duration::from_millis(1_005);
 
+/// What the command does with the node once it is drained.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum AfterDrain {
+    KeepRunning,
+    Quit,
+}
+
+/// A `node drain` or `quit` in progress.
 #[derive(Debug)]
 pub(crate) struct Drain {
     client: Client,
-    quit: bool,
+    after: AfterDrain,
     /// Timeout after which `drain` fails and `quit` kills the node. `None` waits forever.
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
     began: Option<Timestamp>,
     stage: Stage,
 }
@@ -33,15 +42,18 @@ enum Stage {
 }
 
 impl Drain {
-    pub(crate) fn new(args: &Args, client: Client, quit: bool) -> Self {
+    pub(crate) fn new(args: &Args, client: Client, after: AfterDrain) -> Self {
         let wait = args.get("drain-wait").and_then(crate::model::parse_duration);
-        let limit = wait.unwrap_or(Duration::from_secs(600));
-        let limit = (!limit.is_zero()).then_some(limit);
-        Self { client, quit, limit, began: None, stage: Stage::Begin(Timestamp::MIN) }
+        let timeout = wait.unwrap_or(Duration::from_secs(600));
+        let timeout = (!timeout.is_zero()).then_some(timeout);
+        Self { client, after, timeout, began: None, stage: Stage::Begin(Timestamp::MIN) }
     }
 
     pub(crate) fn name(&self) -> &'static str {
-        if self.quit { "quit" } else { "node drain" }
+        match self.after {
+            AfterDrain::KeepRunning => "node drain",
+            AfterDrain::Quit => "quit",
+        }
     }
 
     pub(crate) fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
@@ -54,91 +66,120 @@ impl Drain {
                 now
             }
         };
+
         match self.stage {
             Stage::Begin(at) | Stage::Call(at) | Stage::Shutdown(at) if now < at => Step::At(at),
-            Stage::Begin(_) => self.call(cluster, began, out, true),
-            Stage::Call(_) => self.call(cluster, began, out, false),
-            Stage::Shutdown(_) => {
-                if self.client.rpc(cluster).is_ok() {
-                    // The process is still running, but will exit within a fraction of a second.
-                    let soon = now + Duration::from_millis(20);
-                    self.stage = Stage::Shutdown(soon);
-                    return Step::At(soon);
-                }
-                // The real kwbase sometimes logs this harmless error.
-                if now.subsec_millisecond() % 2 == 0 {
-                    out.stderr += &format!(
-                        "E{} 26 rpc/context.go:1029  removing connection to {} due to error: cannot reuse client connection\n",
-                        now.strftime("%y%m%d %H:%M:%S.%6f"),
-                        self.client.address
-                    );
-                }
-                out.stdout += "ok\n";
-                Step::Done
-            }
+            Stage::Begin(_) => self.begin_call(cluster, began, out),
+            Stage::Call(_) => self.finish_call(cluster, began, out),
+            Stage::Shutdown(_) => self.wait_for_exit(cluster, out),
         }
     }
 
-    /// Starts a drain call if `first` is set, and otherwise completes it.
-    fn call(&mut self, cluster: &mut Cluster, began: Timestamp, out: &mut Output, first: bool) -> Step {
-        let now = cluster.now();
-        let address = match self.client.rpc(cluster) {
+    /// Starts a drain call, which makes the node refuse new clients.
+    fn begin_call(&mut self, cluster: &mut Cluster, began: Timestamp, out: &mut Output) -> Step {
+        let address = match self.client.connect_rpc(cluster) {
             Ok(address) => address,
             Err(text) => return Step::Fail(text),
         };
-        let result = if first {
-            cluster.refuse_clients(&address).map(|()| None)
-        } else {
-            cluster.drain(&address).map(Some)
+        if let Err(error) = cluster.refuse_clients(&address) {
+            return self.handle_error(cluster, &address, &error, began, out);
+        }
+
+        // The call returns one second after the clients have finished, which takes up to ten seconds.
+        let clients_finish = cluster.drain_waits_until(&address).unwrap_or(cluster.now());
+        self.stage = Stage::Call(clients_finish + CALL_DURATION);
+        self.step(cluster, out)
+    }
+
+    /// Completes a drain call, which tells how much work remains.
+    fn finish_call(&mut self, cluster: &mut Cluster, began: Timestamp, out: &mut Output) -> Step {
+        let address = match self.client.connect_rpc(cluster) {
+            Ok(address) => address,
+            Err(text) => return Step::Fail(text),
         };
-        match result {
-            Ok(None) => {
-                // The call returns one second after the clients have finished, which takes up to ten seconds.
-                let clients = cluster.drain_waits_until(&address).unwrap_or(now);
-                self.stage = Stage::Call(clients + CALL);
-                self.step(cluster, out)
-            }
-            Ok(Some(left)) => self.show(cluster, left, out),
-            Err(RpcError::WaitingForInit) => {
-                Step::Fail("node cannot be drained before it has been initialized".to_owned())
-            }
-            Err(RpcError::Hang) => {
-                let over = self.limit.is_some_and(|l| now >= began + l);
-                if !over {
-                    return Step::Hang;
-                }
-                if !self.quit {
-                    return Step::Fail("drain timeout".to_owned());
-                }
-                out.stderr +=
-                    "warning: drain did not complete successfully; hard shutdown may cause disruption\n";
-                cluster.kill_node(&address);
-                out.stdout += "ok\n";
-                Step::Done
-            }
-            Err(error) => Step::Fail(rpc_text(&error, "Drain")),
+        match cluster.drain(&address) {
+            Ok(remaining) => self.report_and_continue(cluster, remaining, out),
+            Err(error) => self.handle_error(cluster, &address, &error, began, out),
         }
     }
 
-    fn show(&mut self, cluster: &mut Cluster, left: u64, out: &mut Output) -> Step {
+    /// Decides what follows a drain call that failed or hangs. At its timeout, `quit` kills the node.
+    fn handle_error(
+        &self,
+        cluster: &mut Cluster,
+        address: &Address,
+        error: &RpcError,
+        began: Timestamp,
+        out: &mut Output,
+    ) -> Step {
+        match error {
+            RpcError::WaitingForInit => {
+                Step::Fail("node cannot be drained before it has been initialized".to_owned())
+            }
+            RpcError::Hang if self.timeout.is_none_or(|timeout| cluster.now() < began + timeout) => {
+                Step::Hang
+            }
+            RpcError::Hang if self.after == AfterDrain::KeepRunning => Step::Fail("drain timeout".to_owned()),
+            RpcError::Hang => {
+                out.stderr +=
+                    "warning: drain did not complete successfully; hard shutdown may cause disruption\n";
+                cluster.kill_node(address);
+                out.stdout += "ok\n";
+                Step::Done
+            }
+            other => Step::Fail(rpc_error_text(other, "Drain")),
+        }
+    }
+
+    /// Prints the result of a drain call, and starts another while work remains.
+    fn report_and_continue(&mut self, cluster: &mut Cluster, remaining: u64, out: &mut Output) -> Step {
         let now = cluster.now();
-        let end = if left == 0 { " (complete)" } else { "" };
-        out.stderr += &format!("node is draining... remaining: {left}{end}\n");
-        if left > 0 {
+        let suffix = if remaining == 0 { " (complete)" } else { "" };
+        out.stderr += &format!("node is draining... remaining: {remaining}{suffix}\n");
+
+        if remaining > 0 {
             self.stage = Stage::Begin(now);
             return Step::At(now);
         }
-        if !self.quit {
+        if self.after == AfterDrain::KeepRunning {
             out.stdout += "ok\n";
             return Step::Done;
         }
-        match self.client.rpc(cluster).map(|address| cluster.shutdown(&address)) {
-            Ok(_) => {
-                let at = now + Duration::from_millis(120);
-                self.stage = Stage::Shutdown(at);
-                Step::At(at)
-            }
-            Err(text) => Step::Fail(text),
+        self.request_shutdown(cluster)
+    }
+
+    /// Asks the drained node to exit.
+    fn request_shutdown(&mut self, cluster: &mut Cluster) -> Step {
+        let address = match self.client.connect_rpc(cluster) {
+            Ok(address) => address,
+            Err(text) => return Step::Fail(text),
+        };
+        let _ = cluster.shutdown(&address);
+
+        let returns_at = cluster.now() + Duration::from_millis(120);
+        self.stage = Stage::Shutdown(returns_at);
+        Step::At(returns_at)
+    }
+
+    /// Ends `quit` once the node no longer answers.
+    fn wait_for_exit(&mut self, cluster: &Cluster, out: &mut Output) -> Step {
+        let now = cluster.now();
+        if self.client.connect_rpc(cluster).is_ok() {
+            // The process is still running, but will exit within a fraction of a second.
+            let soon = now + Duration::from_millis(20);
+            self.stage = Stage::Shutdown(soon);
+            return Step::At(soon);
         }
+
+        // The real kwbase sometimes logs this harmless error.
+        if now.subsec_millisecond() % 2 == 0 {
+            out.stderr += &format!(
+                "E{} 26 rpc/context.go:1029  removing connection to {} due to error: cannot reuse client connection\n",
+                now.strftime("%y%m%d %H:%M:%S.%6f"),
+                self.client.address
+            );
+        }
+        out.stdout += "ok\n";
+        Step::Done
     }
 }

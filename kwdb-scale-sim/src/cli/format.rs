@@ -31,74 +31,85 @@ impl Format {
     /// Prints `rows` under `columns`.
     pub(crate) fn print(self, columns: &[&str], rows: &[Vec<String>]) -> String {
         match self {
-            Self::Tsv => separated(columns, rows, '\t'),
-            Self::Csv => separated(columns, rows, ','),
-            Self::Table => table(columns, rows),
-            Self::Records => records(columns, rows),
-            Self::Sql => sql(columns, rows),
-            Self::Raw => raw(columns, rows),
-            Self::Html => html(columns, rows),
+            Self::Tsv => print_separated(columns, rows, '\t'),
+            Self::Csv => print_separated(columns, rows, ','),
+            Self::Table => print_table(columns, rows),
+            Self::Records => print_records(columns, rows),
+            Self::Sql => print_sql(columns, rows),
+            Self::Raw => print_raw(columns, rows),
+            Self::Html => print_html(columns, rows),
         }
     }
 }
 
-fn separated(columns: &[&str], rows: &[Vec<String>], by: char) -> String {
-    let quote = |field: &str| {
-        let special = |c: char| c == by || matches!(c, '"' | '\n' | '\r');
-        // Go's csv writer, which prints both CSV and TSV, also quotes a field that starts with a space.
-        if field.is_empty() || !field.contains(special) && !field.starts_with(' ') {
-            field.to_owned()
-        } else {
-            format!("\"{}\"", field.replace('"', "\"\""))
-        }
-    };
-    let line = |fields: Vec<String>| fields.join(&by.to_string()) + "\n";
-    let mut text = line(columns.iter().map(|c| quote(c)).collect());
+fn print_separated(columns: &[&str], rows: &[Vec<String>], separator: char) -> String {
+    let mut text = separated_line(columns, separator);
     for row in rows {
-        text += &line(row.iter().map(|f| quote(f)).collect());
+        text += &separated_line(row.as_slice(), separator);
     }
     text
 }
 
-fn count(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+fn separated_line(fields: &[impl AsRef<str>], separator: char) -> String {
+    let quoted: Vec<String> = fields.iter().map(|field| quote_if_needed(field.as_ref(), separator)).collect();
+    quoted.join(&separator.to_string()) + "\n"
 }
 
-fn table(columns: &[&str], rows: &[Vec<String>]) -> String {
-    let widths: Vec<usize> = columns
-        .iter()
-        .enumerate()
-        .map(|(i, c)| {
-            rows.iter().filter_map(|r| r.get(i)).map(String::len).chain([c.len()]).max().unwrap_or(0)
-        })
-        .collect();
-    let line = |cells: Vec<String>| {
-        let joined = cells.iter().map(|c| format!(" {c} ")).collect::<Vec<_>>().join("|");
-        format!(" {}\n", joined.trim_end())
-    };
-    let centred = |text: &str, width: usize| {
-        let left = (width - text.len()) / 2;
-        format!("{}{text}{}", " ".repeat(left), " ".repeat(width - text.len() - left))
-    };
-    let mut text = line(columns.iter().zip(&widths).map(|(c, w)| centred(c, *w)).collect());
-    let dashes: Vec<String> = widths.iter().map(|w| "-".repeat(w + 2)).collect();
+fn quote_if_needed(field: &str, separator: char) -> String {
+    // Go's csv writer, which prints both CSV and TSV, also quotes a field that starts with a space.
+    if field.contains([separator, '"', '\n', '\r']) || field.starts_with(' ') {
+        format!("\"{}\"", field.replace('"', "\"\""))
+    } else {
+        field.to_owned()
+    }
+}
+
+fn pluralize(number: usize, noun: &str) -> String {
+    let ending = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
+fn print_table(columns: &[&str], rows: &[Vec<String>]) -> String {
+    let widths = column_widths(columns, rows);
+
+    let headings = columns.iter().zip(&widths).map(|(column, &width)| format!("{column:^width$}"));
+    let mut text = table_line(headings);
+    let dashes: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
     let _ = writeln!(text, "-{}-", dashes.join("+"));
+
     for row in rows {
-        let cells = row.iter().zip(&widths).map(|(f, w)| {
-            let number = !f.is_empty() && f.bytes().all(|b| b.is_ascii_digit());
-            if number { format!("{f:>w$}") } else { format!("{f:<w$}") }
-        });
-        text += &line(cells.collect());
+        text += &table_line(row.iter().zip(&widths).map(|(field, &width)| align(field, width)));
     }
-    let _ = writeln!(text, "({})", count(rows.len(), "row"));
+    let _ = writeln!(text, "({})", pluralize(rows.len(), "row"));
     text
 }
 
-fn records(columns: &[&str], rows: &[Vec<String>]) -> String {
-    let width = columns.iter().map(|c| c.len()).max().unwrap_or(0);
+fn column_widths(columns: &[&str], rows: &[Vec<String>]) -> Vec<usize> {
+    let mut widths: Vec<usize> = columns.iter().map(|column| column.len()).collect();
+    for row in rows {
+        for (width, field) in widths.iter_mut().zip(row) {
+            *width = field.len().max(*width);
+        }
+    }
+    widths
+}
+
+fn table_line(cells: impl Iterator<Item = String>) -> String {
+    let padded: Vec<String> = cells.map(|cell| format!(" {cell} ")).collect();
+    format!(" {}\n", padded.join("|").trim_end())
+}
+
+/// Aligns a number to the right, and anything else to the left.
+fn align(field: &str, width: usize) -> String {
+    let is_number = !field.is_empty() && field.bytes().all(|byte| byte.is_ascii_digit());
+    if is_number { format!("{field:>width$}") } else { format!("{field:<width$}") }
+}
+
+fn print_records(columns: &[&str], rows: &[Vec<String>]) -> String {
+    let width = columns.iter().map(|column| column.len()).max().unwrap_or(0);
     let mut text = String::new();
-    for (i, row) in rows.iter().enumerate() {
-        let _ = writeln!(text, "-[ RECORD {} ]", i + 1);
+    for (index, row) in rows.iter().enumerate() {
+        let _ = writeln!(text, "-[ RECORD {} ]", index + 1);
         for (column, field) in columns.iter().zip(row) {
             let _ = writeln!(text, "{column:<width$} | {field}");
         }
@@ -106,44 +117,49 @@ fn records(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-fn sql(columns: &[&str], rows: &[Vec<String>]) -> String {
-    let list = columns.iter().map(|c| format!("  {c} STRING")).collect::<Vec<_>>().join(",\n");
+fn print_sql(columns: &[&str], rows: &[Vec<String>]) -> String {
+    let list = columns.iter().map(|column| format!("  {column} STRING")).collect::<Vec<_>>().join(",\n");
     let mut text = format!("CREATE TABLE results (\n{list}\n);\n\n");
     for row in rows {
-        let values = row.iter().map(|f| format!("'{}'", f.replace('\'', "''"))).collect::<Vec<_>>();
+        let values = row.iter().map(|field| format!("'{}'", field.replace('\'', "''"))).collect::<Vec<_>>();
         let _ = writeln!(text, "INSERT INTO results VALUES ({});", values.join(", "));
     }
-    let _ = writeln!(text, "-- {}", count(rows.len(), "row"));
+    let _ = writeln!(text, "-- {}", pluralize(rows.len(), "row"));
     text
 }
 
-fn raw(columns: &[&str], rows: &[Vec<String>]) -> String {
-    let mut text = format!("# {}\n", count(columns.len(), "column"));
-    for (i, row) in rows.iter().enumerate() {
-        let _ = writeln!(text, "# row {}", i + 1);
+fn print_raw(columns: &[&str], rows: &[Vec<String>]) -> String {
+    let mut text = format!("# {}\n", pluralize(columns.len(), "column"));
+    for (index, row) in rows.iter().enumerate() {
+        let _ = writeln!(text, "# row {}", index + 1);
         for field in row {
             let _ = writeln!(text, "## {}\n{field}", field.len());
         }
     }
-    let _ = writeln!(text, "# {}", count(rows.len(), "row"));
+    let _ = writeln!(text, "# {}", pluralize(rows.len(), "row"));
     text
 }
 
-fn html(columns: &[&str], rows: &[Vec<String>]) -> String {
-    let escape = |f: &str| f.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    let head: String = columns.iter().map(|c| format!("<th>{}</th>", escape(c))).collect();
+fn print_html(columns: &[&str], rows: &[Vec<String>]) -> String {
+    let head: String = columns.iter().map(|column| format!("<th>{}</th>", escape_html(column))).collect();
     let mut text = format!("<table>\n<thead><tr><th>row</th>{head}</tr></thead>\n<tbody>\n");
-    for (i, row) in rows.iter().enumerate() {
-        let cells: String = row.iter().map(|f| format!("<td>{}</td>", escape(f))).collect();
-        let _ = writeln!(text, "<tr><td>{}</td>{cells}</tr>", i + 1);
+
+    for (index, row) in rows.iter().enumerate() {
+        let cells: String = row.iter().map(|field| format!("<td>{}</td>", escape_html(field))).collect();
+        let _ = writeln!(text, "<tr><td>{}</td>{cells}</tr>", index + 1);
     }
-    let foot = count(rows.len(), "row");
+
+    let foot = pluralize(rows.len(), "row");
     let _ = writeln!(
         text,
         "</tbody>\n<tfoot><tr><td colspan={}>{foot}</td></tr></tfoot></table>",
         columns.len() + 1
     );
     text
+}
+
+fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::connect::{Client, LATENCY, rpc_text};
+use super::connect::{Client, LATENCY, rpc_error_text};
 use super::{Output, Step};
 use crate::model::{Cluster, Phase, RpcError};
 
@@ -25,34 +25,40 @@ impl Init {
         if now < due {
             return Step::At(due);
         }
-        let not_ready = match self.client.rpc(cluster) {
-            Ok(address) => match cluster.process(&address).map(|p| p.phase) {
-                Some(Phase::Booting) => "rpc error: code = Unavailable desc = not ready".to_owned(),
-                _ => match cluster.init(&address) {
-                    Ok(()) => {
-                        out.stdout += "Cluster successfully initialized\n";
-                        return Step::Done;
-                    }
-                    Err(RpcError::Hang) => return Step::Hang,
-                    Err(error) => return already(now, &rpc_text(&error, "Init"), out),
-                },
-            },
+
+        let address = match self.client.connect_rpc(cluster) {
+            Ok(address) => address,
             // Retry while nothing listens yet. Any other error is permanent.
             Err(text) if text.starts_with("cannot dial server") => {
-                text.lines().last().unwrap_or_default().to_owned()
+                return self.warn_and_retry(text.lines().last().unwrap_or_default(), now, out);
             }
             Err(text) => return Step::Fail(text),
         };
+        if cluster.process(&address).is_some_and(|process| process.phase == Phase::Booting) {
+            return self.warn_and_retry("rpc error: code = Unavailable desc = not ready", now, out);
+        }
+
+        match cluster.init(&address) {
+            Ok(()) => {
+                out.stdout += "Cluster successfully initialized\n";
+                Step::Done
+            }
+            Err(RpcError::Hang) => Step::Hang,
+            Err(error) => fail_with_join_hint(now, &rpc_error_text(&error, "Init"), out),
+        }
+    }
+
+    fn warn_and_retry(&mut self, reason: &str, now: Timestamp, out: &mut Output) -> Step {
         out.stderr +=
-            &format!("warning: node not ready to perform cluster initialization: {not_ready} (retrying)\n");
-        let again = now + Duration::from_secs(1);
-        self.due = Some(again);
-        Step::At(again)
+            &format!("warning: node not ready to perform cluster initialization: {reason} (retrying)\n");
+        let next_attempt = now + Duration::from_secs(1);
+        self.due = Some(next_attempt);
+        Step::At(next_attempt)
     }
 }
 
 /// Prints the error three times, as the real kwbase does.
-fn already(now: Timestamp, error: &str, out: &mut Output) -> Step {
+fn fail_with_join_hint(now: Timestamp, error: &str, out: &mut Output) -> Step {
     const HINT: &str = "HINT: Please ensure all your start commands are using --join.";
     out.stderr += &format!(
         "*\n* ERROR: ERROR: {error}\n* {HINT}\n*\nE{} 1 cli/error.go:391  ERROR: {error}\n{HINT}\n",

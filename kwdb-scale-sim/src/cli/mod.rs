@@ -23,13 +23,15 @@ mod start;
 mod status;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::version::Version;
 
-use self::args::{Args, CLIENT, Flag};
+use self::args::{Args, BadFlag, CLIENT, Flag};
 use self::connect::Client;
+use self::drain::AfterDrain;
 use crate::model::Cluster;
 
 pub(crate) use start::register_flags;
@@ -111,6 +113,29 @@ struct Output {
     stderr: String,
 }
 
+impl Output {
+    /// Prints `text`, and ends the command with exit code 0.
+    fn succeed(&mut self, text: &str) -> State {
+        self.stdout += text;
+        State::Ended(0)
+    }
+
+    /// Prints an error, and ends the command with exit code 1.
+    fn fail(&mut self, command: &str, error: &str) -> State {
+        self.stderr += &failure_text(error, command);
+        State::Ended(1)
+    }
+
+    /// Like [`fail`](Self::fail), but first prints the usage part of the command's help.
+    fn fail_with_usage(&mut self, command: &str, error: &str) -> State {
+        let help = help_text(command).unwrap_or_default();
+        let usage_start = help.find("Usage:").unwrap_or(0);
+        self.stderr += help.get(usage_start..).unwrap_or_default();
+        self.stderr += "\n";
+        self.fail(command, error)
+    }
+}
+
 #[derive(Debug)]
 enum State {
     Decommission(decommission::Wait),
@@ -149,18 +174,18 @@ enum Step {
     Exit(i32),
 }
 
-const FORMAT: &[Flag] = &[("format", "", true)];
+const FORMAT: &[Flag] = &[Flag::with_value("format")];
 const STATUS: &[Flag] = &[
-    ("ranges", "", false),
-    ("stats", "", false),
-    ("decommission", "", false),
-    ("all", "", false),
-    ("timeout", "", true),
+    Flag::switch("ranges"),
+    Flag::switch("stats"),
+    Flag::switch("decommission"),
+    Flag::switch("all"),
+    Flag::with_value("timeout"),
 ];
-const LS: &[Flag] = &[("timeout", "", true)];
-const WAIT: &[Flag] = &[("wait", "", true)];
-const DRAIN: &[Flag] = &[("drain-wait", "", true)];
-const QUIT: &[Flag] = &[("drain-wait", "", true), ("decommission", "", false)];
+const LS: &[Flag] = &[Flag::with_value("timeout")];
+const WAIT: &[Flag] = &[Flag::with_value("wait")];
+const DRAIN: &[Flag] = &[Flag::with_value("drain-wait")];
+const QUIT: &[Flag] = &[Flag::with_value("drain-wait"), Flag::switch("decommission")];
 
 impl Session {
     /// Starts the command line `argv` (the program's name first).
@@ -177,19 +202,17 @@ impl Session {
             State::Decommission(wait) => (wait.step(cluster, &mut self.out), "node decommission"),
             State::Drain(drain) => (drain.step(cluster, &mut self.out), drain.name()),
             State::Init(init) => (init.step(cluster, &mut self.out), "init"),
-            State::Start(start) => {
-                let step = start.step(cluster, &mut self.out);
-                (step, "start")
-            }
+            State::Start(start) => (start.step(cluster, &mut self.out), "start"),
             State::Once(once) => (once.step(cluster, &mut self.out), once.name()),
         };
+
         let next = match step {
-            Step::At(t) => Next::At(t),
+            Step::At(time) => Next::At(time),
             Step::Hang => Next::Hanging,
             Step::Done => self.end(0),
             Step::Exit(code) => self.end(code),
             Step::Fail(text) => {
-                self.out.stderr += &failure(&text, name);
+                self.out.stderr += &failure_text(&text, name);
                 self.end(1)
             }
         };
@@ -211,134 +234,186 @@ pub fn run(cluster: &mut Cluster, argv: &[String], env: &ClientEnv, limit: Durat
     let end = cluster.now() + limit;
     let mut session = Session::new(cluster, argv, env);
     let mut reply = CliReply { stdout: String::new(), stderr: String::new(), exit: None };
+
     loop {
         let poll = session.poll(cluster);
         reply.stdout += &poll.stdout;
         reply.stderr += &poll.stderr;
-        let at = match poll.next {
+
+        let next_poll = match poll.next {
             Next::Done(code) => {
                 reply.exit = Some(code);
                 return reply;
             }
-            Next::At(at) => at,
+            Next::At(next_poll) => next_poll,
             Next::Hanging => cluster.now() + Duration::from_secs(1),
         };
-        if at > end {
+        if next_poll > end {
             cluster.advance_to(end);
             return reply;
         }
-        cluster.advance_to(at);
+        cluster.advance_to(next_poll);
     }
 }
 
-fn failure(text: &str, name: &str) -> String {
+fn failure_text(text: &str, name: &str) -> String {
     format!("ERROR: {text}\nFailed running \"{name}\"\n")
 }
 
+/// Parses a command line, and returns the command's first state.
 fn begin(cluster: &mut Cluster, argv: &[String], env: &ClientEnv, out: &mut Output) -> State {
     let words: Vec<&str> = argv.iter().skip(1).map(String::as_str).collect();
-    let build = env.build.clone().unwrap_or_else(|| cluster.config().version.clone());
-    let (name, known, positional): (&str, &[&[Flag]], (usize, usize)) = match words.as_slice() {
+    if let Some(syntax) = Syntax::of_client_command(&words) {
+        return begin_client_command(&syntax, argv, env, env.release(cluster), out);
+    }
+
+    match words.as_slice() {
         ["version", ..] => {
-            out.stdout += &version(&build);
-            return State::Ended(0);
+            let build = env.build.as_deref().unwrap_or(&cluster.config().version);
+            out.succeed(&version_text(build))
         }
         ["start" | "start-single-replica" | "start-single-node", ..] => {
-            return start::begin(cluster, argv.get(1..).unwrap_or_default(), env, out);
+            start::begin(cluster, argv.get(1..).unwrap_or_default(), env, out)
         }
-        ["node", "status", ..] => ("node status", &[CLIENT, FORMAT, STATUS], (0, 1)),
-        ["node", "ls", ..] => ("node ls", &[CLIENT, FORMAT, LS], (0, 0)),
-        ["node", "decommission", ..] => ("node decommission", &[CLIENT, FORMAT, WAIT], (1, usize::MAX)),
-        ["node", "recommission", ..] => ("node recommission", &[CLIENT, FORMAT], (1, usize::MAX)),
-        ["node", "drain", ..] => ("node drain", &[CLIENT, FORMAT, DRAIN], (0, 0)),
-        ["quit", ..] => ("quit", &[CLIENT, QUIT], (0, 0)),
-        ["init", ..] => ("init", &[CLIENT], (0, 0)),
         ["node"] | ["node", "--help" | "-h", ..] | ["help", "node"] => {
-            out.stdout += help("node").unwrap_or_default();
-            return State::Ended(0);
+            out.succeed(help_text("node").unwrap_or_default())
         }
         _ => {
             let word = words.first().copied().unwrap_or_default();
-            out.stderr += &failure(&format!("unknown command \"{word}\" for \"kwbase\""), word);
-            return State::Ended(1);
+            out.fail(word, &format!("unknown command \"{word}\" for \"kwbase\""))
         }
-    };
-    let skip = 1 + name.split(' ').count();
-    let usage = |out: &mut Output, text: &str| {
-        let help = help(name).unwrap_or_default();
-        let from = help.find("Usage:").unwrap_or(0);
-        out.stderr += help.get(from..).unwrap_or_default();
-        out.stderr += "\n";
-        out.stderr += &failure(text, name);
-        State::Ended(1)
-    };
-    let args = match Args::parse(argv.get(skip..).unwrap_or_default(), known) {
+    }
+}
+
+/// Checks the arguments of a command that connects to a node, and returns its first state.
+fn begin_client_command(
+    syntax: &Syntax,
+    argv: &[String],
+    env: &ClientEnv,
+    release: Version,
+    out: &mut Output,
+) -> State {
+    let name = syntax.name;
+    let args = match syntax.parse(argv) {
         Ok(args) => args,
-        Err(bad) => return usage(out, &bad.0),
+        Err(BadFlag(text)) => return out.fail_with_usage(name, &text),
     };
     if args.is_set("help") {
-        out.stdout += help(name).unwrap_or_default();
-        return State::Ended(0);
+        return out.succeed(help_text(name).unwrap_or_default());
     }
+
+    if let Err(text) = check_flag_values(&args) {
+        return out.fail_with_usage(name, &text);
+    }
+    if let Err(text) = syntax.check_argument_count(&args) {
+        return out.fail(name, &text);
+    }
+    if name == "node decommission" && release < Version::OLDEST {
+        return out.fail(name, "node decommissioning feature needs an enterprise license to enable.");
+    }
+
+    let sub_command = name.rsplit(' ').next().unwrap_or(name);
+    let client = match Client::new(&args, env, sub_command) {
+        Ok(client) => client,
+        Err(text) => return out.fail(name, &text),
+    };
+    out.stderr += &client.warnings;
+
+    match name {
+        "node status" => State::Once(Once::new(OnceKind::Status, args, client, release)),
+        "node ls" => State::Once(Once::new(OnceKind::Ls, args, client, release)),
+        "node recommission" => State::Once(Once::new(OnceKind::Recommission, args, client, release)),
+        "node decommission" => State::Decommission(decommission::Wait::new(args, client)),
+        "init" => State::Init(init::Init::new(client)),
+        "quit" => State::Drain(drain::Drain::new(&args, client, AfterDrain::Quit)),
+        _ => State::Drain(drain::Drain::new(&args, client, AfterDrain::KeepRunning)),
+    }
+}
+
+/// The flags and the number of positional arguments that a client command accepts.
+struct Syntax {
+    name: &'static str,
+    flags: &'static [&'static [Flag]],
+    argument_count: RangeInclusive<usize>,
+}
+
+impl Syntax {
+    fn new(
+        name: &'static str,
+        flags: &'static [&'static [Flag]],
+        argument_count: RangeInclusive<usize>,
+    ) -> Self {
+        Self { name, flags, argument_count }
+    }
+
+    fn of_client_command(words: &[&str]) -> Option<Self> {
+        Some(match words {
+            ["node", "status", ..] => Self::new("node status", &[CLIENT, FORMAT, STATUS], 0..=1),
+            ["node", "ls", ..] => Self::new("node ls", &[CLIENT, FORMAT, LS], 0..=0),
+            ["node", "decommission", ..] => {
+                Self::new("node decommission", &[CLIENT, FORMAT, WAIT], 1..=usize::MAX)
+            }
+            ["node", "recommission", ..] => Self::new("node recommission", &[CLIENT, FORMAT], 1..=usize::MAX),
+            ["node", "drain", ..] => Self::new("node drain", &[CLIENT, FORMAT, DRAIN], 0..=0),
+            ["quit", ..] => Self::new("quit", &[CLIENT, QUIT], 0..=0),
+            ["init", ..] => Self::new("init", &[CLIENT], 0..=0),
+            _ => return None,
+        })
+    }
+
+    /// Parses what follows the names of the program and the command.
+    fn parse(&self, argv: &[String]) -> Result<Args, BadFlag> {
+        let first_argument = 1 + self.name.split(' ').count();
+        Args::parse(argv.get(first_argument..).unwrap_or_default(), self.flags)
+    }
+
+    fn check_argument_count(&self, args: &Args) -> Result<(), String> {
+        let least = *self.argument_count.start();
+        let most = *self.argument_count.end();
+        let given = args.words.len();
+
+        if given < least {
+            return Err(format!("requires at least {least} arg(s), only received {given}"));
+        }
+        if most == 0
+            && let Some(word) = args.words.first()
+        {
+            return Err(format!("unknown command \"{word}\" for \"kwbase {}\"", self.name));
+        }
+        if given > most {
+            return Err(format!("accepts at most {most} arg(s), received {given}"));
+        }
+        Ok(())
+    }
+}
+
+/// Fails if `--format` or `--wait` has an unknown value.
+fn check_flag_values(args: &Args) -> Result<(), String> {
     if let Some(format) = args.get("format")
         && format::Format::parse(format).is_none()
     {
         let text = format!(
             "invalid argument \"{format}\" for \"--format\" flag: invalid table display format: {format} (possible values: tsv, csv, table, records, sql, html, raw)"
         );
-        return usage(out, &text);
+        return Err(text);
     }
+
     if let Some(wait) = args.get("wait")
         && !["all", "live", "none"].contains(&wait)
     {
         let text = format!(
             "invalid argument \"{wait}\" for \"--wait\" flag: invalid node decommission parameter: {wait} (possible values: all, live, none)"
         );
-        return usage(out, &text);
+        return Err(text);
     }
-    let (least, most) = positional;
-    let given = args.words.len();
-    let wrong = if given < least {
-        Some(format!("requires at least {least} arg(s), only received {given}"))
-    } else if most == 0 && given > 0 {
-        let word = args.words.first().map(String::as_str).unwrap_or_default();
-        Some(format!("unknown command \"{word}\" for \"kwbase {name}\""))
-    } else if given > most {
-        Some(format!("accepts at most {most} arg(s), received {given}"))
-    } else {
-        None
-    };
-    if let Some(text) = wrong {
-        out.stderr += &failure(&text, name);
-        return State::Ended(1);
-    }
-    let release = env.release(cluster);
-    if name == "node decommission" && release < Version::OLDEST {
-        let text = "node decommissioning feature needs an enterprise license to enable.";
-        out.stderr += &failure(text, name);
-        return State::Ended(1);
-    }
-    let client = match Client::new(&args, env, name.rsplit(' ').next().unwrap_or(name)) {
-        Ok(client) => client,
-        Err(text) => {
-            out.stderr += &failure(&text, name);
-            return State::Ended(1);
-        }
-    };
-    out.stderr += &client.warnings;
-    let once =
-        |kind| State::Once(Once { kind, args: args.clone(), client: client.clone(), release, due: None });
-    match name {
-        "node status" => once(OnceKind::Status),
-        "node ls" => once(OnceKind::Ls),
-        "node recommission" => once(OnceKind::Recommission),
-        "node decommission" => State::Decommission(decommission::Wait::new(args, client)),
-        "init" => State::Init(init::Init::new(client)),
-        _ => State::Drain(drain::Drain::new(&args, client, name == "quit")),
-    }
+    Ok(())
 }
 
 impl Once {
+    fn new(kind: OnceKind, args: Args, client: Client, release: Version) -> Self {
+        Self { kind, args, client, release, due: None }
+    }
+
     fn name(&self) -> &'static str {
         match self.kind {
             OnceKind::Status => "node status",
@@ -353,11 +428,12 @@ impl Once {
         if now < due {
             return Step::At(due);
         }
+
         match self.kind {
             OnceKind::Status => {
                 // Up to V3.2.0 times are printed with their zone.
                 let zone = if self.release < Version::new(3, 2, 1) { "+00:00" } else { "" };
-                status::status(cluster, &self.args, &self.client, (due, zone), out)
+                status::status(cluster, &self.args, &self.client, due, zone, out)
             }
             OnceKind::Ls => status::ls(cluster, &self.args, &self.client, due, out),
             OnceKind::Recommission => decommission::recommission(cluster, &self.args, &self.client, out),
@@ -365,7 +441,7 @@ impl Once {
     }
 }
 
-fn help(name: &str) -> Option<&'static str> {
+fn help_text(name: &str) -> Option<&'static str> {
     Some(match name {
         "node" => include_str!("help/node.txt"),
         "node status" => include_str!("help/node_status.txt"),
@@ -379,7 +455,7 @@ fn help(name: &str) -> Option<&'static str> {
     })
 }
 
-fn version(build: &str) -> String {
+fn version_text(build: &str) -> String {
     format!(
         "KaiwuDB Version:  {build}\nBuild Time:       2026/11/23 12:00:00\nDistribution:     \nPlatform:         linux amd64 (x86_64-linux-gnu)\nGo Version:       go1.19.8\nC Compiler:       gcc 12.2.0\nBuild SHA-1:      TWIN\n"
     )

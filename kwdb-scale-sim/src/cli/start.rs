@@ -7,49 +7,49 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, StartMode};
 
 use super::args::{Args, BadFlag, Flag, full_address};
-use super::{ClientEnv, Output, State, Step, failure};
+use super::{ClientEnv, Output, State, Step};
 use crate::model::{Cluster, NodeStart, Phase, Security};
 use kwdb_scale_core::version::{Capabilities, Version};
 
 const FLAGS: &[Flag] = &[
-    ("listen-addr", "", true),
-    ("advertise-addr", "", true),
-    ("sql-addr", "", true),
-    ("advertise-sql-addr", "", true),
-    ("http-addr", "", true),
-    ("brpc-addr", "", true),
-    ("join", "j", true),
-    ("store", "s", true),
-    ("ts-store", "", true),
-    ("attrs", "", true),
-    ("locality", "", true),
-    ("cache", "", true),
-    ("max-sql-memory", "", true),
-    ("max-offset", "", true),
-    ("storage-engine", "", true),
-    ("temp-dir", "", true),
-    ("external-io-dir", "", true),
-    ("max-disk-temp-storage", "", true),
-    ("certs-dir", "", true),
-    ("insecure", "", false),
-    ("background", "", false),
-    ("pid-file", "", true),
-    ("listening-url-file", "", true),
-    ("cluster-name", "", true),
-    ("disable-cluster-name-verification", "", false),
-    ("experimental-dns-srv", "", false),
-    ("use-raft-store", "", false),
-    ("buffer-pool-size", "", true),
-    ("thread-pool-size", "", true),
-    ("task-queue-size", "", true),
-    ("restful-port", "", true),
-    ("restful-timeout", "", true),
-    ("upgrade-complete", "", false),
-    ("log-dir", "", true),
-    ("logtostderr", "", false),
-    ("no-color", "", false),
-    ("vmodule", "", true),
-    ("help", "h", false),
+    Flag::with_value("listen-addr"),
+    Flag::with_value("advertise-addr"),
+    Flag::with_value("sql-addr"),
+    Flag::with_value("advertise-sql-addr"),
+    Flag::with_value("http-addr"),
+    Flag::with_value("brpc-addr"),
+    Flag::with_value("join").or_short("j"),
+    Flag::with_value("store").or_short("s"),
+    Flag::with_value("ts-store"),
+    Flag::with_value("attrs"),
+    Flag::with_value("locality"),
+    Flag::with_value("cache"),
+    Flag::with_value("max-sql-memory"),
+    Flag::with_value("max-offset"),
+    Flag::with_value("storage-engine"),
+    Flag::with_value("temp-dir"),
+    Flag::with_value("external-io-dir"),
+    Flag::with_value("max-disk-temp-storage"),
+    Flag::with_value("certs-dir"),
+    Flag::switch("insecure"),
+    Flag::switch("background"),
+    Flag::with_value("pid-file"),
+    Flag::with_value("listening-url-file"),
+    Flag::with_value("cluster-name"),
+    Flag::switch("disable-cluster-name-verification"),
+    Flag::switch("experimental-dns-srv"),
+    Flag::switch("use-raft-store"),
+    Flag::with_value("buffer-pool-size"),
+    Flag::with_value("thread-pool-size"),
+    Flag::with_value("task-queue-size"),
+    Flag::with_value("restful-port"),
+    Flag::with_value("restful-timeout"),
+    Flag::switch("upgrade-complete"),
+    Flag::with_value("log-dir"),
+    Flag::switch("logtostderr"),
+    Flag::switch("no-color"),
+    Flag::with_value("vmodule"),
+    Flag::switch("help").or_short("h"),
 ];
 
 /// A parsed start command.
@@ -93,51 +93,24 @@ impl StartArgs {
     /// # Errors
     /// Fails like [`parse`](Self::parse).
     pub fn parse_as(words: &[String], release: Version) -> Result<Self, String> {
-        let can = Capabilities::of(Some(release));
         let mode = StartMode::from(words.first().map(String::as_str).unwrap_or_default());
         let args = Args::parse(words.get(1..).unwrap_or_default(), &[FLAGS]).map_err(|BadFlag(text)| text)?;
         if let Some(word) = args.words.first() {
             return Err(format!("unknown command \"{word}\" for \"kwbase {mode}\""));
         }
-        let brpc = args.get("brpc-addr").map(Address::new);
-        if !can.brpc_addr && brpc.is_some() {
-            return Err("unknown flag: --brpc-addr".to_owned());
-        }
-        if can.brpc_addr && mode != StartMode::SingleNode && brpc.and_then(|a| a.port()).is_none() {
-            return Err("--brpc-addr's port not specified".to_owned());
-        }
+        check_brpc_flag(&args, &mode, release)?;
+
         let listen = full_address(args.get("listen-addr").unwrap_or_default(), "26257");
-        let own_host = |text: &str, of: &Address, port: &str| {
-            let given = full_address(text, port);
-            if text.starts_with(':') || text.is_empty() {
-                Address::new(format!("{}:{}", of.host(), given.port().unwrap_or_default()))
-            } else {
-                given
-            }
-        };
-        let port = listen.port().unwrap_or(26257).to_string();
+        let listen_port = listen.port().unwrap_or(26257).to_string();
         let advertise = match args.get("advertise-addr") {
-            Some(text) => own_host(text, &listen, &port),
+            Some(text) => complete_address(text, listen.host(), &listen_port),
             None => listen.clone(),
         };
-        let sql = args.get("sql-addr").map(|text| own_host(text, &advertise, "26257"));
-        let sql = args.get("advertise-sql-addr").map(|t| own_host(t, &advertise, "26257")).or(sql);
-        let http = own_host(args.get("http-addr").unwrap_or_default(), &listen, "8080");
-        let join = args.list("join").iter().map(|j| full_address(j, "26257")).collect();
-        let mut stores: Vec<String> = args
-            .all("store")
-            .iter()
-            .filter_map(|s| {
-                let path = |p: &str| p.strip_prefix("path=").map(str::to_owned);
-                s.split(',').find_map(path).or_else(|| s.split(',').next().map(str::to_owned))
-            })
-            .map(|s| s.trim_end_matches('/').to_owned())
-            .collect();
-        if stores.is_empty() {
-            stores.push("kwbase-data".to_owned());
-        }
-        let certs_dir = (!args.is_set("insecure"))
-            .then(|| args.get("certs-dir").unwrap_or("~/.kwbase-certs").trim_end_matches('/').to_owned());
+        let sql = args.get("advertise-sql-addr").or(args.get("sql-addr"));
+        let sql = sql.map(|text| complete_address(text, advertise.host(), "26257"));
+        let http = complete_address(args.get("http-addr").unwrap_or_default(), listen.host(), "8080");
+        let join = args.list("join").iter().map(|text| full_address(text, "26257")).collect();
+
         Ok(Self {
             mode,
             listen,
@@ -145,26 +118,26 @@ impl StartArgs {
             sql,
             http,
             join,
-            stores,
+            stores: store_paths(&args),
             locality: args.get("locality").map(Locality::from),
-            certs_dir,
+            certs_dir: certs_dir(&args),
             background: args.is_set("background"),
             pid_file: args.get("pid-file").map(str::to_owned),
         })
     }
 
     /// Returns the value of a flag as the command line has it, without defaults.
-    pub(crate) fn given(words: &[String], flag: &str) -> Option<String> {
+    pub(crate) fn flag_value(words: &[String], flag: &str) -> Option<String> {
         let args = Args::parse(words.get(1..)?, &[FLAGS]).ok()?;
         args.get(flag).map(str::to_owned)
     }
 
     /// Returns the HTTP address that other nodes see. A wildcard host is replaced with the advertised host.
     fn advertised_http(&self) -> Address {
-        let all = self.http.host().parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-        match self.http.port().filter(|_| all) {
-            Some(port) => Address::new(format!("{}:{port}", self.advertise.host())),
-            None => self.http.clone(),
+        let is_wildcard = self.http.host().parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+        match self.http.port() {
+            Some(port) if is_wildcard => Address::new(format!("{}:{port}", self.advertise.host())),
+            _ => self.http.clone(),
         }
     }
 
@@ -190,6 +163,56 @@ impl StartArgs {
     }
 }
 
+/// Fails if the release does not know `--brpc-addr`, or needs it and has no port for it.
+fn check_brpc_flag(args: &Args, mode: &StartMode, release: Version) -> Result<(), String> {
+    let has_brpc = Capabilities::of(Some(release)).brpc_addr;
+    let address = args.get("brpc-addr").map(Address::new);
+    if !has_brpc && address.is_some() {
+        return Err("unknown flag: --brpc-addr".to_owned());
+    }
+
+    let port = address.and_then(|address| address.port());
+    if has_brpc && *mode != StartMode::SingleNode && port.is_none() {
+        return Err("--brpc-addr's port not specified".to_owned());
+    }
+    Ok(())
+}
+
+/// Completes an address that may lack its host, its port or both.
+fn complete_address(text: &str, default_host: &str, default_port: &str) -> Address {
+    let given = full_address(text, default_port);
+    if text.starts_with(':') || text.is_empty() {
+        Address::new(format!("{default_host}:{}", given.port().unwrap_or_default()))
+    } else {
+        given
+    }
+}
+
+/// Returns the paths of all `--store` flags, or KWDB's default.
+fn store_paths(args: &Args) -> Vec<String> {
+    let specs = args.all("store");
+    if specs.is_empty() {
+        return vec!["kwbase-data".to_owned()];
+    }
+    specs.iter().map(|spec| store_path(spec).to_owned()).collect()
+}
+
+/// Returns the path in a value of `--store`: its field `path=`, or else its first field.
+fn store_path(spec: &str) -> &str {
+    let named = spec.split(',').find_map(|field| field.strip_prefix("path="));
+    let first = spec.split(',').next().unwrap_or_default();
+    named.unwrap_or(first).trim_end_matches('/')
+}
+
+/// Returns the certificate directory, or `None` for an insecure node.
+fn certs_dir(args: &Args) -> Option<String> {
+    if args.is_set("insecure") {
+        return None;
+    }
+    let dir = args.get("certs-dir").unwrap_or("~/.kwbase-certs");
+    Some(dir.trim_end_matches('/').to_owned())
+}
+
 /// Records in the model a node's attributes and the flags that must match between nodes. `words` begins with
 /// the sub-command.
 pub(crate) fn register_flags(
@@ -198,25 +221,31 @@ pub(crate) fn register_flags(
     words: &[String],
 ) -> Result<(), String> {
     let args = Args::parse(words.get(1..).unwrap_or_default(), &[FLAGS]).map_err(|BadFlag(text)| text)?;
-    let mut flags = SharedFlags::default();
-    if let Some(text) = args.get("max-offset") {
-        let invalid = |_| {
-            format!("invalid argument {text:?} for \"--max-offset\" flag: time: invalid duration {text:?}")
-        };
-        flags.max_offset = text.parse().map_err(invalid)?;
-    }
-    flags.cluster_name = args.get("cluster-name").map(str::to_owned);
-    flags.disable_cluster_name_verification = args.is_set("disable-cluster-name-verification");
-    flags.use_raft_store = args.is_set("use-raft-store");
-    cluster.set_start_flags(address, flags);
+    cluster.set_start_flags(address, shared_flags(&args)?);
+
     let stores = args.all("store");
-    let of_stores =
+    let store_attributes =
         stores.iter().flat_map(|store| store.split(',')).filter_map(|field| field.strip_prefix("attrs="));
-    let attributes: Vec<&str> = of_stores.chain(args.get("attrs")).flat_map(|list| list.split(':')).collect();
+    let attributes: Vec<&str> =
+        store_attributes.chain(args.get("attrs")).flat_map(|list| list.split(':')).collect();
     if !attributes.is_empty() {
         cluster.set_attributes(address, &attributes);
     }
     Ok(())
+}
+
+/// Returns the flags that must match between nodes.
+fn shared_flags(args: &Args) -> Result<SharedFlags, String> {
+    let mut flags = SharedFlags::default();
+    if let Some(text) = args.get("max-offset") {
+        flags.max_offset = text.parse().map_err(|_| {
+            format!("invalid argument {text:?} for \"--max-offset\" flag: time: invalid duration {text:?}")
+        })?;
+    }
+    flags.cluster_name = args.get("cluster-name").map(str::to_owned);
+    flags.disable_cluster_name_verification = args.is_set("disable-cluster-name-verification");
+    flags.use_raft_store = args.is_set("use-raft-store");
+    Ok(flags)
 }
 
 /// Returns the key under which the model knows a store path of a machine.
@@ -235,52 +264,46 @@ pub fn insecure_warning(listen: &Address) -> String {
 /// The message of a node that has finished starting but has not joined a cluster yet.
 pub const WAITING: &str = "*\n* INFO: initial startup completed.\n* Node will now attempt to join a running cluster, or wait for `kwbase init`.\n* Client connections will be accepted after this completes successfully.\n* Check the log file(s) for progress. \n*\n";
 
+const NO_CA: &str = "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for insecure clusters.\n\nfailed to start server: problem with CA certificate: not found";
+
 /// A start command in progress.
 #[derive(Debug)]
 pub(crate) struct Starting {
     address: Address,
     ready_at: Timestamp,
     background: bool,
-    told: bool,
+    has_printed_waiting: bool,
 }
 
+/// Starts a node in the model, and returns the command's first state. `words` begins with the sub-command.
 pub(crate) fn begin(cluster: &mut Cluster, words: &[String], env: &ClientEnv, out: &mut Output) -> State {
     let name = words.first().map(String::as_str).unwrap_or_default();
-    let fail = |out: &mut Output, text: &str| {
-        out.stderr += &failure(text, name);
-        State::Ended(1)
-    };
     let args = match StartArgs::parse_as(words, env.release(cluster)) {
         Ok(args) => args,
-        Err(text) => return fail(out, &text),
+        Err(text) => return out.fail(name, &text),
     };
     if let Err(text) = register_flags(cluster, &args.advertise, words) {
-        return fail(out, &text);
+        return out.fail(name, &text);
     }
-    let certs = args.certs_dir.as_ref().map(|dir| env.certs.get(dir));
-    let ca = match certs {
-        Some(certs) => match certs.and_then(|c| c.ca.clone()) {
-            Some(ca) => Some(ca),
-            None => {
-                let text = "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for insecure clusters.\n\nfailed to start server: problem with CA certificate: not found";
-                return fail(out, text);
-            }
-        },
-        None => {
-            out.stderr += &insecure_warning(&args.listen);
-            None
-        }
-    };
+
+    let certs = args.certs_dir.as_ref().and_then(|dir| env.certs.get(dir));
+    let ca = certs.and_then(|certs| certs.ca.clone());
+    if args.certs_dir.is_none() {
+        out.stderr += &insecure_warning(&args.listen);
+    } else if ca.is_none() {
+        return out.fail(name, NO_CA);
+    }
+
     match cluster.start_node(args.node_start(&env.host, ca.as_deref(), env.build.as_deref())) {
         Ok(reply) => State::Start(Box::new(Starting {
             address: args.advertise,
             ready_at: reply.ready_at,
             background: args.background,
-            told: false,
+            has_printed_waiting: false,
         })),
         Err(error) => {
             let text = error.to_string();
-            fail(out, text.strip_prefix("ERROR: ").unwrap_or(&text))
+            out.fail(name, text.strip_prefix("ERROR: ").unwrap_or(&text))
         }
     }
 }
@@ -289,14 +312,15 @@ impl Starting {
     pub(crate) fn step(&mut self, cluster: &Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let soon = now + Duration::from_millis(100);
-        match cluster.process(&self.address).map(|p| p.phase) {
+        match cluster.process(&self.address).map(|process| process.phase) {
             Some(Phase::Exited { code, message }) => {
                 out.stdout += &message;
                 Step::Exit(code)
             }
             Some(Phase::Booting | Phase::Waiting) if now < self.ready_at => Step::At(soon.min(self.ready_at)),
             Some(phase) => {
-                if phase == Phase::Waiting && !std::mem::replace(&mut self.told, true) {
+                if phase == Phase::Waiting && !self.has_printed_waiting {
+                    self.has_printed_waiting = true;
                     out.stdout += WAITING;
                 }
                 if self.background { Step::Done } else { Step::Hang }

@@ -10,9 +10,20 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use crate::certs;
-use wire::{Out, Reply, SqlError, Startup};
+use wire::client_tag::{
+    BIND, CLOSE, DESCRIBE, EXECUTE, FUNCTION_CALL, PARSE, PASSWORD, QUERY, SYNC, TERMINATE,
+};
+use wire::{Out, Reply, SqlError, Startup, TransactionStatus};
+
+/// The first byte of a TLS connection.
+pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
+
+// The answers to a client's request for encryption.
+const ACCEPT_ENCRYPTION: &[u8] = b"S";
+const DECLINE_ENCRYPTION: &[u8] = b"N";
 
 /// `version()` and the parameter `kwdb_version`.
 pub(crate) const VERSION: &str =
@@ -35,8 +46,8 @@ pub(crate) enum Phase {
 }
 
 /// Waits until the shutdown has reached at least `least`. Returns `Closed` if the node is gone.
-pub(crate) async fn reached(phase: &mut watch::Receiver<Phase>, least: Phase) -> Phase {
-    phase.wait_for(|p| *p >= least).await.map_or(Phase::Closed, |p| *p)
+pub(crate) async fn wait_for_phase(phase: &mut watch::Receiver<Phase>, least: Phase) -> Phase {
+    phase.wait_for(|current| *current >= least).await.map_or(Phase::Closed, |current| *current)
 }
 
 /// The node behind a SQL port.
@@ -54,8 +65,11 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// Returns `true` if the user has the admin role.
     fn is_admin(&self, user: &str) -> bool;
 
-    /// Called when a session begins or ends a transaction.
-    fn transaction(&self, open: bool);
+    /// Called when a session begins a transaction.
+    fn transaction_began(&self);
+
+    /// Called when a session ends a transaction, or disconnects during one.
+    fn transaction_ended(&self);
 
     /// Runs one statement for a user.
     fn query(&self, user: &str, sql: &str) -> impl Future<Output = Result<Reply, SqlError>> + Send;
@@ -73,31 +87,15 @@ pub(crate) async fn serve<S: Stream, H: Handler>(
     handler: Arc<H>,
 ) -> io::Result<()> {
     let secure = tls.is_some();
-    let mut tls = tls;
     loop {
         match wire::read_startup(&mut stream).await? {
-            Startup::Ssl => match tls.take() {
-                None => stream.write_all(b"N").await?,
-                Some(acceptor) => {
-                    stream.write_all(b"S").await?;
-                    let mut stream = acceptor.accept(stream).await?;
-                    let name = stream
-                        .get_ref()
-                        .1
-                        .peer_certificates()
-                        .and_then(|chain| chain.first())
-                        .and_then(|cert| certs::common_name(cert));
-                    return match wire::read_startup(&mut stream).await? {
-                        Startup::Session(parameters) => {
-                            Session::new(stream, handler, parameters).run(Access::Tls(name)).await
-                        }
-                        _ => Ok(()),
-                    };
-                }
+            Startup::Ssl => match &tls {
+                Some(acceptor) => return serve_over_tls(stream, acceptor, handler).await,
+                None => stream.write_all(DECLINE_ENCRYPTION).await?,
             },
-            Startup::Gss => stream.write_all(b"N").await?,
+            Startup::Gss => stream.write_all(DECLINE_ENCRYPTION).await?,
             Startup::Session(parameters) => {
-                let access = if secure { Access::Tls(None) } else { Access::Trust };
+                let access = if secure { Access::Password } else { Access::Trust };
                 return Session::new(stream, handler, parameters).run(access).await;
             }
             // KWDB closes a connection that asks to cancel, without cancelling anything.
@@ -111,12 +109,41 @@ pub(crate) async fn serve<S: Stream, H: Handler>(
     }
 }
 
+/// Accepts a client's request for TLS, and serves its session.
+async fn serve_over_tls<S: Stream, H: Handler>(
+    mut stream: S,
+    acceptor: &TlsAcceptor,
+    handler: Arc<H>,
+) -> io::Result<()> {
+    stream.write_all(ACCEPT_ENCRYPTION).await?;
+    let mut stream = acceptor.accept(stream).await?;
+    let access = certificate_user(&stream).map_or(Access::Password, Access::Certificate);
+
+    let Startup::Session(parameters) = wire::read_startup(&mut stream).await? else { return Ok(()) };
+    Session::new(stream, handler, parameters).run(access).await
+}
+
+/// Returns the common name of the client's certificate, if it has sent one.
+pub(crate) fn certificate_user<S>(stream: &TlsStream<S>) -> Option<String> {
+    let (_, connection) = stream.get_ref();
+    let certificate = connection.peer_certificates()?.first()?;
+    certs::common_name(certificate)
+}
+
+/// Returns the value of a start-up parameter, which is empty if the client has not sent it.
+fn parameter_value<'a>(parameters: &'a [(String, String)], wanted: &str) -> &'a str {
+    let found = parameters.iter().find(|(name, _)| name == wanted);
+    found.map_or("", |(_, value)| value.as_str())
+}
+
 /// The way in which a client authenticates.
 enum Access {
     /// An insecure cluster: any user that exists.
     Trust,
-    /// A secure cluster: the certificate's name, or else a password.
-    Tls(Option<String>),
+    /// A secure cluster, and a certificate with this name.
+    Certificate(String),
+    /// A secure cluster, and no certificate.
+    Password,
 }
 
 struct Session<S, H: Handler> {
@@ -124,87 +151,112 @@ struct Session<S, H: Handler> {
     handler: Arc<H>,
     parameters: Vec<(String, String)>,
     user: String,
-    /// Transaction status of the protocol: `I` (idle), `T` (in a transaction) or `E` (in a failed one).
-    status: u8,
+    status: TransactionStatus,
 }
 
 impl<S: Stream, H: Handler> Session<S, H> {
     fn new(stream: S, handler: Arc<H>, parameters: Vec<(String, String)>) -> Self {
-        let user = parameters.iter().find(|(n, _)| n == "user").map(|(_, v)| v.clone()).unwrap_or_default();
-        Self { stream, handler, parameters, user, status: b'I' }
+        let user = parameter_value(&parameters, "user").to_owned();
+        Self { stream, handler, parameters, user, status: TransactionStatus::Idle }
     }
 
+    /// Admits and authenticates the client, and then serves it.
     async fn run(mut self, access: Access) -> io::Result<()> {
         let mut phase = self.handler.phase();
         if *phase.borrow() >= Phase::Refusing {
             return self.fail(SqlError::new("57P01", "server is not accepting clients")).await;
         }
+
         let handler = Arc::clone(&self.handler);
         tokio::select! {
             () = handler.admitted() => {}
-            _ = reached(&mut phase, Phase::Cut) => return Ok(()),
+            _ = wait_for_phase(&mut phase, Phase::Cut) => return Ok(()),
         }
         if let Err(error) = self.authenticate(access).await? {
             return self.fail(error).await;
         }
+
         self.greet().await?;
+        self.serve_messages(phase).await
+    }
+
+    /// Answers the client's messages until it leaves or the node shuts down.
+    async fn serve_messages(mut self, mut phase: watch::Receiver<Phase>) -> io::Result<()> {
         loop {
+            let closes_at = if self.in_transaction() { Phase::Cut } else { Phase::Closing };
             let message = tokio::select! {
                 message = wire::read_message(&mut self.stream) => message,
-                ended = reached(&mut phase, if self.status == b'I' { Phase::Closing } else { Phase::Cut }) => {
+                ended = wait_for_phase(&mut phase, closes_at) => {
                     return match ended {
                         Phase::Cut | Phase::Closed => Ok(()),
                         _ => self.fail(SqlError::new("57P01", "server is shutting down")).await,
                     };
                 }
             };
-            match message? {
-                (b'Q', body) => {
-                    let text =
-                        String::from_utf8_lossy(body.strip_suffix(b"\0").unwrap_or(&body)).into_owned();
+
+            let (tag, body) = message?;
+            match tag {
+                QUERY => {
+                    let text = wire::body_text(&body);
                     let answer = tokio::select! {
                         out = self.query(&text) => out,
-                        _ = reached(&mut phase, Phase::Cut) => return Ok(()),
+                        _ = wait_for_phase(&mut phase, Phase::Cut) => return Ok(()),
                     };
-                    self.stream.write_all(answer.bytes()).await?;
-                    self.stream.flush().await?;
+                    self.send(&answer).await?;
                 }
-                (b'X', _) => return Ok(()),
-                // The extended protocol is unsupported. Send one error, then discard messages until Sync, as
-                // the protocol requires.
-                (b'P' | b'B' | b'D' | b'E' | b'C' | b'F', _) => {
-                    let mut out = Out::default();
-                    out.error(&SqlError::new("0A000", "the twin answers the simple query protocol only"));
-                    self.stream.write_all(out.bytes()).await?;
-                    self.stream.flush().await?;
-                    while wire::read_message(&mut self.stream).await?.0 != b'S' {}
-                    self.ready().await?;
+                TERMINATE => return Ok(()),
+                PARSE | BIND | DESCRIBE | EXECUTE | CLOSE | FUNCTION_CALL => {
+                    self.refuse_extended_protocol().await?
                 }
-                (b'S', _) => self.ready().await?,
+                SYNC => self.send_ready().await?,
                 _ => {}
             }
         }
     }
 
-    fn set_status(&mut self, status: u8) {
-        let was = std::mem::replace(&mut self.status, status);
-        if (was == b'I') != (status == b'I') {
-            self.handler.transaction(status != b'I');
+    /// Sends one error, then discards messages until `Sync`, as the protocol requires.
+    async fn refuse_extended_protocol(&mut self) -> io::Result<()> {
+        let mut out = Out::default();
+        out.error(&SqlError::new("0A000", "the twin answers the simple query protocol only"));
+        self.send(&out).await?;
+
+        loop {
+            let (tag, _) = wire::read_message(&mut self.stream).await?;
+            if tag == SYNC {
+                return self.send_ready().await;
+            }
         }
     }
 
+    fn in_transaction(&self) -> bool {
+        self.status != TransactionStatus::Idle
+    }
+
+    /// Changes the status, and tells the handler if a transaction begins or ends.
+    fn set_status(&mut self, status: TransactionStatus) {
+        let was_in_transaction = self.in_transaction();
+        self.status = status;
+
+        if !was_in_transaction && self.in_transaction() {
+            self.handler.transaction_began();
+        } else if was_in_transaction && !self.in_transaction() {
+            self.handler.transaction_ended();
+        }
+    }
+
+    /// Runs the statements of a simple query up to the first error, and returns the messages to send.
     async fn query(&mut self, text: &str) -> Out {
         let mut out = Out::default();
-        let statements = wire::split(text);
+        let statements = wire::split_statements(text);
         if statements.is_empty() {
             out.reply(&Reply::Empty);
         }
         for sql in statements {
-            match self.statement(sql).await {
+            match self.run_statement(sql).await {
                 Ok(reply) => out.reply(&reply),
                 Err(error) => {
-                    if self.status == b'T' {
-                        self.set_status(b'E');
+                    if self.status == TransactionStatus::Open {
+                        self.set_status(TransactionStatus::Failed);
                     }
                     out.error(&error);
                     break;
@@ -215,20 +267,25 @@ impl<S: Stream, H: Handler> Session<S, H> {
         out
     }
 
-    async fn statement(&mut self, sql: &str) -> Result<Reply, SqlError> {
+    /// Runs a statement. The session handles those that control transactions, and the handler all others.
+    async fn run_statement(&mut self, sql: &str) -> Result<Reply, SqlError> {
         let word = sql.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
         match word.as_str() {
             "commit" | "end" | "rollback" => {
-                let done = if word == "rollback" || self.status == b'E' { "ROLLBACK" } else { "COMMIT" };
-                self.set_status(b'I');
-                Ok(Reply::Done(done))
+                let tag = if word == "rollback" || self.status == TransactionStatus::Failed {
+                    "ROLLBACK"
+                } else {
+                    "COMMIT"
+                };
+                self.set_status(TransactionStatus::Idle);
+                Ok(Reply::Done(tag))
             }
-            _ if self.status == b'E' => Err(SqlError::new(
+            _ if self.status == TransactionStatus::Failed => Err(SqlError::new(
                 "25P02",
                 "current transaction is aborted, commands ignored until end of transaction block",
             )),
             "begin" | "start" => {
-                self.set_status(b'T');
+                self.set_status(TransactionStatus::Open);
                 Ok(Reply::Done("BEGIN"))
             }
             _ => self.handler.query(&self.user, sql).await,
@@ -241,38 +298,40 @@ impl<S: Stream, H: Handler> Session<S, H> {
             SqlError::new("XXUUU", format!("password authentication failed for user {}", self.user));
         let password = match access {
             Access::Trust => None,
-            Access::Tls(Some(name)) if name == self.user => None,
-            Access::Tls(Some(name)) => {
+            Access::Certificate(name) if name == self.user => None,
+            Access::Certificate(name) => {
                 let message = format!("requested user is {}, but certificate is for {name}", self.user);
                 return Ok(Err(SqlError::new("XXUUU", message)));
             }
-            Access::Tls(None) => {
-                let mut out = Out::default();
-                out.ask_password();
-                self.stream.write_all(out.bytes()).await?;
-                self.stream.flush().await?;
-                match wire::read_message(&mut self.stream).await? {
-                    (b'p', body) => {
-                        Some(String::from_utf8_lossy(body.strip_suffix(b"\0").unwrap_or(&body)).into())
-                    }
-                    _ => return Ok(Err(refused)),
-                }
-            }
+            Access::Password => match self.ask_password().await? {
+                Some(password) => Some(password),
+                None => return Ok(Err(refused)),
+            },
         };
-        let password: Option<String> = password;
-        let known = self.handler.authenticate(&self.user, password.as_deref());
-        Ok(if known { Ok(()) } else { Err(refused) })
+
+        let is_accepted = self.handler.authenticate(&self.user, password.as_deref());
+        Ok(if is_accepted { Ok(()) } else { Err(refused) })
     }
 
+    /// Asks the client for its password. Returns `None` if it sends another message.
+    async fn ask_password(&mut self) -> io::Result<Option<String>> {
+        let mut out = Out::default();
+        out.ask_password();
+        self.send(&out).await?;
+
+        let (tag, body) = wire::read_message(&mut self.stream).await?;
+        Ok((tag == PASSWORD).then(|| wire::body_text(&body)))
+    }
+
+    /// Tells the client that it is logged in, and sends the server's parameters.
     async fn greet(&mut self) -> io::Result<()> {
-        let application = self.parameters.iter().find(|(n, _)| n == "application_name");
         let mut out = Out::default();
         out.authentication_ok();
         for (name, value) in [
             ("server_version", "9.5.0"),
             ("server_encoding", "UTF8"),
             ("client_encoding", "UTF8"),
-            ("application_name", application.map(|(_, v)| v.as_str()).unwrap_or_default()),
+            ("application_name", parameter_value(&self.parameters, "application_name")),
             ("DateStyle", "ISO, MDY"),
             ("IntervalStyle", "postgres"),
             ("TimeZone", ""),
@@ -285,13 +344,16 @@ impl<S: Stream, H: Handler> Session<S, H> {
             out.parameter(name, value);
         }
         out.ready(self.status);
-        self.stream.write_all(out.bytes()).await?;
-        self.stream.flush().await
+        self.send(&out).await
     }
 
-    async fn ready(&mut self) -> io::Result<()> {
+    async fn send_ready(&mut self) -> io::Result<()> {
         let mut out = Out::default();
         out.ready(self.status);
+        self.send(&out).await
+    }
+
+    async fn send(&mut self, out: &Out) -> io::Result<()> {
         self.stream.write_all(out.bytes()).await?;
         self.stream.flush().await
     }
@@ -307,8 +369,8 @@ impl<S: Stream, H: Handler> Session<S, H> {
 
 impl<S, H: Handler> Drop for Session<S, H> {
     fn drop(&mut self) {
-        if self.status != b'I' {
-            self.handler.transaction(false);
+        if self.status != TransactionStatus::Idle {
+            self.handler.transaction_ended();
         }
     }
 }

@@ -8,6 +8,34 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Maximum size of an incoming message. No client of the simulator needs more.
 const MAX_MESSAGE: usize = 1 << 20;
 
+// The codes with which a connection can begin.
+const PROTOCOL_3: u32 = 196_608;
+const CANCEL_REQUEST: u32 = 80_877_102;
+const SSL_REQUEST: u32 = 80_877_103;
+const GSS_REQUEST: u32 = 80_877_104;
+
+/// The first bytes of the messages that a client sends.
+pub(super) mod client_tag {
+    pub(crate) const BIND: u8 = b'B';
+    pub(crate) const CLOSE: u8 = b'C';
+    pub(crate) const DESCRIBE: u8 = b'D';
+    pub(crate) const EXECUTE: u8 = b'E';
+    pub(crate) const FUNCTION_CALL: u8 = b'F';
+    pub(crate) const PARSE: u8 = b'P';
+    pub(crate) const PASSWORD: u8 = b'p';
+    pub(crate) const QUERY: u8 = b'Q';
+    pub(crate) const SYNC: u8 = b'S';
+    pub(crate) const TERMINATE: u8 = b'X';
+}
+
+/// The state of a session's transaction.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum TransactionStatus {
+    Idle,
+    Open,
+    Failed,
+}
+
 /// An error as it goes over the wire. KWDB leaves out the field `V`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct SqlError {
@@ -55,19 +83,30 @@ pub(crate) async fn read_startup<S: AsyncRead + Unpin>(stream: &mut S) -> io::Re
     let body = read_body(stream).await?;
     let (code, rest) = body.split_first_chunk::<4>().ok_or(io::ErrorKind::InvalidData)?;
     Ok(match u32::from_be_bytes(*code) {
-        80_877_103 => Startup::Ssl,
-        80_877_104 => Startup::Gss,
-        80_877_102 => Startup::Cancel,
-        196_608 => {
-            let mut texts = rest.split(|b| *b == 0).map(|t| String::from_utf8_lossy(t).into_owned());
-            let mut parameters = Vec::new();
-            while let (Some(name), Some(value)) = (texts.next().filter(|n| !n.is_empty()), texts.next()) {
-                parameters.push((name, value));
-            }
-            Startup::Session(parameters)
-        }
+        SSL_REQUEST => Startup::Ssl,
+        GSS_REQUEST => Startup::Gss,
+        CANCEL_REQUEST => Startup::Cancel,
+        PROTOCOL_3 => Startup::Session(parse_parameters(rest)),
         other => Startup::Unknown(other),
     })
+}
+
+/// Parses names and values that each end with a NUL. An empty name ends the list.
+fn parse_parameters(bytes: &[u8]) -> Vec<(String, String)> {
+    let mut texts = bytes.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned());
+    let mut parameters = Vec::new();
+    while let Some(name) = texts.next()
+        && !name.is_empty()
+        && let Some(value) = texts.next()
+    {
+        parameters.push((name, value));
+    }
+    parameters
+}
+
+/// Returns the text of a message whose body is one string.
+pub(crate) fn body_text(body: &[u8]) -> String {
+    String::from_utf8_lossy(body.strip_suffix(b"\0").unwrap_or(body)).into_owned()
 }
 
 /// Reads a tagged message.
@@ -76,6 +115,7 @@ pub(crate) async fn read_message<S: AsyncRead + Unpin>(stream: &mut S) -> io::Re
     Ok((tag, read_body(stream).await?))
 }
 
+/// Reads a length, which counts its own four bytes, and then the body.
 async fn read_body<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Vec<u8>> {
     let len = usize::try_from(stream.read_u32().await?).unwrap_or(usize::MAX);
     let len = len.checked_sub(4).filter(|len| *len <= MAX_MESSAGE).ok_or(io::ErrorKind::InvalidData)?;
@@ -93,29 +133,38 @@ impl Out {
         &self.0
     }
 
+    /// Appends `AuthenticationOk`.
     pub(crate) fn authentication_ok(&mut self) {
         self.message(b'R', &0u32.to_be_bytes());
     }
 
+    /// Appends `AuthenticationCleartextPassword`.
     pub(crate) fn ask_password(&mut self) {
         self.message(b'R', &3u32.to_be_bytes());
     }
 
+    /// Appends `ParameterStatus`.
     pub(crate) fn parameter(&mut self, name: &str, value: &str) {
         self.message(b'S', &[name.as_bytes(), b"\0", value.as_bytes(), b"\0"].concat());
     }
 
-    /// `status` is `I`, `T` or `E`.
-    pub(crate) fn ready(&mut self, status: u8) {
-        self.message(b'Z', &[status]);
+    /// Appends `ReadyForQuery`.
+    pub(crate) fn ready(&mut self, status: TransactionStatus) {
+        let indicator = match status {
+            TransactionStatus::Idle => b'I',
+            TransactionStatus::Open => b'T',
+            TransactionStatus::Failed => b'E',
+        };
+        self.message(b'Z', &[indicator]);
     }
 
+    /// Appends `ErrorResponse`, with the fields for severity (`S`), code (`C`) and message (`M`).
     pub(crate) fn error(&mut self, error: &SqlError) {
         let mut body = b"SERROR\0C".to_vec();
         body.extend_from_slice(error.code.as_bytes());
         body.extend_from_slice(b"\0M");
         // A NUL would end the field.
-        body.extend(error.message.bytes().filter(|b| *b != 0));
+        body.extend(error.message.bytes().filter(|byte| *byte != 0));
         body.extend_from_slice(b"\0\0");
         self.message(b'E', &body);
     }
@@ -125,69 +174,81 @@ impl Out {
             Reply::Empty => self.message(b'I', &[]),
             Reply::Done(tag) => self.complete(tag),
             Reply::Rows { columns, rows } => {
-                let mut body = count(columns.len()).to_vec();
-                for column in columns {
-                    body.extend_from_slice(column.as_bytes());
-                    // No table, no attribute; type text (25) of variable length; text format.
-                    body.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 25]);
-                    body.extend_from_slice(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);
-                }
-                self.message(b'T', &body);
+                self.row_description(columns);
                 for row in rows {
-                    let mut body = count(row.len()).to_vec();
-                    for value in row {
-                        match value {
-                            None => body.extend_from_slice(&(-1i32).to_be_bytes()),
-                            Some(text) => {
-                                body.extend_from_slice(&length(text.len()));
-                                body.extend_from_slice(text.as_bytes());
-                            }
-                        }
-                    }
-                    self.message(b'D', &body);
+                    self.data_row(row);
                 }
                 self.complete(&format!("SELECT {}", rows.len()));
             }
         }
     }
 
+    /// Appends `RowDescription`.
+    fn row_description(&mut self, columns: &[String]) {
+        let mut body = encode_count(columns.len()).to_vec();
+        for column in columns {
+            body.extend_from_slice(column.as_bytes());
+            // No table, no attribute; type text (25) of variable length; text format.
+            body.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 25]);
+            body.extend_from_slice(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);
+        }
+        self.message(b'T', &body);
+    }
+
+    /// Appends `DataRow`, in which a length of -1 means NULL.
+    fn data_row(&mut self, row: &[Option<String>]) {
+        let mut body = encode_count(row.len()).to_vec();
+        for value in row {
+            match value {
+                None => body.extend_from_slice(&(-1i32).to_be_bytes()),
+                Some(text) => {
+                    body.extend_from_slice(&encode_length(text.len()));
+                    body.extend_from_slice(text.as_bytes());
+                }
+            }
+        }
+        self.message(b'D', &body);
+    }
+
+    /// Appends `CommandComplete`.
     fn complete(&mut self, tag: &str) {
         self.message(b'C', &[tag.as_bytes(), b"\0"].concat());
     }
 
+    /// Appends a message. Its length counts its own four bytes, but not the tag.
     fn message(&mut self, tag: u8, body: &[u8]) {
         self.0.push(tag);
-        self.0.extend_from_slice(&length(body.len() + 4));
+        self.0.extend_from_slice(&encode_length(body.len() + 4));
         self.0.extend_from_slice(body);
     }
 }
 
-fn count(n: usize) -> [u8; 2] {
-    u16::try_from(n).unwrap_or(u16::MAX).to_be_bytes()
+fn encode_count(count: usize) -> [u8; 2] {
+    u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes()
 }
 
-fn length(n: usize) -> [u8; 4] {
-    u32::try_from(n).unwrap_or(u32::MAX).to_be_bytes()
+fn encode_length(length: usize) -> [u8; 4] {
+    u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes()
 }
 
 /// Splits a simple query into its statements, at semicolons outside quotes.
-pub(crate) fn split(text: &str) -> Vec<&str> {
-    let mut parts = Vec::new();
+pub(crate) fn split_statements(text: &str) -> Vec<&str> {
+    let mut statements = Vec::new();
     let mut start = 0;
-    let mut quote = None;
-    for (i, c) in text.char_indices() {
-        match (quote, c) {
-            (None, '\'' | '"') => quote = Some(c),
-            (Some(q), c) if q == c => quote = None,
+    let mut open_quote = None;
+    for (index, character) in text.char_indices() {
+        match (open_quote, character) {
+            (None, '\'' | '"') => open_quote = Some(character),
+            (Some(open), character) if open == character => open_quote = None,
             (None, ';') => {
-                parts.push(text.get(start..i).unwrap_or_default());
-                start = i + 1;
+                statements.push(text.get(start..index).unwrap_or_default());
+                start = index + 1;
             }
             _ => {}
         }
     }
-    parts.push(text.get(start..).unwrap_or_default());
-    parts.into_iter().map(str::trim).filter(|part| !part.is_empty()).collect()
+    statements.push(text.get(start..).unwrap_or_default());
+    statements.into_iter().map(str::trim).filter(|statement| !statement.is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -212,17 +273,19 @@ mod tests {
 
     #[test]
     fn splits_statements_only_outside_quotes() {
-        assert_eq!(split("SET a = 'x;y'; SELECT \";\";;  "), ["SET a = 'x;y'", "SELECT \";\""]);
-        assert!(split(" ; ").is_empty());
+        assert_eq!(split_statements("SET a = 'x;y'; SELECT \";\";;  "), ["SET a = 'x;y'", "SELECT \";\""]);
+        assert!(split_statements(" ; ").is_empty());
     }
 
     #[tokio::test]
     async fn parses_startup_messages_and_rejects_malformed_ones() {
         let mut ssl: &[u8] = &[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f];
         assert_eq!(read_startup(&mut ssl).await.unwrap(), Startup::Ssl);
+
         let mut session: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0root\0a\0b\0\0\0";
         let Startup::Session(parameters) = read_startup(&mut session).await.unwrap() else { panic!() };
         assert_eq!(parameters, [("user".into(), "root".into()), ("a".into(), "b".into())]);
+
         for nonsense in [&[0, 0, 0, 3, 0][..], &[0xff; 12], &[0, 0, 0, 5, 0]] {
             let mut nonsense = nonsense;
             assert!(read_startup(&mut nonsense).await.is_err());

@@ -13,57 +13,81 @@ use kwdb_scale_core::certificate::Certificate;
 
 use super::print;
 use crate::certs::{Authority, CA_HOURS, CERT_HOURS, Key};
-use crate::cli::args::{Args, CLIENT, Flag};
+use crate::cli::args::{Args, BadFlag, CLIENT, Flag};
 
-const MAKE: &[Flag] = &[
-    ("ca-key", "", true),
-    ("lifetime", "", true),
-    ("key-size", "", true),
-    ("overwrite", "", false),
-    ("allow-ca-key-reuse", "", false),
-    ("also-generate-pkcs8-key", "", false),
+const CREATE_FLAGS: &[Flag] = &[
+    Flag::with_value("ca-key"),
+    Flag::with_value("lifetime"),
+    Flag::with_value("key-size"),
+    Flag::switch("overwrite"),
+    Flag::switch("allow-ca-key-reuse"),
+    Flag::switch("also-generate-pkcs8-key"),
 ];
 
 /// Runs `kwbase cert …` and returns the exit code. `args` begins with `cert`.
 pub(super) fn main(args: &[String]) -> i32 {
-    let (out, err, code) = answer(args);
-    print(&out, &err);
-    code
+    let reply = run_command(args);
+    print(&reply.stdout, &reply.stderr);
+    reply.code
 }
 
-/// Runs the command and returns its stdout, stderr and exit code.
-fn answer(args: &[String]) -> (String, String, i32) {
-    let fail = |text: String| (String::new(), text, 1);
-    let sub = args.get(1).map(String::as_str).unwrap_or_default();
-    let usage_of =
-        |text: &str| text.split_once("Usage:").map_or(String::new(), |(_, u)| format!("Usage:{u}"));
-    let Some(help) = help(sub) else {
-        let all = include_str!("../cli/help/cert.txt");
-        if matches!(sub, "--help" | "-h") {
-            return (all.to_owned(), String::new(), 0);
+/// The output and the exit code of a command.
+struct Reply {
+    stdout: String,
+    stderr: String,
+    code: i32,
+}
+
+impl Reply {
+    fn success(stdout: String) -> Self {
+        Self { stdout, stderr: String::new(), code: 0 }
+    }
+
+    fn failure(stderr: String) -> Self {
+        Self { stdout: String::new(), stderr, code: 1 }
+    }
+}
+
+/// Runs the command without printing anything.
+fn run_command(args: &[String]) -> Reply {
+    let sub_command = args.get(1).map(String::as_str).unwrap_or_default();
+    let Some(help) = help_text(sub_command) else {
+        let overview = include_str!("../cli/help/cert.txt");
+        if matches!(sub_command, "--help" | "-h") {
+            return Reply::success(overview.to_owned());
         }
-        let usage = usage_of(all);
-        return fail(format!("{usage}ERROR: unknown sub-command: \"{sub}\"\nFailed running \"cert\"\n"));
+        let usage = usage_of(overview);
+        return Reply::failure(format!(
+            "{usage}ERROR: unknown sub-command: \"{sub_command}\"\nFailed running \"cert\"\n"
+        ));
     };
-    let name = format!("cert {sub}");
-    let args = match Args::parse(args.get(2..).unwrap_or_default(), &[CLIENT, MAKE]) {
+
+    let name = format!("cert {sub_command}");
+    let args = match Args::parse(args.get(2..).unwrap_or_default(), &[CLIENT, CREATE_FLAGS]) {
         Ok(args) => args,
-        Err(bad) => {
+        Err(BadFlag(text)) => {
             let usage = usage_of(help);
-            return fail(format!("{usage}\nERROR: {}\nFailed running \"{name}\"\n", bad.0));
+            return Reply::failure(format!("{usage}\nERROR: {text}\nFailed running \"{name}\"\n"));
         }
     };
     if args.is_set("help") {
-        return (help.to_owned(), String::new(), 0);
+        return Reply::success(help.to_owned());
     }
-    match (Run { args }).command(sub, &name) {
-        Ok(said) => (said, String::new(), 0),
-        Err(text) => fail(format!("ERROR: {text}\nFailed running \"{name}\"\n")),
+
+    let command = CertCommand { args };
+    match command.run(sub_command, &name) {
+        Ok(stdout) => Reply::success(stdout),
+        Err(text) => Reply::failure(format!("ERROR: {text}\nFailed running \"{name}\"\n")),
     }
 }
 
-fn help(sub: &str) -> Option<&'static str> {
-    Some(match sub {
+/// Returns the part of a help text that begins with `Usage:`.
+fn usage_of(help: &str) -> String {
+    help.split_once("Usage:").map_or(String::new(), |(_, usage)| format!("Usage:{usage}"))
+}
+
+fn help_text(sub_command: &str) -> Option<&'static str> {
+    Some(match sub_command {
         "create-ca" => include_str!("../cli/help/cert_create_ca.txt"),
         "create-client-ca" => include_str!("../cli/help/cert_create_client_ca.txt"),
         "create-node" => include_str!("../cli/help/cert_create_node.txt"),
@@ -73,70 +97,71 @@ fn help(sub: &str) -> Option<&'static str> {
     })
 }
 
-struct Run {
+struct CertCommand {
     args: Args,
 }
 
-impl Run {
-    fn command(&self, sub: &str, name: &str) -> Result<String, String> {
+impl CertCommand {
+    /// Runs the sub-command, and returns its standard output or its error. `name` is its full name.
+    fn run(&self, sub_command: &str, name: &str) -> Result<String, String> {
         let words: Vec<&str> = self.args.words.iter().map(String::as_str).collect();
-        let none = |words: &[&str]| match words.first() {
-            Some(word) => Err(format!("unknown command \"{word}\" for \"kwbase {name}\"")),
-            None => Ok(()),
-        };
-        match sub {
-            "create-ca" => {
-                none(&words)?;
-                self.create_ca("ca.crt", "CA").map_err(|e| format!("failed to generate CA cert and key: {e}"))
-            }
-            "create-client-ca" => {
-                none(&words)?;
-                self.create_ca("ca-client.crt", "client CA")
-                    .map_err(|e| format!("failed to generate client CA cert and key: {e}"))
-            }
+        let takes_arguments = matches!(sub_command, "create-node" | "create-client");
+        if !takes_arguments && let Some(word) = words.first() {
+            return Err(format!("unknown command \"{word}\" for \"kwbase {name}\""));
+        }
+
+        match sub_command {
+            "create-ca" => self
+                .create_ca("ca.crt", "CA")
+                .map_err(|error| format!("failed to generate CA cert and key: {error}")),
+            "create-client-ca" => self
+                .create_ca("ca-client.crt", "client CA")
+                .map_err(|error| format!("failed to generate client CA cert and key: {error}")),
             "create-node" if words.is_empty() => {
                 Err("create-node requires at least one host name or address, none was specified".to_owned())
             }
             "create-node" => self
                 .create_node(&words)
-                .map_err(|e| format!("failed to generate node certificate and key: {e}")),
+                .map_err(|error| format!("failed to generate node certificate and key: {error}")),
             "create-client" => match words.as_slice() {
                 [user] => self
                     .create_client(&user.to_lowercase())
-                    .map_err(|e| format!("failed to generate client certificate and key: {e}")),
+                    .map_err(|error| format!("failed to generate client certificate and key: {error}")),
                 other => Err(format!("accepts 1 arg(s), received {}", other.len())),
             },
-            _ => {
-                none(&words)?;
-                self.list()
-            }
+            _ => self.list(),
         }
     }
 
-    fn dir(&self) -> String {
-        let home = || std::env::home_dir().map(|home| home.join(".kwbase-certs").display().to_string());
-        let given = self.args.get("certs-dir").map(str::to_owned);
-        given.or_else(|| std::env::var("KWBASE_CERTS_DIR").ok()).or_else(home).unwrap_or_default()
+    /// Returns the directory that the flag or the environment names, or else the default.
+    fn certs_dir(&self) -> String {
+        if let Some(dir) = self.args.get("certs-dir") {
+            return dir.to_owned();
+        }
+        if let Ok(dir) = std::env::var("KWBASE_CERTS_DIR") {
+            return dir;
+        }
+        std::env::home_dir().map(|home| home.join(".kwbase-certs").display().to_string()).unwrap_or_default()
     }
 
-    fn ca_key(&self) -> Result<String, String> {
+    fn ca_key_path(&self) -> Result<String, String> {
         let given = self.args.get("ca-key").map(str::to_owned);
         let path = given.or_else(|| std::env::var("KWBASE_CA_KEY").ok()).unwrap_or_default();
         if path.is_empty() { Err("the path to the CA key is required".to_owned()) } else { Ok(path) }
     }
 
-    fn lifetime(&self, default: u64) -> Result<Duration, String> {
-        let hours = Duration::from_secs(default * 3600);
-        let Some(text) = self.args.get("lifetime") else { return Ok(hours) };
+    fn lifetime(&self, default_hours: u64) -> Result<Duration, String> {
+        let default_lifetime = Duration::from_secs(default_hours * 3600);
+        let Some(text) = self.args.get("lifetime") else { return Ok(default_lifetime) };
         let span: Result<jiff::SignedDuration, _> = text.parse();
-        span.map(|s| s.unsigned_abs()).map_err(|_| {
+        span.map(|span| span.unsigned_abs()).map_err(|_| {
             format!("invalid argument \"{text}\" for \"--lifetime\" flag: time: invalid duration \"{text}\"")
         })
     }
 
     fn new_key(&self) -> Result<Key, String> {
-        let bits = self.args.get("key-size").and_then(|t| t.parse().ok()).unwrap_or(2048);
-        Key::new(bits).map_err(|e| e.to_string())
+        let bits = self.args.get("key-size").and_then(|text| text.parse().ok()).unwrap_or(2048);
+        Key::new(bits).map_err(|error| error.to_string())
     }
 
     fn write(&self, path: &str, mode: u32, content: &[u8]) -> Result<(), String> {
@@ -147,60 +172,55 @@ impl Run {
         } else {
             options.create_new(true);
         }
-        let done = options.open(path).and_then(|mut file| file.write_all(content));
-        done.map_err(|e| format!("open {path}: {}", words(&e)))
+        let written = options.open(path).and_then(|mut file| file.write_all(content));
+        written.map_err(|error| format!("open {path}: {}", go_error_text(&error)))
     }
 
-    fn create_ca(&self, file: &str, who: &str) -> Result<String, String> {
-        let key_path = self.ca_key()?;
-        let dir = self.dir();
+    /// Writes a new CA certificate to `file`. Errors call the CA `label`.
+    fn create_ca(&self, file: &str, label: &str) -> Result<String, String> {
+        let key_path = self.ca_key_path()?;
+        let dir = self.certs_dir();
         if fs::metadata(&dir).is_err() {
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-            made.map_err(|e| format!("mkdir {dir}: {}", words(&e)))?;
+            made.map_err(|error| format!("mkdir {dir}: {}", go_error_text(&error)))?;
         }
-        self.keys_are_private()?;
-        let key = if fs::metadata(&key_path).is_ok() {
-            if !self.args.is_set("allow-ca-key-reuse") {
-                return Err(format!("CA key {key_path} exists, but key reuse is disabled"));
-            }
-            Key::read(Path::new(&key_path)).map_err(|e| format!("could not load CA key {key_path}: {e}"))?
-        } else {
-            let key = self.new_key()?;
-            let pem = key.pkcs1_pem().map_err(|e| e.to_string())?;
-            self.write(&key_path, 0o600, pem.as_bytes())
-                .map_err(|e| format!("could not write {who} key to file {key_path}: {e}"))?;
-            key
-        };
-        let (_, certificate) = Authority::new(&key, self.lifetime(CA_HOURS)?).map_err(|e| e.to_string())?;
+        self.check_keys_are_private()?;
+
+        let key = self.load_or_create_ca_key(&key_path, label)?;
+        let (_, certificate) =
+            Authority::new(&key, self.lifetime(CA_HOURS)?).map_err(|error| error.to_string())?;
+
         let path = format!("{dir}/{file}");
         // Keep any older certificate in the file, after the new one.
         let older = fs::read_to_string(&path).unwrap_or_default();
         self.write(&path, 0o644, format!("{certificate}{older}").as_bytes())
-            .map_err(|e| format!("could not write {who} certificate file {path}: {e}"))?;
+            .map_err(|error| format!("could not write {label} certificate file {path}: {error}"))?;
         Ok(String::new())
     }
 
+    fn load_or_create_ca_key(&self, path: &str, label: &str) -> Result<Key, String> {
+        if fs::metadata(path).is_ok() {
+            if !self.args.is_set("allow-ca-key-reuse") {
+                return Err(format!("CA key {path} exists, but key reuse is disabled"));
+            }
+            return Key::read(Path::new(path))
+                .map_err(|error| format!("could not load CA key {path}: {error}"));
+        }
+
+        let key = self.new_key()?;
+        let pem = key.pkcs1_pem().map_err(|error| error.to_string())?;
+        self.write(path, 0o600, pem.as_bytes())
+            .map_err(|error| format!("could not write {label} key to file {path}: {error}"))?;
+        Ok(key)
+    }
+
     /// Loads the CA. Fails if it expires before `lifetime` has passed.
-    fn authority(&self, what: &str, lifetime: Duration) -> Result<Authority, String> {
-        let key_path = self.ca_key()?;
-        let ca_path = format!("{}/ca.crt", self.dir());
-        let loading =
-            |why: String| format!("error loading CA certificate {ca_path} and key {key_path}: {why}");
-        let ca =
-            fs::read_to_string(&ca_path).map_err(|e| loading(format!("open {ca_path}: {}", words(&e))))?;
-        let key_text =
-            fs::read_to_string(&key_path).map_err(|e| loading(format!("open {key_path}: {}", words(&e))))?;
-        if !key_text.contains("PRIVATE KEY-----") {
-            return Err(loading(
-                "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input".to_owned(),
-            ));
-        }
-        let key = Key::read(Path::new(&key_path)).map_err(|e| loading(e.to_string()))?;
-        let certificate = Certificate::from_pem(&ca).map_err(|e| loading(e.to_string()))?;
-        let authority = Authority::of(&key, Path::new(&ca_path)).map_err(|e| loading(e.to_string()))?;
-        if !authority.fits(Path::new(&ca_path)).unwrap_or(false) {
-            return Err(loading("tls: private key does not match public key".to_owned()));
-        }
+    fn load_authority(&self, what: &str, lifetime: Duration) -> Result<Authority, String> {
+        let key_path = self.ca_key_path()?;
+        let ca_path = format!("{}/ca.crt", self.certs_dir());
+        let (authority, certificate) = read_ca(&ca_path, &key_path)
+            .map_err(|why| format!("error loading CA certificate {ca_path} and key {key_path}: {why}"))?;
+
         let left = certificate.not_after.duration_since(Timestamp::now()).unsigned_abs();
         if left < lifetime {
             return Err(format!(
@@ -215,71 +235,76 @@ impl Run {
     }
 
     fn create_node(&self, hosts: &[&str]) -> Result<String, String> {
-        self.ca_key()?;
-        self.keys_are_private()?;
+        // A missing `--ca-key` is reported before any other problem.
+        self.ca_key_path()?;
+        self.check_keys_are_private()?;
+
         let what = "node server certificate";
         let lifetime = self.lifetime(CERT_HOURS)?;
-        let authority = self.authority(what, lifetime)?;
+        let authority = self.load_authority(what, lifetime)?;
         let key = self.new_key()?;
-        let certificate = authority.node(&key, hosts, lifetime).map_err(|e| e.to_string())?;
-        let (path, key_path) = (format!("{}/node.crt", self.dir()), format!("{}/node.key", self.dir()));
-        self.pair(what, "node", (&path, &certificate), (&key_path, &key))?;
+        let certificate = authority.issue_node(&key, hosts, lifetime).map_err(|error| error.to_string())?;
+
+        let path = format!("{}/node.crt", self.certs_dir());
+        let key_path = format!("{}/node.key", self.certs_dir());
+        self.write_certificate(what, &path, &certificate)?;
+        self.write_key("node", &key_path, &key)?;
         Ok(String::new())
     }
 
     fn create_client(&self, user: &str) -> Result<String, String> {
-        self.ca_key()?;
-        let mut letters = user.chars();
-        let first = letters.next().is_some_and(|c| c.is_alphanumeric() || c == '_');
-        if !first || user.len() > 63 || letters.any(|c| !(c.is_alphanumeric() || "-_.".contains(c))) {
+        // A missing `--ca-key` is reported before any other problem.
+        self.ca_key_path()?;
+        if !is_valid_user_name(user) {
             return Err(format!(
                 "username \"{user}\" invalid\nSQLSTATE: 42602\nHINT: Usernames are case insensitive, must start with a \
                  letter, digit or underscore, may contain letters, digits, dashes, periods, or underscores, and must \
                  not exceed 63 characters."
             ));
         }
-        self.keys_are_private()?;
+        self.check_keys_are_private()?;
+
         let what = "client certificate";
         let lifetime = self.lifetime(CERT_HOURS)?;
-        let authority = self.authority(what, lifetime)?;
+        let authority = self.load_authority(what, lifetime)?;
         let key = self.new_key()?;
-        let certificate = authority.client(&key, user, lifetime).map_err(|e| e.to_string())?;
-        let base = format!("{}/client.{user}", self.dir());
-        let (path, key_path) = (format!("{base}.crt"), format!("{base}.key"));
-        self.pair(what, "client", (&path, &certificate), (&key_path, &key))?;
+        let certificate = authority.issue_client(&key, user, lifetime).map_err(|error| error.to_string())?;
+
+        let base = format!("{}/client.{user}", self.certs_dir());
+        let path = format!("{base}.crt");
+        let key_path = format!("{base}.key");
+        self.write_certificate(what, &path, &certificate)?;
+        self.write_key("client", &key_path, &key)?;
         if self.args.is_set("also-generate-pkcs8-key") {
             let pk8 = format!("{key_path}.pk8");
-            let der = key.pkcs8_der().map_err(|e| e.to_string())?;
+            let der = key.pkcs8_der().map_err(|error| error.to_string())?;
             self.write(&pk8, 0o600, &der)
-                .map_err(|e| format!("error writing client PKCS8 key to {pk8}: {e}"))?;
+                .map_err(|error| format!("error writing client PKCS8 key to {pk8}: {error}"))?;
         }
         Ok(String::new())
     }
 
-    fn pair(
-        &self,
-        what: &str,
-        whose: &str,
-        (path, certificate): (&str, &str),
-        (key_path, key): (&str, &Key),
-    ) -> Result<(), String> {
+    fn write_certificate(&self, what: &str, path: &str, certificate: &str) -> Result<(), String> {
         self.write(path, 0o644, certificate.as_bytes())
-            .map_err(|e| format!("error writing {what} to {path}: {e}"))?;
-        let pem = key.pkcs1_pem().map_err(|e| e.to_string())?;
-        self.write(key_path, 0o600, pem.as_bytes())
-            .map_err(|e| format!("error writing {whose} key to {key_path}: {e}"))
+            .map_err(|error| format!("error writing {what} to {path}: {error}"))
+    }
+
+    fn write_key(&self, owner: &str, path: &str, key: &Key) -> Result<(), String> {
+        let pem = key.pkcs1_pem().map_err(|error| error.to_string())?;
+        self.write(path, 0o600, pem.as_bytes())
+            .map_err(|error| format!("error writing {owner} key to {path}: {error}"))
     }
 
     /// Fails if group or others have access to any key. Every real command checks this when it loads the
     /// directory.
-    fn keys_are_private(&self) -> Result<(), String> {
-        for (certificate, key) in self.pairs() {
+    fn check_keys_are_private(&self) -> Result<(), String> {
+        for (certificate, key) in self.certificate_and_key_paths() {
             let Ok(meta) = fs::metadata(&key) else { continue };
             let mode = meta.permissions().mode() & 0o777;
             if fs::metadata(&certificate).is_ok() && mode & 0o077 != 0 {
                 return Err(format!(
                     "key file {key} has permissions {}, exceeds -rwx------",
-                    permissions(mode)
+                    go_mode_text(mode)
                 ));
             }
         }
@@ -287,63 +312,105 @@ impl Run {
     }
 
     /// Returns the paths of certificate and key for the node, then for each client in order of name.
-    fn pairs(&self) -> Vec<(String, String)> {
-        let dir = self.dir();
+    fn certificate_and_key_paths(&self) -> Vec<(String, String)> {
+        let dir = self.certs_dir();
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
         let mut names: Vec<String> = entries
-            .filter_map(|e| e.file_name().into_string().ok())
-            .filter_map(|n| n.strip_suffix(".crt").map(str::to_owned))
-            .filter(|n| n == "node" || n.starts_with("client."))
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter_map(|name| name.strip_suffix(".crt").map(str::to_owned))
+            .filter(|name| name == "node" || name.starts_with("client."))
             .collect();
-        names.sort_by_key(|n| (n != "node", n.clone()));
-        names.into_iter().map(|n| (format!("{dir}/{n}.crt"), format!("{dir}/{n}.key"))).collect()
+        names.sort_by_key(|name| (name != "node", name.clone()));
+        names.into_iter().map(|name| (format!("{dir}/{name}.crt"), format!("{dir}/{name}.key"))).collect()
     }
 
     fn list(&self) -> Result<String, String> {
-        let dir = self.dir();
-        self.keys_are_private().map_err(|e| format!("cannot load certificates: {e}"))?;
+        let dir = self.certs_dir();
+        self.check_keys_are_private().map_err(|error| format!("cannot load certificates: {error}"))?;
+
         let mut text = format!(
             "Certificate directory: {dir}\nUsage\tCertificate File\tKey File\tExpires\tNotes\tError\n"
         );
         let ca = [(format!("{dir}/ca.crt"), String::new())];
-        for (path, key) in ca.into_iter().chain(self.pairs()) {
-            let Ok(pem) = fs::read_to_string(&path) else { continue };
-            let file = path.rsplit('/').next().unwrap_or_default();
-            let key_file = key.rsplit('/').next().filter(|_| fs::metadata(&key).is_ok());
-            let user = file.strip_prefix("client.").and_then(|f| f.strip_suffix(".crt"));
-            let (usage, notes) = match (file, user) {
-                ("ca.crt", _) => ("CA", format!("num certs: {}", pem.matches("-----BEGIN").count())),
-                (_, Some(user)) => ("Client", format!("user: {user}")),
-                _ => {
-                    let names = Certificate::from_pem(&pem).map(|c| c.names).unwrap_or_default();
-                    // Names first, then addresses.
-                    let is_ip = |n: &String| n.parse::<std::net::IpAddr>().is_ok();
-                    let (ips, dns): (Vec<String>, Vec<String>) = names.into_iter().partition(is_ip);
-                    ("Node", format!("addresses: {}", [dns, ips].concat().join(",")))
-                }
-            };
-            let (expires, error) = match Certificate::from_pem(&pem) {
-                Ok(certificate) => {
-                    (certificate.not_after.strftime("%Y/%m/%d").to_string(), "\"\"".to_owned())
-                }
-                Err(e) => ("\"\"".to_owned(), e.to_string()),
-            };
-            text +=
-                &format!("{usage}\t{file}\t{}\t{expires}\t{notes}\t{error}\n", key_file.unwrap_or("\"\""));
+        for (path, key) in ca.into_iter().chain(self.certificate_and_key_paths()) {
+            if let Ok(pem) = fs::read_to_string(&path) {
+                text += &listing_line(&path, &key, &pem);
+            }
         }
         Ok(text)
     }
 }
 
+/// Reads a CA, and checks that the key belongs to the certificate.
+fn read_ca(ca_path: &str, key_path: &str) -> Result<(Authority, Certificate), String> {
+    let ca_text = read_file(ca_path)?;
+    if !read_file(key_path)?.contains("PRIVATE KEY-----") {
+        return Err(
+            "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input".to_owned()
+        );
+    }
+
+    let key = Key::read(Path::new(key_path)).map_err(|error| error.to_string())?;
+    let certificate = Certificate::from_pem(&ca_text).map_err(|error| error.to_string())?;
+    let authority = Authority::load(&key, Path::new(ca_path)).map_err(|error| error.to_string())?;
+    if !authority.is_key_of(Path::new(ca_path)).unwrap_or(false) {
+        return Err("tls: private key does not match public key".to_owned());
+    }
+    Ok((authority, certificate))
+}
+
+fn read_file(path: &str) -> Result<String, String> {
+    fs::read_to_string(path).map_err(|error| format!("open {path}: {}", go_error_text(&error)))
+}
+
+fn is_valid_user_name(user: &str) -> bool {
+    let mut characters = user.chars();
+    let first_is_valid = characters.next().is_some_and(|c| c.is_alphanumeric() || c == '_');
+    let rest_is_valid = characters.all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    first_is_valid && rest_is_valid && user.len() <= 63
+}
+
+/// Returns the line of `cert list` for the certificate at `path`, whose text is `pem`.
+fn listing_line(path: &str, key_path: &str, pem: &str) -> String {
+    const EMPTY: &str = "\"\"";
+
+    let file = file_name(path);
+    let key_file = if fs::metadata(key_path).is_ok() { file_name(key_path) } else { EMPTY };
+    let user = file.strip_prefix("client.").and_then(|rest| rest.strip_suffix(".crt"));
+
+    let (usage, notes) = match (file, user) {
+        ("ca.crt", _) => ("CA", format!("num certs: {}", pem.matches("-----BEGIN").count())),
+        (_, Some(user)) => ("Client", format!("user: {user}")),
+        _ => ("Node", format!("addresses: {}", certified_hosts(pem).join(","))),
+    };
+    let (expires, error) = match Certificate::from_pem(pem) {
+        Ok(certificate) => (certificate.not_after.strftime("%Y/%m/%d").to_string(), EMPTY.to_owned()),
+        Err(error) => (EMPTY.to_owned(), error.to_string()),
+    };
+    format!("{usage}\t{file}\t{key_file}\t{expires}\t{notes}\t{error}\n")
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
+/// Returns the hosts that a certificate is valid for: names first, then IP addresses.
+fn certified_hosts(pem: &str) -> Vec<String> {
+    let mut hosts = Certificate::from_pem(pem).map(|certificate| certificate.names).unwrap_or_default();
+    hosts.sort_by_key(|host| host.parse::<std::net::IpAddr>().is_ok());
+    hosts
+}
+
 /// Formats a file mode as Go does.
-fn permissions(mode: u32) -> String {
+fn go_mode_text(mode: u32) -> String {
     let letters = "rwxrwxrwx".chars().enumerate();
-    let text: String = letters.map(|(i, c)| if mode & (0o400 >> i) != 0 { c } else { '-' }).collect();
+    let text: String =
+        letters.map(|(index, letter)| if mode & (0o400 >> index) != 0 { letter } else { '-' }).collect();
     format!("-{text}")
 }
 
 /// Formats an OS error as Go does.
-fn words(error: &io::Error) -> String {
+fn go_error_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AlreadyExists => "file exists".to_owned(),
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
@@ -428,79 +495,104 @@ mod tests {
     #[test]
     fn cert_commands_match_the_recorded_output_of_kwbase() {
         let tmp = tempfile::tempdir().unwrap();
-        let real = std::env::var_os("KWDB_SCALE_KWBASE");
-        let here = |word: &str, root: &str| {
-            word.replace("=c", &format!("={root}/c")).replace("=d", &format!("={root}/d"))
-        };
-        for who in [None, real.as_ref()].into_iter().take(1 + usize::from(real.is_some())) {
-            let root = tmp.path().join(if who.is_some() { "real" } else { "twin" }).display().to_string();
-            fs::create_dir(&root).unwrap();
-            let mut listed = String::new();
-            for (line, code, error) in RECORDED {
-                let words =
-                    line.split(' ').map(|w| here(w, &root).replace("=none", &format!("={root}/none")));
-                let args: Vec<String> = ["cert".to_owned()].into_iter().chain(words).collect();
-                let (out, err, got) = match who {
-                    None => answer(&args),
-                    Some(program) => {
-                        let o = Command::new(program).args(&args).output().unwrap();
-                        let text = |b: &[u8]| String::from_utf8_lossy(b).into_owned();
-                        (text(&o.stdout), text(&o.stderr), o.status.code().unwrap())
-                    }
-                };
-                let said = err.lines().find_map(|l| l.strip_prefix("ERROR: ")).unwrap_or_default();
-                assert_eq!(
-                    (got, said.replace(&format!("{root}/"), "").as_str()),
-                    (*code, *error),
-                    "{line} {who:?}"
-                );
-                if line.starts_with("list --certs-dir=c") {
-                    listed = out;
-                }
+        let root = tmp.path().join("simulated").display().to_string();
+        replay_recording(&root, run_command);
+        assert_created_files(&root);
+
+        // A single key that others can read makes the command fail.
+        fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
+        let refused = run_command(&args_in(&root, "list --certs-dir=c"));
+        assert!(refused.stderr.contains("node.key has permissions -rw-r-----, exceeds -rwx------"));
+
+        if let Some(kwbase) = std::env::var_os("KWDB_SCALE_KWBASE") {
+            let root = tmp.path().join("real").display().to_string();
+            replay_recording(&root, |args| run_real(Path::new(&kwbase), args));
+            assert_created_files(&root);
+        }
+    }
+
+    /// Splits a command line, and puts its directories `c`, `d` and `none` under `root`.
+    fn args_in(root: &str, line: &str) -> Vec<String> {
+        let mut args = vec!["cert".to_owned()];
+        for word in line.split(' ') {
+            let mut arg = word.to_owned();
+            for dir in ["c", "d", "none"] {
+                arg = arg.replace(&format!("={dir}"), &format!("={root}/{dir}"));
             }
-            let lines: Vec<&str> = listed.lines().collect();
-            assert_eq!(lines[1], "Usage\tCertificate File\tKey File\tExpires\tNotes\tError");
-            assert!(lines[2].starts_with("CA\tca.crt\t\"\"\t") && lines[2].ends_with("\tnum certs: 1\t\"\""));
-            assert!(lines[3].starts_with("Node\tnode.crt\tnode.key\t"), "{listed}");
-            assert!(
-                lines[3].ends_with("\taddresses: a.example.com,localhost,10.0.0.1,::1\t\"\""),
-                "{listed}"
-            );
-            assert!(lines[4].starts_with("Client\tclient.root.crt\tclient.root.key\t"), "{listed}");
-            for (file, mode) in
-                [("ca.crt", 0o644), ("ca.key", 0o600), ("node.key", 0o600), ("client.root.key.pk8", 0o600)]
-            {
-                let found = fs::metadata(format!("{root}/c/{file}")).unwrap().permissions().mode();
-                assert_eq!(found & 0o777, mode, "{file} {who:?}");
-            }
-            assert_eq!(fs::metadata(format!("{root}/c")).unwrap().permissions().mode() & 0o777, 0o700);
-            let read = |file: &str| {
-                Certificate::from_pem(&fs::read_to_string(format!("{root}/c/{file}")).unwrap()).unwrap()
-            };
-            assert!(read("node.crt").names_as_issuer(&read("ca.crt")));
-            // A single key that others can read makes the command fail.
-            fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
-            let args = ["cert", "list", &format!("--certs-dir={root}/c")].map(str::to_owned);
-            if who.is_none() {
-                assert!(answer(&args).1.contains("node.key has permissions -rw-r-----, exceeds -rwx------"));
+            args.push(arg);
+        }
+        args
+    }
+
+    fn run_real(kwbase: &Path, args: &[String]) -> Reply {
+        let output = Command::new(kwbase).args(args).output().unwrap();
+        Reply {
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            code: output.status.code().unwrap(),
+        }
+    }
+
+    /// Runs the recorded commands in the new directory `root`, and compares their results.
+    fn replay_recording(root: &str, run: impl Fn(&[String]) -> Reply) {
+        fs::create_dir(root).unwrap();
+        let mut listed = String::new();
+
+        for (line, expected_code, expected_error) in RECORDED {
+            let reply = run(&args_in(root, line));
+            let error =
+                reply.stderr.lines().find_map(|line| line.strip_prefix("ERROR: ")).unwrap_or_default();
+            let error = error.replace(&format!("{root}/"), "");
+            assert_eq!((reply.code, error.as_str()), (*expected_code, *expected_error), "{line} in {root}");
+
+            if line.starts_with("list --certs-dir=c") {
+                listed = reply.stdout;
             }
         }
+        assert_lists_ca_node_and_client(&listed);
+    }
+
+    fn assert_lists_ca_node_and_client(listed: &str) {
+        let lines: Vec<&str> = listed.lines().collect();
+        assert_eq!(lines[1], "Usage\tCertificate File\tKey File\tExpires\tNotes\tError");
+        assert!(lines[2].starts_with("CA\tca.crt\t\"\"\t") && lines[2].ends_with("\tnum certs: 1\t\"\""));
+        assert!(lines[3].starts_with("Node\tnode.crt\tnode.key\t"), "{listed}");
+        assert!(lines[3].ends_with("\taddresses: a.example.com,localhost,10.0.0.1,::1\t\"\""), "{listed}");
+        assert!(lines[4].starts_with("Client\tclient.root.crt\tclient.root.key\t"), "{listed}");
+    }
+
+    /// Asserts the modes of the files that the recording leaves, and that the CA has issued the node's certificate.
+    fn assert_created_files(root: &str) {
+        for (file, mode) in
+            [("ca.crt", 0o644), ("ca.key", 0o600), ("node.key", 0o600), ("client.root.key.pk8", 0o600)]
+        {
+            let found = fs::metadata(format!("{root}/c/{file}")).unwrap().permissions().mode();
+            assert_eq!(found & 0o777, mode, "{file} in {root}");
+        }
+        assert_eq!(fs::metadata(format!("{root}/c")).unwrap().permissions().mode() & 0o777, 0o700);
+
+        let read = |file: &str| {
+            Certificate::from_pem(&fs::read_to_string(format!("{root}/c/{file}")).unwrap()).unwrap()
+        };
+        assert!(read("node.crt").names_as_issuer(&read("ca.crt")));
     }
 
     #[test]
     fn refuses_to_sign_beyond_the_ca_lifetime_or_with_the_wrong_ca_key() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().display().to_string();
-        let run = |words: &str| {
-            let words = words.split(' ').map(|w| w.replace("ROOT", &root));
-            answer(&["cert".to_owned()].into_iter().chain(words).collect::<Vec<_>>())
-        };
-        assert_eq!(run("create-ca --certs-dir=ROOT/c --ca-key=ROOT/c/ca.key --lifetime=100h").2, 0);
-        let (_, err, code) = run("create-node --certs-dir=ROOT/c --ca-key=ROOT/c/ca.key a");
-        assert!(code == 1 && err.contains("CA lifetime is 99.99") && err.contains("--lifetime=99h"), "{err}");
-        assert_eq!(run("create-node --certs-dir=ROOT/c --ca-key=ROOT/c/ca.key --lifetime=99h a").2, 0);
-        assert_eq!(run("create-ca --certs-dir=ROOT/d --ca-key=ROOT/d/ca.key").2, 0);
-        let (_, err, code) = run("create-client --certs-dir=ROOT/c --ca-key=ROOT/d/ca.key root");
-        assert!(code == 1 && err.contains("private key does not match public key"), "{err}");
+        let run = |line: &str| run_command(&args_in(&root, line));
+        assert_eq!(run("create-ca --certs-dir=c --ca-key=c/ca.key --lifetime=100h").code, 0);
+
+        let outlives_ca = run("create-node --certs-dir=c --ca-key=c/ca.key a");
+        assert_eq!(outlives_ca.code, 1);
+        assert!(outlives_ca.stderr.contains("CA lifetime is 99.99"), "{}", outlives_ca.stderr);
+        assert!(outlives_ca.stderr.contains("--lifetime=99h"), "{}", outlives_ca.stderr);
+        assert_eq!(run("create-node --certs-dir=c --ca-key=c/ca.key --lifetime=99h a").code, 0);
+
+        assert_eq!(run("create-ca --certs-dir=d --ca-key=d/ca.key").code, 0);
+        let wrong_key = run("create-client --certs-dir=c --ca-key=d/ca.key root");
+        assert_eq!(wrong_key.code, 1);
+        assert!(wrong_key.stderr.contains("private key does not match public key"), "{}", wrong_key.stderr);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::env;
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::{command, print};
 use crate::pgwire::Stream;
 
 /// `KWBASE_CONNECT_TIMEOUT`.
-const CONNECT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs the command and returns the exit code.
 pub(crate) fn main(args: &[String]) -> i32 {
@@ -33,13 +33,17 @@ pub(crate) fn main(args: &[String]) -> i32 {
             return 1;
         }
     };
+
     loop {
-        let answer =
-            if connects(args) { runtime.block_on(remotely(args)) } else { Err(Failure::Unreachable) };
+        let answer = if needs_connection(args) {
+            runtime.block_on(run_on_node(args))
+        } else {
+            Err(Failure::Unreachable)
+        };
         match answer {
             Ok(code) => return code,
             Err(Failure::Unreachable) => {
-                let reply = command::locally(args);
+                let reply = command::run_locally(args);
                 print(&reply.stdout, &reply.stderr);
                 match reply.exit {
                     Some(code) => return code,
@@ -48,7 +52,7 @@ pub(crate) fn main(args: &[String]) -> i32 {
                 }
             }
             Err(Failure::Text(text)) => {
-                eprintln!("ERROR: {text}\nFailed running \"{}\"", name(args));
+                eprintln!("ERROR: {text}\nFailed running \"{}\"", command_name(args));
                 return 1;
             }
         }
@@ -62,110 +66,106 @@ enum Failure {
     Text(String),
 }
 
-fn connects(args: &[String]) -> bool {
-    let help = args.iter().any(|a| a == "--help" || a == "-h");
+fn needs_connection(args: &[String]) -> bool {
+    let asks_for_help = args.iter().any(|arg| arg == "--help" || arg == "-h");
     match args.first().map(String::as_str) {
-        Some("init" | "quit" | "sql") => !help,
-        Some("node") => !help && args.get(1).is_some_and(|sub| !sub.starts_with('-')),
+        Some("init" | "quit" | "sql") => !asks_for_help,
+        Some("node") => !asks_for_help && args.get(1).is_some_and(|sub| !sub.starts_with('-')),
         _ => false,
     }
 }
 
 /// The command without its flags and arguments, as `Failed running` names it.
-fn name(args: &[String]) -> String {
-    let words = if args.first().is_some_and(|a| a == "node") { 2 } else { 1 };
+fn command_name(args: &[String]) -> String {
+    let words = if args.first().is_some_and(|arg| arg == "node") { 2 } else { 1 };
     args.iter().take(words).cloned().collect::<Vec<_>>().join(" ")
 }
 
 /// Returns `true` for commands that use SQL. The others use RPC and have different error messages.
 fn is_sql(args: &[String]) -> bool {
-    matches!(name(args).as_str(), "node status" | "node ls" | "sql")
+    matches!(command_name(args).as_str(), "node status" | "node ls" | "sql")
 }
 
-async fn remotely(args: &[String]) -> Result<i32, Failure> {
-    let value = |flag: &str, variable: &str| {
-        let joined = format!("--{flag}=");
-        let separate = format!("--{flag}");
-        let after = args.iter().position(|a| *a == separate).and_then(|at| args.get(at + 1));
-        args.iter()
-            .find_map(|a| a.strip_prefix(joined.as_str()).map(str::to_owned))
-            .or_else(|| after.cloned())
-            .or_else(|| env::var(variable).ok())
+/// Runs the command on the node that it names, and returns the exit code.
+async fn run_on_node(args: &[String]) -> Result<i32, Failure> {
+    let address = server_address(args);
+    let connector = if is_insecure(args) { None } else { Some(tls_connector(args)?) };
+
+    let target = socket_address(&address).ok_or(Failure::Unreachable)?;
+    let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await else {
+        return Err(Failure::Unreachable);
     };
-    let url = value("url", "KWBASE_URL").and_then(|url| {
-        let rest = url.split_once("://")?.1.to_owned();
-        let host = rest.split(['/', '?']).next()?.rsplit('@').next()?.to_owned();
-        Some(host)
-    });
-    let host = url.or_else(|| value("host", "KWBASE_HOST")).unwrap_or_default();
-    let address = match host.rsplit_once(':') {
-        Some((name, port)) if !port.is_empty() => {
-            format!("{}:{port}", if name.is_empty() { "127.0.0.1" } else { name })
+
+    let hello = ClientHello { args: args.to_vec(), terminal: io::stdout().is_terminal() };
+    let conversation = match &connector {
+        None => converse(stream, &hello).await,
+        Some(connector) => {
+            let handshake = connector.connect(ServerName::IpAddress(target.ip().into()), stream);
+            match tokio::time::timeout(CONNECT_TIMEOUT, handshake).await {
+                Ok(Ok(stream)) => converse(stream, &hello).await,
+                Ok(Err(error)) => return Err(Failure::Text(handshake_message(&error))),
+                Err(_) => Conversation::Silent,
+            }
         }
+    };
+
+    match conversation {
+        Conversation::Ended(code) => Ok(code),
+        Conversation::Refused if connector.is_none() => Err(Failure::Text(needs_tls_message(args))),
+        // TLS 1.2 verifies the client's certificate during the handshake, so this is not a rejection of it.
+        Conversation::Refused | Conversation::Lost => Err(Failure::Text(connection_lost_message())),
+        Conversation::Silent => Err(Failure::Text(timeout_message(&address))),
+    }
+}
+
+/// Returns the value of `--flag=value` or `--flag value`, or else that of the environment variable.
+fn flag_or_variable(args: &[String], flag: &str, variable: &str) -> Option<String> {
+    let prefix = format!("{flag}=");
+    if let Some(value) = args.iter().find_map(|arg| arg.strip_prefix(prefix.as_str())) {
+        return Some(value.to_owned());
+    }
+    if let Some(index) = args.iter().position(|arg| arg == flag)
+        && let Some(value) = args.get(index + 1)
+    {
+        return Some(value.clone());
+    }
+    env::var(variable).ok()
+}
+
+/// Returns the `host:port` of `--url` or `--host`, completed with the defaults.
+fn server_address(args: &[String]) -> String {
+    let from_url = flag_or_variable(args, "--url", "KWBASE_URL").and_then(|url| host_of_url(&url));
+    let host = from_url.or_else(|| flag_or_variable(args, "--host", "KWBASE_HOST")).unwrap_or_default();
+
+    match host.rsplit_once(':') {
+        Some(("", port)) if !port.is_empty() => format!("127.0.0.1:{port}"),
+        Some((name, port)) if !port.is_empty() => format!("{name}:{port}"),
         _ if host.is_empty() => "127.0.0.1:26257".to_owned(),
         _ => format!("{}:26257", host.trim_end_matches(':')),
-    };
-    let insecure = args.iter().any(|a| a == "--insecure" || a == "--insecure=true")
-        || env::var("KWBASE_INSECURE").is_ok_and(|v| v == "true");
-    let connector = if insecure {
-        None
-    } else {
-        let dir = value("certs-dir", "KWBASE_CERTS_DIR").map(PathBuf::from);
-        let dir = dir.or_else(|| env::home_dir().map(|home| home.join(".kwbase-certs")));
-        Some(connector(dir.unwrap_or_default(), is_sql(args))?)
-    };
-    let target = socket_address(&address).ok_or(Failure::Unreachable)?;
-    let stream = match tokio::time::timeout(CONNECT, TcpStream::connect(target)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(_)) | Err(_) => return Err(Failure::Unreachable),
-    };
-    let hello = ClientHello { args: args.to_vec(), terminal: io::stdout().is_terminal() };
-    match connector {
-        None => match converse(stream, &hello).await {
-            Conversation::Ended(code) => Ok(code),
-            Conversation::Refused if is_sql(args) => {
-                Err(Failure::Text("password authentication failed for user root".to_owned()))
-            }
-            Conversation::Refused => Err(Failure::Text(format!(
-                "server closed the connection.\nIs this a KwDB node?\n\nIf the node is configured to require secure \
-                 connections,\nremove --insecure and configure secure credentials instead.\n\n{}",
-                transient("connection closed")
-            ))),
-            Conversation::Silent => Err(Failure::Text(silent(&address))),
-            Conversation::Lost => Err(Failure::Text(lost())),
-        },
-        Some(connector) => {
-            let name = ServerName::IpAddress(target.ip().into());
-            let stream = match tokio::time::timeout(CONNECT, connector.connect(name, stream)).await {
-                Ok(Ok(stream)) => stream,
-                Ok(Err(error)) if is_no_tls(&error) => {
-                    return Err(Failure::Text(
-                        "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\n\
-                         SSL is not enabled on the server"
-                            .to_owned(),
-                    ));
-                }
-                Ok(Err(error)) => {
-                    return Err(Failure::Text(format!(
-                        "SSL authentication error while connecting.\n\n{error}"
-                    )));
-                }
-                Err(_) => return Err(Failure::Text(silent(&address))),
-            };
-            match converse(stream, &hello).await {
-                Conversation::Ended(code) => Ok(code),
-                // TLS 1.2 verifies the client's certificate during the handshake, so this is not a rejection
-                // of it.
-                Conversation::Refused | Conversation::Lost => Err(Failure::Text(lost())),
-                Conversation::Silent => Err(Failure::Text(silent(&address))),
-            }
-        }
+    }
+}
+
+fn host_of_url(url: &str) -> Option<String> {
+    let (_scheme, rest) = url.split_once("://")?;
+    let user_and_host = rest.split(['/', '?']).next()?;
+    user_and_host.rsplit('@').next().map(str::to_owned)
+}
+
+fn is_insecure(args: &[String]) -> bool {
+    args.iter().any(|arg| arg == "--insecure" || arg == "--insecure=true")
+        || env::var("KWBASE_INSECURE").is_ok_and(|value| value == "true")
+}
+
+fn certs_dir(args: &[String]) -> PathBuf {
+    match flag_or_variable(args, "--certs-dir", "KWBASE_CERTS_DIR") {
+        Some(dir) => PathBuf::from(dir),
+        None => env::home_dir().map(|home| home.join(".kwbase-certs")).unwrap_or_default(),
     }
 }
 
 /// Returns `true` if the error shows that the server does not speak TLS.
-fn is_no_tls(error: &io::Error) -> bool {
-    let tls = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
+fn server_lacks_tls(error: &io::Error) -> bool {
+    let tls = error.get_ref().and_then(|source| source.downcast_ref::<rustls::Error>());
     error.kind() == io::ErrorKind::UnexpectedEof || matches!(tls, Some(rustls::Error::InvalidMessage(_)))
 }
 
@@ -179,16 +179,18 @@ enum Conversation {
     Lost,
 }
 
+/// Sends the command line to the node, and prints the output that comes back.
 async fn converse<S: Stream>(stream: S, hello: &ClientHello) -> Conversation {
     let mut stream = BufReader::new(stream);
     if stream.write_all(CLIENT_MAGIC).await.is_err() || send(&mut stream, hello).await.is_err() {
         return Conversation::Refused;
     }
-    match tokio::time::timeout(CONNECT, receive::<_, ClientEvent>(&mut stream)).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, receive::<_, ClientEvent>(&mut stream)).await {
         Ok(Ok(Some(ClientEvent::Accepted))) => {}
         Ok(_) => return Conversation::Refused,
         Err(_) => return Conversation::Silent,
     }
+
     while let Ok(Some(event)) = receive::<_, ClientEvent>(&mut stream).await {
         match event {
             ClientEvent::Exit(code) => return Conversation::Ended(code),
@@ -200,34 +202,22 @@ async fn converse<S: Stream>(stream: S, hello: &ClientHello) -> Conversation {
     Conversation::Lost
 }
 
-fn connector(dir: PathBuf, sql: bool) -> Result<TlsConnector, Failure> {
-    let problem = |what: &str| {
-        Failure::Text(format!(
-            "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for \
-             insecure clusters.\n\nproblem with {what} certificate: not found"
-        ))
-    };
-    let ca = CertificateDer::pem_file_iter(dir.join("ca.crt"))
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|_| problem("CA"))?;
-    let mut roots = RootCertStore::empty();
-    for cert in ca {
-        roots.add(cert).map_err(|_| problem("CA"))?;
-    }
-    let pair = ["client.root", "node"].iter().find_map(|name| {
-        let chain = CertificateDer::pem_file_iter(dir.join(format!("{name}.crt"))).ok()?;
-        let chain = chain.collect::<Result<Vec<_>, _>>().ok()?;
-        let key = PrivateKeyDer::from_pem_file(dir.join(format!("{name}.key"))).ok()?;
-        Some((chain, key))
-    });
+/// Returns a TLS connector with root's certificate, or else with the node's.
+fn tls_connector(args: &[String]) -> Result<TlsConnector, Failure> {
+    let dir = certs_dir(args);
+    let roots = read_authorities(&dir).ok_or_else(|| missing_certificate("CA"))?;
+
+    let pair =
+        read_certificate_and_key(&dir, "client.root").or_else(|| read_certificate_and_key(&dir, "node"));
     let Some((chain, key)) = pair else {
-        if sql {
+        if is_sql(args) {
             // The real kwbase prompts for a password, and fails because there is no terminal.
             print("Enter password: ", "");
             return Err(Failure::Text("inappropriate ioctl for device".to_owned()));
         }
-        return Err(problem("user"));
+        return Err(missing_certificate("user"));
     };
+
     let config = ClientConfig::builder_with_provider(kwdb_scale_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS12])
         .map(|builder| builder.with_root_certificates(roots))
@@ -238,20 +228,72 @@ fn connector(dir: PathBuf, sql: bool) -> Result<TlsConnector, Failure> {
     }
 }
 
-fn transient(why: &str) -> String {
+fn read_authorities(dir: &Path) -> Option<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    for certificate in read_certificates(&dir.join("ca.crt"))? {
+        roots.add(certificate).ok()?;
+    }
+    Some(roots)
+}
+
+fn read_certificate_and_key(
+    dir: &Path,
+    name: &str,
+) -> Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+    let chain = read_certificates(&dir.join(format!("{name}.crt")))?;
+    let key = PrivateKeyDer::from_pem_file(dir.join(format!("{name}.key"))).ok()?;
+    Some((chain, key))
+}
+
+fn read_certificates(file: &Path) -> Option<Vec<CertificateDer<'static>>> {
+    let certificates = CertificateDer::pem_file_iter(file).ok()?;
+    certificates.collect::<Result<Vec<_>, _>>().ok()
+}
+
+fn missing_certificate(owner: &str) -> Failure {
+    Failure::Text(format!(
+        "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for \
+         insecure clusters.\n\nproblem with {owner} certificate: not found"
+    ))
+}
+
+/// Returns the message of an insecure client that a secure node has turned away.
+fn needs_tls_message(args: &[String]) -> String {
+    if is_sql(args) {
+        return "password authentication failed for user root".to_owned();
+    }
+    format!(
+        "server closed the connection.\nIs this a KwDB node?\n\nIf the node is configured to require secure \
+         connections,\nremove --insecure and configure secure credentials instead.\n\n{}",
+        heartbeat_message("connection closed")
+    )
+}
+
+/// Returns the message for a failed TLS handshake.
+fn handshake_message(error: &io::Error) -> String {
+    if server_lacks_tls(error) {
+        "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\n\
+         SSL is not enabled on the server"
+            .to_owned()
+    } else {
+        format!("SSL authentication error while connecting.\n\n{error}")
+    }
+}
+
+fn heartbeat_message(why: &str) -> String {
     format!(
         "Failed to connect to the node: initial connection heartbeat failed: rpc error: code = Unavailable desc = \
          all SubConns are in TransientFailure, latest connection error: {why}"
     )
 }
 
-fn silent(address: &str) -> String {
+fn timeout_message(address: &str) -> String {
     format!(
         "cannot dial server.\nIs the server running?\nIf the server is running, check --host client-side and \
          --advertise server-side.\n\nread tcp {address}: i/o timeout"
     )
 }
 
-fn lost() -> String {
+fn connection_lost_message() -> String {
     "rpc error: code = Unavailable desc = transport is closing".to_owned()
 }

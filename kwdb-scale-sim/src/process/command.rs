@@ -14,57 +14,53 @@ use super::hub::Front;
 use super::wire::{ClientEvent, ClientHello, send};
 use crate::cli::{Certs, CliReply, ClientEnv, Next, Session, run};
 use crate::model::{Cluster, Config, Security};
-use crate::pgwire::wire::{Reply, split};
+use crate::pgwire::wire::{Reply, SqlError, split_statements};
 use crate::pgwire::{Handler, Stream};
 
 /// Runs a command against an empty model, to get the output and exit code for an unreachable server. No exit
 /// code means that the command would retry.
-pub(super) fn locally(args: &[String]) -> CliReply {
+pub(super) fn run_locally(args: &[String]) -> CliReply {
     let mut cluster = Cluster::new(Config::default());
     // Only `init` retries, after a second. Every other command eventually gives up.
-    let waits = args.first().is_some_and(|command| command == "init");
-    let limit = Duration::from_millis(if waits { 900 } else { 60_000 });
+    let retries = args.first().is_some_and(|command| command == "init");
+    let limit = Duration::from_millis(if retries { 900 } else { 60_000 });
+
     if args.first().is_some_and(|command| command == "sql") {
         // The model has no `sql` command. Run `node ls` instead, which fails with the same message.
-        let flags = args.iter().filter(|a| a.starts_with("--host") || *a == "--insecure").cloned();
+        let flags = args.iter().filter(|arg| arg.starts_with("--host") || *arg == "--insecure").cloned();
         let ls: Vec<String> = ["node", "ls"].map(str::to_owned).into_iter().chain(flags).collect();
-        let mut reply = run(&mut cluster, &argv(&ls), &here(&ls), limit);
+        let mut reply = run(&mut cluster, &with_program_name(&ls), &local_env(&ls), limit);
         reply.stderr = reply.stderr.replace("\"node ls\"", "\"sql\"");
         return reply;
     }
-    run(&mut cluster, &argv(args), &here(args), limit)
+    run(&mut cluster, &with_program_name(args), &local_env(args), limit)
 }
 
 impl Front {
     /// Runs a client's command and streams its output back.
-    pub(super) async fn command<S: Stream>(
+    pub(super) async fn run_command<S: Stream>(
         &self,
         stream: &mut S,
         hello: ClientHello,
-        at: &Address,
+        address: &Address,
     ) -> io::Result<()> {
         send(stream, &ClientEvent::Accepted).await?;
-        let mut args = hello.args;
-        if args.first().is_some_and(|command| command == "sql") {
-            let (out, err, code) = self.sql_command(&args).await;
-            send(stream, &ClientEvent::Stdout(out)).await?;
-            send(stream, &ClientEvent::Stderr(err)).await?;
+        if hello.args.first().is_some_and(|command| command == "sql") {
+            let (stdout, stderr, code) = self.run_sql_command(&hello.args).await;
+            send(stream, &ClientEvent::Stdout(stdout)).await?;
+            send(stream, &ClientEvent::Stderr(stderr)).await?;
             return send(stream, &ClientEvent::Exit(code)).await;
         }
-        let formatted = args.iter().any(|a| a.starts_with("--format"));
-        if hello.terminal && args.first().is_some_and(|a| a == "node") && !formatted {
-            args.push("--format=table".to_owned());
-        }
-        // Use this node's own address, since the client may have used another: a node at 0.0.0.0 also answers
-        // at 127.0.0.1.
-        args.push(format!("--host={at}"));
+
+        let args = complete_args(hello, address);
         let (mut session, mut poll) = {
             let mut cluster = self.hub().cluster();
-            let env = there(&args, &cluster.config().security);
-            let mut session = Session::new(&mut cluster, &argv(&args), &env);
+            let env = authenticated_env(&args, &cluster.config().security);
+            let mut session = Session::new(&mut cluster, &with_program_name(&args), &env);
             let poll = session.poll(&mut cluster);
             (session, poll)
         };
+
         loop {
             if !poll.stderr.is_empty() {
                 send(stream, &ClientEvent::Stderr(poll.stderr)).await?;
@@ -72,55 +68,90 @@ impl Front {
             if !poll.stdout.is_empty() {
                 send(stream, &ClientEvent::Stdout(poll.stdout)).await?;
             }
-            let at = match poll.next {
+
+            let next_poll = match poll.next {
                 Next::Done(code) => return send(stream, &ClientEvent::Exit(code)).await,
-                Next::At(at) => at,
+                Next::At(time) => time,
                 Next::Hanging => self.hub().cluster().now() + Duration::from_secs(1),
             };
-            self.hub().until(at).await;
+            self.hub().sleep_until(next_poll).await;
             poll = session.poll(&mut self.hub().cluster());
         }
     }
 
     /// Runs `kwbase sql -e …` and returns its stdout, stderr and exit code.
-    async fn sql_command(&self, args: &[String]) -> (String, String, i32) {
-        let mut statements = Vec::new();
-        let mut comma = false;
-        let mut rest = args.iter().skip(1);
-        while let Some(arg) = rest.next() {
-            if arg == "-e" || arg == "--execute" {
-                statements.extend(rest.next());
-            } else if arg == "--format" {
-                comma = rest.next().is_some_and(|format| format == "csv");
-            } else {
-                comma |= arg == "--format=csv";
-            }
-        }
-        let separator = if comma { ',' } else { '\t' };
-        let (mut out, failed) = (String::new(), "Failed running \"sql\"\n");
-        for sql in statements.iter().flat_map(|text| split(text)) {
+    async fn run_sql_command(&self, args: &[String]) -> (String, String, i32) {
+        let SqlArgs { scripts, separator } = SqlArgs::parse(args);
+
+        let mut stdout = String::new();
+        for sql in scripts.iter().flat_map(|text| split_statements(text)) {
             match self.query("root", sql).await {
                 Ok(Reply::Empty) => {}
-                Ok(Reply::Done(tag)) => out += &format!("{tag}\n"),
+                Ok(Reply::Done(tag)) => stdout += &format!("{tag}\n"),
                 Ok(Reply::Rows { columns, rows }) => {
-                    out += &line(columns.iter().map(String::as_str), separator);
+                    stdout += &separated_line(columns.iter().map(String::as_str), separator);
                     for row in &rows {
-                        out += &line(row.iter().map(|v| v.as_deref().unwrap_or("NULL")), separator);
+                        stdout += &separated_line(
+                            row.iter().map(|value| value.as_deref().unwrap_or("NULL")),
+                            separator,
+                        );
                     }
                 }
-                Err(error) if error.code == "XXUUU" => {
-                    return (out, format!("ERROR: {}\n{failed}", error.message), 1);
-                }
-                Err(error) => {
-                    return (out, format!("ERROR: {}\nSQLSTATE: {}\n{failed}", error.message, error.code), 1);
-                }
+                Err(error) => return (stdout, sql_error_text(&error), 1),
             }
         }
-        (out, String::new(), 0)
+        (stdout, String::new(), 0)
     }
 }
 
-fn line<'a>(values: impl Iterator<Item = &'a str>, separator: char) -> String {
+/// Returns the client's command line, with the flags that its terminal and its connection imply.
+fn complete_args(hello: ClientHello, address: &Address) -> Vec<String> {
+    let mut args = hello.args;
+    let has_format = args.iter().any(|arg| arg.starts_with("--format"));
+    if hello.terminal && args.first().is_some_and(|arg| arg == "node") && !has_format {
+        args.push("--format=table".to_owned());
+    }
+
+    // Use this node's own address, since the client may have used another: a node at 0.0.0.0 also answers
+    // at 127.0.0.1.
+    args.push(format!("--host={address}"));
+    args
+}
+
+/// The arguments of `kwbase sql`.
+struct SqlArgs<'a> {
+    /// The values of `-e`. Each may hold several statements.
+    scripts: Vec<&'a String>,
+    /// The separator of the printed columns.
+    separator: char,
+}
+
+impl<'a> SqlArgs<'a> {
+    fn parse(args: &'a [String]) -> Self {
+        let mut scripts: Vec<&String> = Vec::new();
+        let mut is_csv = false;
+
+        let mut rest = args.iter().skip(1);
+        while let Some(arg) = rest.next() {
+            match arg.as_str() {
+                "-e" | "--execute" => scripts.extend(rest.next()),
+                "--format" => is_csv = rest.next().is_some_and(|format| format == "csv"),
+                "--format=csv" => is_csv = true,
+                _ => {}
+            }
+        }
+        Self { scripts, separator: if is_csv { ',' } else { '\t' } }
+    }
+}
+
+/// Formats an error as `kwbase sql` does. It omits `XXUUU`, the code of errors without a category.
+fn sql_error_text(error: &SqlError) -> String {
+    let state = if error.code == "XXUUU" { String::new() } else { format!("SQLSTATE: {}\n", error.code) };
+    format!("ERROR: {}\n{state}Failed running \"sql\"\n", error.message)
+}
+
+/// Formats one line of CSV or TSV.
+fn separated_line<'a>(values: impl Iterator<Item = &'a str>, separator: char) -> String {
     let quoted = values.map(|value| {
         if value.contains([separator, '"', '\n']) {
             format!("\"{}\"", value.replace('"', "\"\""))
@@ -131,33 +162,33 @@ fn line<'a>(values: impl Iterator<Item = &'a str>, separator: char) -> String {
     quoted.collect::<Vec<_>>().join(&separator.to_string()) + "\n"
 }
 
-fn argv(args: &[String]) -> Vec<String> {
+fn with_program_name(args: &[String]) -> Vec<String> {
     [&["kwbase".to_owned()], args].concat()
 }
 
 /// Returns the client's environment, with the certificates found on its machine.
-fn here(args: &[String]) -> ClientEnv {
+fn local_env(args: &[String]) -> ClientEnv {
     let default = env::home_dir().map(|home| home.join(".kwbase-certs"));
     let given = certs_dir(args).map(PathBuf::from);
-    let look = |dir: &Path| Certs {
+
+    let mut certs = BTreeMap::new();
+    for dir in given.iter().chain(&default).filter(|dir| dir.is_dir()) {
+        let path = dir.display().to_string().trim_end_matches('/').to_owned();
+        certs.insert(path, read_certs(dir));
+    }
+    ClientEnv { certs, default_certs: default.map(|dir| dir.display().to_string()), ..ClientEnv::default() }
+}
+
+fn read_certs(dir: &Path) -> Certs {
+    Certs {
         ca: fs::read_to_string(dir.join("ca.crt")).ok(),
         clients: if dir.join("client.root.crt").exists() { vec!["root".to_owned()] } else { Vec::new() },
-    };
-    ClientEnv {
-        certs: given
-            .iter()
-            .chain(&default)
-            .filter(|dir| dir.is_dir())
-            .map(|dir| (dir.display().to_string().trim_end_matches('/').to_owned(), look(dir)))
-            .collect(),
-        default_certs: default.map(|dir| dir.display().to_string()),
-        ..ClientEnv::default()
     }
 }
 
 /// Returns an environment with valid certificates, so that the model accepts a client that TLS has already
 /// authenticated.
-fn there(args: &[String], security: &Security) -> ClientEnv {
+fn authenticated_env(args: &[String], security: &Security) -> ClientEnv {
     let Security::Ca(ca) = security else { return ClientEnv::default() };
     let certs = Certs { ca: Some(ca.clone()), clients: vec!["root".to_owned()] };
     let dir = certs_dir(args).unwrap_or("default").trim_end_matches('/').to_owned();
@@ -168,10 +199,11 @@ fn there(args: &[String], security: &Security) -> ClientEnv {
     }
 }
 
+/// Returns the value of the last `--certs-dir`.
 fn certs_dir(args: &[String]) -> Option<&str> {
-    let at = args.iter().rposition(|a| a == "--certs-dir" || a.starts_with("--certs-dir="))?;
-    match args.get(at)?.split_once('=') {
+    let index = args.iter().rposition(|arg| arg == "--certs-dir" || arg.starts_with("--certs-dir="))?;
+    match args.get(index)?.split_once('=') {
         Some((_, dir)) => Some(dir),
-        None => args.get(at + 1).map(String::as_str),
+        None => args.get(index + 1).map(String::as_str),
     }
 }

@@ -18,10 +18,9 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::wire::{CLIENT_MAGIC, ClientEvent, ClientHello, NodeCerts, ReportedCommand, receive, send};
-use crate::certs;
 use crate::http::Readiness;
 use crate::model::{Cluster, Health, Phase as ProcessPhase, ProcessView, Shared};
-use crate::pgwire::{self, Phase, Stream};
+use crate::pgwire::{self, Phase, Stream, TLS_HANDSHAKE};
 
 /// The speed of the model's clock.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -35,15 +34,31 @@ pub enum Pace {
 /// Interval at which waiting connections check the model again.
 const TICK: Duration = Duration::from_millis(20);
 
-struct User {
-    password: Option<String>,
-    admin: bool,
+/// The first byte of a SQL connection, which is the high byte of a small length.
+const SQL_STARTUP: u8 = 0;
+/// The first byte of the HTTP/2 preface, with which gRPC begins.
+const GRPC_PREFACE: u8 = b'P';
+/// The first byte of [`CLIENT_MAGIC`].
+const KWBASE_COMMAND: u8 = b'K';
+
+/// The port of a node at which a client has connected. Without `--sql-addr`, both are the same port.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Port {
+    Rpc,
+    Sql,
+}
+
+/// A SQL user.
+pub(crate) struct User {
+    pub(crate) password: Option<String>,
+    pub(crate) admin: bool,
 }
 
 pub(crate) struct Hub {
     cluster: Shared,
     pace: Pace,
-    began: (Instant, Timestamp),
+    real_start: Instant,
+    simulated_start: Timestamp,
     users: Mutex<BTreeMap<String, User>>,
     /// The arguments and environment that each node reports, by process number.
     commands: Mutex<BTreeMap<u64, ReportedCommand>>,
@@ -58,16 +73,19 @@ impl Hub {
         let hub = Arc::new(Self {
             cluster,
             pace,
-            began: (Instant::now(), now),
+            real_start: Instant::now(),
+            simulated_start: now,
             users: Mutex::new(BTreeMap::from([("root".to_owned(), root)])),
             commands: Mutex::default(),
             ticks: watch::Sender::new(()),
         });
+
         let weak = Arc::downgrade(&hub);
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(TICK).await;
                 let Some(hub) = weak.upgrade() else { return };
+                // Locking the model advances it.
                 drop(hub.cluster());
                 hub.ticks.send_replace(());
             }
@@ -79,14 +97,14 @@ impl Hub {
     pub(crate) fn cluster(&self) -> MutexGuard<'_, Cluster> {
         let mut cluster = lock(&self.cluster);
         if self.pace != Pace::Manual {
-            let elapsed = self.began.0.elapsed().mul_f64(self.factor());
-            cluster.advance_to(self.began.1.checked_add(elapsed).unwrap_or(Timestamp::MAX));
+            let elapsed = self.real_start.elapsed().mul_f64(self.speed());
+            cluster.advance_to(self.simulated_start.checked_add(elapsed).unwrap_or(Timestamp::MAX));
         }
         cluster
     }
 
     /// Waits until the model's clock reaches `at`.
-    pub(crate) async fn until(&self, at: Timestamp) {
+    pub(crate) async fn sleep_until(&self, at: Timestamp) {
         loop {
             let left = at.duration_since(self.cluster().now());
             let Ok(left) = Duration::try_from(left) else { return };
@@ -95,13 +113,14 @@ impl Hub {
                 Pace::Manual => self.tick().await,
                 // Sleep slightly longer, so that rounding does not cause a busy loop.
                 Pace::Times(_) => {
-                    tokio::time::sleep(left.div_f64(self.factor()) + Duration::from_micros(500)).await;
+                    tokio::time::sleep(left.div_f64(self.speed()) + Duration::from_micros(500)).await;
                 }
             }
         }
     }
 
-    fn factor(&self) -> f64 {
+    /// Returns the simulated seconds per real second.
+    fn speed(&self) -> f64 {
         match self.pace {
             Pace::Times(factor) if factor.is_finite() && factor > 0.0 => factor,
             _ => 1.0,
@@ -113,18 +132,19 @@ impl Hub {
         let _ = self.ticks.subscribe().changed().await;
     }
 
-    pub(crate) fn set_user(&self, name: &str, password: Option<String>, admin: bool) {
-        self.users().insert(name.to_owned(), User { password, admin });
+    pub(crate) fn set_user(&self, name: &str, user: User) {
+        self.users().insert(name.to_owned(), user);
     }
 
     /// Grants a user the admin role; `false` when there is no such user.
     pub(crate) fn grant_admin(&self, name: &str) -> bool {
-        self.users().get_mut(name).is_some_and(|user| {
-            user.admin = true;
-            true
-        })
+        let mut users = self.users();
+        let Some(user) = users.get_mut(name) else { return false };
+        user.admin = true;
+        true
     }
 
+    /// Returns `true` if the user exists and the password, if one is needed, is correct.
     pub(crate) fn authenticate(&self, user: &str, password: Option<&str>) -> bool {
         let users = self.users();
         let Some(known) = users.get(user) else { return false };
@@ -137,17 +157,17 @@ impl Hub {
     }
 
     /// Records the command that a process was started with.
-    pub(crate) fn started_by(&self, process: u64, command: ReportedCommand) {
+    pub(crate) fn record_start_command(&self, process: u64, command: ReportedCommand) {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner).insert(process, command);
     }
 
     /// Returns the start command of every node that has ever joined. It is empty for a node without an OS
     /// process.
     pub(crate) fn start_commands(&self) -> Vec<StartCommand> {
-        let of_processes = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_process = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         let cluster = self.cluster();
         let commands = cluster.members.iter().map(|member| {
-            let (args, env) = of_processes.get(&member.process).cloned().unwrap_or_default();
+            let (args, env) = by_process.get(&member.process).cloned().unwrap_or_default();
             StartCommand::new(member.id, args, env)
         });
         commands.collect()
@@ -206,7 +226,7 @@ impl Caller {
         }
     }
 
-    pub(super) fn allowed(&self) -> Result<(), tonic::Status> {
+    pub(super) fn check_allowed(&self) -> Result<(), tonic::Status> {
         match self {
             Self::Root => Ok(()),
             Self::Other(user) => {
@@ -243,7 +263,7 @@ impl Front {
     }
 
     /// Uses new certificates for all future connections.
-    pub(crate) fn renew(&self, tls: TlsAcceptor) {
+    pub(crate) fn renew_certificates(&self, tls: TlsAcceptor) {
         *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = Some(Tls::new(tls));
     }
 
@@ -251,13 +271,15 @@ impl Front {
         self.tls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Records that a session began or ended a transaction.
-    pub(crate) fn count_transaction(&self, open: bool) {
+    /// Changes the number of open transactions, and tells the model whether a drain has to wait.
+    pub(crate) fn add_transactions(&self, change: i32) {
         let mut transactions = self.transactions.lock().unwrap_or_else(PoisonError::into_inner);
-        *transactions = if open { *transactions + 1 } else { transactions.saturating_sub(1) };
+        *transactions = transactions.saturating_add_signed(change);
+
+        // The model needs to know when the transactions end. A day outlasts every drain.
+        let remaining = if *transactions > 0 { Duration::from_secs(86_400) } else { Duration::ZERO };
         let mut cluster = self.hub.cluster();
-        let day = Duration::from_secs(if *transactions > 0 { 86_400 } else { 0 });
-        let until = cluster.now() + day;
+        let until = cluster.now() + remaining;
         if cluster.process(&self.address).is_some_and(|view| view.process == self.process) {
             cluster.hold_transaction(&self.address, until);
         }
@@ -285,14 +307,15 @@ impl Front {
 
     /// Passes the node's shutdown stage on to its connections. Call this at every tick. Returns the process,
     /// or `None` if another one has since started at its address.
-    pub(crate) fn follow(&self) -> Option<ProcessView> {
+    pub(crate) fn publish_phase(&self) -> Option<ProcessView> {
         let (view, drained) = {
             let cluster = self.hub.cluster();
             let view = cluster.process(&self.address).filter(|view| view.process == self.process);
             let member = view.as_ref().and_then(|view| view.node).and_then(|node| cluster.member(node));
             (view, member.is_some_and(|member| member.liveness.draining))
         };
-        let phase = match view.as_ref().map(|v| &v.phase) {
+
+        let phase = match view.as_ref().map(|view| &view.phase) {
             Some(ProcessPhase::Booting | ProcessPhase::Waiting | ProcessPhase::Serving) => Phase::Open,
             Some(ProcessPhase::Draining) if drained => Phase::Cut,
             Some(ProcessPhase::Draining) => Phase::Closing,
@@ -313,46 +336,62 @@ impl Front {
 
     /// Serves a connection to the SQL or RPC port. Its first bytes distinguish SQL, gRPC and kwbase commands.
     /// On a secure node, gRPC and commands start with TLS, while a SQL client first requests it.
-    pub(crate) async fn serve_sql<S: Stream>(
+    pub(crate) async fn serve_sql_or_rpc<S: Stream>(
         self: Arc<Self>,
         mut stream: S,
-        is_sql_port: bool,
+        port: Port,
     ) -> io::Result<()> {
-        let first = stream.read_u8().await?;
-        // With `--sql-addr`, each port accepts only its own protocol. Let simulated kwbase commands (`K`)
-        // through, since they check the port themselves, and also TLS, which may carry one.
-        if self.sql_address != self.address && (first == 0) != is_sql_port && ![b'K', 0x16].contains(&first) {
+        let first_byte = stream.read_u8().await?;
+        if !self.port_accepts(port, first_byte) {
             return Ok(());
         }
-        let mut stream = pgwire::with_prefix(vec![first], stream);
-        match (first, self.tls()) {
-            (0x16, Some(tls)) => {
-                let mut stream = match tls.rpc.accept(stream).into_fallible().await {
-                    Ok(stream) => stream,
-                    // Let the client read the TLS alert before the connection closes.
-                    Err((_, stream)) => return linger(stream).await,
-                };
-                let chain = stream.get_ref().1.peer_certificates();
-                let name = chain.and_then(|c| c.first()).and_then(|c| certs::common_name(c));
-                let first = stream.read_u8().await?;
-                let stream = pgwire::with_prefix(vec![first], stream);
-                match first {
-                    b'K' => self.serve_command(stream, name, is_sql_port).await,
-                    b'P' if self.sql_address == self.address || !is_sql_port => {
-                        self.serve_rpc(stream, Caller::new(name)).await
-                    }
-                    _ => Ok(()),
-                }
-            }
-            (0x16, None) => {
+
+        let mut stream = pgwire::with_prefix(vec![first_byte], stream);
+        match (first_byte, self.tls()) {
+            (TLS_HANDSHAKE, Some(tls)) => self.serve_tls(stream, tls, port).await,
+            (TLS_HANDSHAKE, None) => {
                 // Go's gRPC server sends an empty settings frame before it reads. The client sees that this
                 // is not TLS.
                 stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await?;
-                linger(stream).await
+                close_gracefully(stream).await
             }
-            (b'K', None) => self.serve_command(stream, Some("root".to_owned()), is_sql_port).await,
-            (b'P', None) => self.serve_rpc(stream, Caller::Root).await,
-            (0, tls) => pgwire::serve(stream, tls.map(|tls| tls.sql), Arc::clone(&self)).await,
+            (KWBASE_COMMAND, None) => self.serve_command(stream, Some("root".to_owned()), port).await,
+            (GRPC_PREFACE, None) => self.serve_rpc(stream, Caller::Root).await,
+            (SQL_STARTUP, tls) => pgwire::serve(stream, tls.map(|tls| tls.sql), Arc::clone(&self)).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns `true` if a connection to `port` may begin with this byte. With `--sql-addr`, each port accepts
+    /// only its own protocol.
+    fn port_accepts(&self, port: Port, first_byte: u8) -> bool {
+        if self.sql_address == self.address {
+            return true;
+        }
+        match first_byte {
+            // Simulated kwbase commands check the port themselves, and TLS may carry one.
+            KWBASE_COMMAND | TLS_HANDSHAKE => true,
+            SQL_STARTUP => port == Port::Sql,
+            _ => port == Port::Rpc,
+        }
+    }
+
+    /// Serves a connection that begins with TLS, and so carries gRPC or a kwbase command.
+    async fn serve_tls<S: Stream>(self: Arc<Self>, stream: S, tls: Tls, port: Port) -> io::Result<()> {
+        let mut stream = match tls.rpc.accept(stream).into_fallible().await {
+            Ok(stream) => stream,
+            // Let the client read the TLS alert before the connection closes.
+            Err((_, stream)) => return close_gracefully(stream).await,
+        };
+        let user = pgwire::certificate_user(&stream);
+
+        let first_byte = stream.read_u8().await?;
+        let stream = pgwire::with_prefix(vec![first_byte], stream);
+        match first_byte {
+            KWBASE_COMMAND => self.serve_command(stream, user, port).await,
+            GRPC_PREFACE if self.port_accepts(port, first_byte) => {
+                self.serve_rpc(stream, Caller::new(user)).await
+            }
             _ => Ok(()),
         }
     }
@@ -363,7 +402,7 @@ impl Front {
         let serve = crate::http::serve(stream, self.tls().map(|tls| tls.sql), || self.readiness());
         tokio::select! {
             ended = serve => ended,
-            _ = pgwire::reached(&mut phase, Phase::Closed) => Ok(()),
+            _ = pgwire::wait_for_phase(&mut phase, Phase::Closed) => Ok(()),
         }
     }
 
@@ -375,12 +414,8 @@ impl Front {
         }
     }
 
-    async fn serve_command<S: Stream>(
-        &self,
-        stream: S,
-        user: Option<String>,
-        is_sql_port: bool,
-    ) -> io::Result<()> {
+    /// Serves a simulated kwbase command. Only `root` and `node` may run one.
+    async fn serve_command<S: Stream>(&self, stream: S, user: Option<String>, port: Port) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let mut magic = vec![0; CLIENT_MAGIC.len()];
         stream.read_exact(&mut magic).await?;
@@ -388,6 +423,7 @@ impl Front {
             return Ok(());
         }
         let Some(hello) = receive::<_, ClientHello>(&mut stream).await? else { return Ok(()) };
+
         if !matches!(user.as_deref(), Some("root" | "node")) {
             let user = user.unwrap_or_default();
             let text = format!(
@@ -396,13 +432,18 @@ impl Front {
             send(&mut stream, &ClientEvent::Stderr(text)).await?;
             return send(&mut stream, &ClientEvent::Exit(1)).await;
         }
+
+        let address = match port {
+            Port::Rpc => &self.address,
+            Port::Sql => &self.sql_address,
+        };
         let mut phase = self.phase.subscribe();
         tokio::select! {
-            ended = self.command(&mut stream, hello, if is_sql_port { &self.sql_address } else { &self.address }) => ended?,
+            ended = self.run_command(&mut stream, hello, address) => ended?,
             // Wait a second after the node exits, so that the `quit` that stopped it can still report
             // success.
             () = async {
-                pgwire::reached(&mut phase, Phase::Closed).await;
+                pgwire::wait_for_phase(&mut phase, Phase::Closed).await;
                 tokio::time::sleep(Duration::from_secs(1)).await;
             } => {}
         }
@@ -412,10 +453,10 @@ impl Front {
 
 /// Shuts down the write side, then reads for up to a second. Closing with unread input could make the client
 /// lose the last reply.
-async fn linger<S: Stream>(mut stream: S) -> io::Result<()> {
+async fn close_gracefully<S: Stream>(mut stream: S) -> io::Result<()> {
     stream.shutdown().await?;
     let mut rest = [0; 1024];
-    let read = async { while stream.read(&mut rest).await.is_ok_and(|n| n > 0) {} };
+    let read = async { while stream.read(&mut rest).await.is_ok_and(|count| count > 0) {} };
     let _ = tokio::time::timeout(Duration::from_secs(1), read).await;
     Ok(())
 }
@@ -423,24 +464,28 @@ async fn linger<S: Stream>(mut stream: S) -> io::Result<()> {
 /// Returns a node's CAs in the format of [`Security::Ca`](crate::model::Security::Ca), with the issuer of its
 /// own certificate first.
 pub(crate) fn authorities(certs: &NodeCerts) -> io::Result<String> {
-    let own = read_certs(&certs.cert)?;
-    let is_issuer = |ca: &CertificateDer<'static>| {
-        let verifier = verifier(vec![ca.clone()]);
-        let now = UnixTime::now();
-        own.first().is_some_and(|own| verifier.is_ok_and(|v| v.verify_client_cert(own, &[], now).is_ok()))
-    };
+    let own = parse_certificates(&certs.cert)?;
+
     let end = "-----END CERTIFICATE-----";
-    let mut texts: Vec<&str> = certs.ca.split_inclusive(end).filter(|text| text.contains(end)).collect();
-    texts.sort_by_key(|text| !read_certs(text).is_ok_and(|ca| ca.first().is_some_and(is_issuer)));
-    Ok(texts.concat())
+    let all = certs.ca.split_inclusive(end).filter(|pem| pem.contains(end));
+    let (issuers, others): (Vec<&str>, Vec<&str>) =
+        all.partition(|pem| own.first().is_some_and(|own| has_issued(pem, own)));
+    Ok(issuers.into_iter().chain(others).collect())
 }
 
-fn read_certs(text: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+/// Returns `true` if the CA in `ca_pem` has issued `certificate`, and that is valid now.
+fn has_issued(ca_pem: &str, certificate: &CertificateDer<'_>) -> bool {
+    let Ok(authority) = parse_certificates(ca_pem) else { return false };
+    let Ok(verifier) = client_verifier(authority) else { return false };
+    verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok()
+}
+
+fn parse_certificates(text: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(io::Error::other)
 }
 
 /// Returns a verifier for which client certificates are optional.
-fn verifier(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<dyn ClientCertVerifier>> {
+fn client_verifier(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<dyn ClientCertVerifier>> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority).map_err(io::Error::other)?;
@@ -454,13 +499,13 @@ fn verifier(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<dyn Cli
 /// Returns the TLS acceptor for a secure node's SQL and HTTP ports: TLS 1.2 only, with optional client
 /// certificates.
 pub(crate) fn acceptor(certs: &NodeCerts) -> io::Result<TlsAcceptor> {
-    let clients = verifier(read_certs(&certs.ca)?)?;
+    let clients = client_verifier(parse_certificates(&certs.ca)?)?;
     let key = PrivateKeyDer::from_pem_slice(certs.key.as_bytes()).map_err(io::Error::other)?;
     let config = ServerConfig::builder_with_provider(kwdb_scale_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS12])
         .map_err(io::Error::other)?
         .with_client_cert_verifier(clients)
-        .with_single_cert(read_certs(&certs.cert)?, key)
+        .with_single_cert(parse_certificates(&certs.cert)?, key)
         .map_err(io::Error::other)?;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

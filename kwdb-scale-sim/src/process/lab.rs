@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::rows::StoreRow;
-use kwdb_scale_core::topology::{Address, ClusterId};
+use kwdb_scale_core::topology::{Address, ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::hub::{self, Front, Pace, acceptor, authorities};
+use super::hub::{self, Front, Pace, Port, User, acceptor, authorities};
 use super::store::START_MODE;
 use super::wire::{
-    Ask, Control, ControlReply, Hello, NodeEvent, NodeSignal, Registration, receive, receiver, send,
+    Ask, Control, ControlReply, Hello, NodeCerts, NodeEvent, NodeSignal, Registration, receive, send,
+    spawn_receiver,
 };
 use crate::cli::StartArgs;
 use crate::model::{Cluster, Config, NodeStart, Phase, Security, Shared, TableSpec};
@@ -91,12 +92,14 @@ impl LabAddress {
         let address = self.address.parse().map_err(io::Error::other)?;
         let mut stream = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+
         let mut line = serde_json::to_vec(&serde_json::json!({
             "token": self.token,
             "ask": { "Control": control },
         }))?;
         line.push(b'\n');
         stream.write_all(&line)?;
+
         let mut answer = String::new();
         std::io::BufReader::new(stream).read_line(&mut answer)?;
         Ok(serde_json::from_str(&answer)?)
@@ -133,53 +136,62 @@ fn foreign_bytes_as_on_disk_of(dir: &Path) -> u64 {
     (usage.min(FULLEST) * defaults.store_capacity as f64) as u64
 }
 
+/// Serves nodes and commands until the lab is stopped, its directory is deleted or its owner exits.
 async fn run(dir: &Path) -> io::Result<()> {
     let config: LabConfig = serde_json::from_slice(&fs::read(dir.join(CONFIG))?)?;
     let listener = TcpListener::bind(("127.0.0.1", config.port)).await?;
-    let socket = config.hub.as_ref().map(|hub| open_to_all(&hub.dir)).transpose()?;
-    let cluster: Shared = Arc::new(std::sync::Mutex::new(Cluster::new(Config {
+    let socket = config.hub.as_ref().map(|hub| bind_public_socket(&hub.dir)).transpose()?;
+
+    let model = Config {
         seed: config.seed,
         cluster_id: Some(config.cluster_id),
         base_time: Timestamp::now(),
         security: config.ca.map_or(Security::Insecure, Security::Ca),
         store_foreign: foreign_bytes_as_on_disk_of(dir),
         ..Config::default()
-    })));
+    };
+    let cluster: Shared = Arc::new(std::sync::Mutex::new(Cluster::new(model)));
     let lab = Arc::new(Lab {
         hub: hub::Hub::start(cluster, Pace::Times(config.speed)),
         token: config.token.clone(),
         fronts: tokio::sync::RwLock::default(),
         down: tokio::sync::Notify::new(),
     });
-    let mut address = LabAddress {
+
+    let address = LabAddress {
         address: listener.local_addr()?.to_string(),
         token: config.token,
         pid: std::process::id(),
     };
-    let text = serde_json::to_vec(&address)?;
-    if let Some(hub) = &config.hub {
-        address.address = hub.seen_as.join(SOCKET).display().to_string();
-        // The file can be world-readable: only the hosts see the directory, and any user there may start a
-        // node.
-        fs::write(hub.dir.join(ADDRESS), serde_json::to_vec(&address)?)?;
-    }
-    super::write_private(&dir.join(ADDRESS), &text)?;
-    let gone = gone(dir.join(ADDRESS), text);
+    let published = publish_address(&address, dir, config.hub.as_ref())?;
+
     tokio::select! {
-        () = accept(listener, &lab) => {}
+        () = accept_at_port(listener, &lab) => {}
         () = accept_at_socket(socket, &lab) => {}
         () = lab.down.notified() => {}
-        () = gone => {}
-        () = owner_gone(config.ends_with_owner) => {}
+        () = wait_until_file_changes(dir.join(ADDRESS), published) => {}
+        () = wait_until_owner_exits(), if config.ends_with_owner => {}
     }
     Ok(())
 }
 
-/// Completes when the owner closes its pipe, or never if `ends_with_owner` is false.
-async fn owner_gone(ends_with_owner: bool) {
-    if !ends_with_owner {
-        return std::future::pending().await;
+/// Writes the lab's address for its owner and for namespaced hosts. Returns the content of the owner's file.
+fn publish_address(address: &LabAddress, dir: &Path, hub: Option<&Hub>) -> io::Result<Vec<u8>> {
+    if let Some(hub) = hub {
+        let socket = hub.seen_as.join(SOCKET).display().to_string();
+        let for_hosts = LabAddress { address: socket, ..address.clone() };
+        // The file can be world-readable: only the hosts see the directory, and any user there may start a
+        // node.
+        fs::write(hub.dir.join(ADDRESS), serde_json::to_vec(&for_hosts)?)?;
     }
+
+    let text = serde_json::to_vec(address)?;
+    super::write_private(&dir.join(ADDRESS), &text)?;
+    Ok(text)
+}
+
+/// Completes when the owner closes the pipe on standard input.
+async fn wait_until_owner_exits() {
     let (closed, is_closed) = tokio::sync::oneshot::channel();
     // Use a thread, because a read of standard input cannot be cancelled.
     std::thread::spawn(move || {
@@ -189,7 +201,7 @@ async fn owner_gone(ends_with_owner: bool) {
     let _ = is_closed.await;
 }
 
-async fn accept(listener: TcpListener, lab: &Arc<Lab>) {
+async fn accept_at_port(listener: TcpListener, lab: &Arc<Lab>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -204,7 +216,7 @@ async fn accept(listener: TcpListener, lab: &Arc<Lab>) {
 
 /// Binds the socket for nodes on namespaced hosts. It is open to all users, since any of them may start a
 /// node.
-fn open_to_all(dir: &Path) -> io::Result<UnixListener> {
+fn bind_public_socket(dir: &Path) -> io::Result<UnixListener> {
     let path = dir.join(SOCKET);
     let listener = UnixListener::bind(&path)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
@@ -224,8 +236,8 @@ async fn accept_at_socket(listener: Option<UnixListener>, lab: &Arc<Lab>) {
 }
 
 /// Completes when the address file has been deleted or changed.
-async fn gone(file: PathBuf, text: Vec<u8>) {
-    while fs::read(&file).is_ok_and(|now| now == text) {
+async fn wait_until_file_changes(file: PathBuf, text: Vec<u8>) {
+    while fs::read(&file).is_ok_and(|content| content == text) {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
@@ -244,12 +256,11 @@ impl Lab {
         if hello.token != self.token {
             return Ok(());
         }
+
         match hello.ask {
-            Ask::Node(registration) => self.node(stream, *registration).await,
-            ref ask @ (Ask::Sql(process) | Ask::SqlOnly(process)) => match self.front(process).await {
-                Some(front) => front.serve_sql(unbuffered(stream), matches!(ask, Ask::SqlOnly(_))).await,
-                None => Ok(()),
-            },
+            Ask::Node(registration) => self.serve_node(stream, *registration).await,
+            Ask::Sql(process) => self.serve_client(stream, process, Port::Rpc).await,
+            Ask::SqlOnly(process) => self.serve_client(stream, process, Port::Sql).await,
             Ask::Http(process) => match self.front(process).await {
                 Some(front) => front.serve_http(unbuffered(stream)).await,
                 None => Ok(()),
@@ -261,24 +272,38 @@ impl Lab {
         }
     }
 
+    /// Serves a client that a node's process has forwarded from `port`.
+    async fn serve_client<S: Stream + 'static>(
+        &self,
+        stream: BufReader<S>,
+        process: u64,
+        port: Port,
+    ) -> io::Result<()> {
+        let Some(front) = self.front(process).await else { return Ok(()) };
+        front.serve_sql_or_rpc(unbuffered(stream), port).await
+    }
+
     async fn front(&self, process: u64) -> Option<Arc<Front>> {
         self.fronts.read().await.get(&process).cloned()
     }
 
-    async fn node<S: Stream + 'static>(
+    /// Starts a node in the model, and keeps it there for as long as its OS process stays connected.
+    async fn serve_node<S: Stream + 'static>(
         &self,
         mut stream: BufReader<S>,
         registration: Registration,
     ) -> io::Result<()> {
         let store = registration.stores.first().cloned().unwrap_or_default();
-        let (front, ready_at) = match self.start(registration) {
+        let (front, ready_at) = match self.start_in_model(registration) {
             Ok(started) => started,
             Err(message) => return send(&mut stream, &NodeEvent::Exit { code: 1, message }).await,
         };
+
         self.fronts.write().await.insert(front.process(), Arc::clone(&front));
-        let ended = self.follow(stream, &front, ready_at, &store).await;
+        let ended = self.report_to_node(stream, &front, ready_at, &store).await;
+
         // The OS process is gone, so kill the node in the model too.
-        if front.follow().is_some() {
+        if front.publish_phase().is_some() {
             self.hub.cluster().kill_node(front.address());
         }
         front.close();
@@ -287,22 +312,21 @@ impl Lab {
     }
 
     /// Starts a process in the model. Also returns the time at which `start --background` returns.
-    fn start(&self, registration: Registration) -> Result<(Arc<Front>, Timestamp), String> {
+    fn start_in_model(&self, registration: Registration) -> Result<(Arc<Front>, Timestamp), String> {
         let args = StartArgs::parse(&registration.args).map_err(|text| format!("ERROR: {text}"))?;
         let tls = registration.certs.as_ref().map(acceptor).transpose();
-        let tls = tls.map_err(|error| format!("ERROR: problem with the node's certificates: {error}"))?;
+        let tls = tls.map_err(certificate_error)?;
+
         let mut cluster = self.hub.cluster();
-        let own = cluster.cluster_id().map(ToString::to_string);
-        // Gossip silently rejects a node with another cluster's data. Model that as a node with a different
-        // CA.
-        let other = registration.cluster.filter(|id| own.is_some_and(|own| own != *id));
-        let ca =
-            other.map_or_else(|| registration.certs.as_ref().map(authorities).transpose(), |id| Ok(Some(id)));
-        let ca = ca.map_err(|error| format!("ERROR: problem with the node's certificates: {error}"))?;
+        let ca = model_authority(&cluster, &registration).map_err(certificate_error)?;
         let start = NodeStart { stores: registration.stores, ..args.node_start("", ca.as_deref(), None) };
         let sql_address = start.sql_address.clone().unwrap_or_else(|| start.address.clone());
         let address = start.address.clone();
-        if let Some(store) = start.stores.first().filter(|_| registration.has_mode) {
+
+        // Tell the model what the node has found in its real store directories.
+        if registration.has_mode
+            && let Some(store) = start.stores.first()
+        {
             cluster.write_start_mode(store, &start.mode);
         }
         if registration.has_lost_rows
@@ -310,61 +334,77 @@ impl Lab {
         {
             cluster.lose_rows(node);
         }
+
         crate::cli::register_flags(&mut cluster, &address, &registration.args)
             .map_err(|text| format!("ERROR: {text}"))?;
         let reply = cluster.start_node(start).map_err(|error| error.to_string())?;
         drop(cluster);
-        self.hub.started_by(reply.process, registration.told);
+
+        self.hub.record_start_command(reply.process, registration.reported_command);
         let front = Front::new(Arc::clone(&self.hub), reply.process, address, sql_address, tls);
         Ok((front, reply.ready_at))
     }
 
     /// Sends a node's process the changes of its state, until it disconnects or is told to exit.
-    async fn follow<S: Stream + 'static>(
+    async fn report_to_node<S: Stream + 'static>(
         &self,
         stream: BufReader<S>,
         front: &Front,
         ready_at: Timestamp,
         store: &str,
     ) -> io::Result<()> {
-        let (mut ready, mut waiting, mut joined) = (false, false, false);
         let (read, mut stream) = tokio::io::split(stream);
-        let mut signals = receiver::<_, NodeSignal>(BufReader::new(read));
+        let mut signals = spawn_receiver::<_, NodeSignal>(BufReader::new(read));
         send(&mut stream, &NodeEvent::Accepted(front.process())).await?;
+
+        let mut sent_joined = false;
+        let mut sent_waiting = false;
+        let mut sent_ready = false;
         loop {
             let now = self.hub.cluster().now();
-            let Some(view) = front.follow() else { return Ok(()) };
+            let Some(view) = front.publish_phase() else { return Ok(()) };
             if let Phase::Exited { code, message } = view.phase {
                 return send(&mut stream, &NodeEvent::Exit { code, message }).await;
             }
-            if let (false, Some(node)) = (joined, view.node) {
-                joined = true;
-                let cluster = self.hub.cluster().cluster_id().map(ToString::to_string).unwrap_or_default();
-                let writes_mode = self.hub.cluster().store_files(store).contains(&START_MODE);
-                let status = view.status.to_owned();
-                let event = NodeEvent::Joined { status, cluster, node: node.0, writes_mode };
+
+            if !sent_joined && let Some(node) = view.node {
+                sent_joined = true;
+                let event = self.joined_event(node, view.status, store);
                 send(&mut stream, &event).await?;
             }
-            if !waiting && view.phase == Phase::Waiting {
-                waiting = true;
+            if !sent_waiting && view.phase == Phase::Waiting {
+                sent_waiting = true;
                 send(&mut stream, &NodeEvent::Waiting).await?;
             }
-            if !ready && (joined || now >= ready_at) {
-                ready = true;
+            if !sent_ready && (sent_joined || now >= ready_at) {
+                sent_ready = true;
                 send(&mut stream, &NodeEvent::Ready).await?;
             }
+
             tokio::select! {
                 () = self.hub.tick() => {}
                 signal = signals.recv() => match signal {
                     Some(NodeSignal::Terminate) => { self.hub.cluster().stop_node(front.address()); }
-                    // If the new certificates are unusable, the node keeps its old ones.
-                    Some(NodeSignal::Certificates(certs)) => if let (Ok(tls), Ok(ca)) = (acceptor(&certs), authorities(&certs)) {
-                        front.renew(tls);
-                        self.hub.cluster().reload_certificates(front.address(), Security::Ca(ca));
-                    },
+                    Some(NodeSignal::Certificates(certs)) => self.reload_certificates(front, &certs),
                     None => return Ok(()),
                 },
             }
+        }
+    }
+
+    fn joined_event(&self, node: NodeId, status: &str, store: &str) -> NodeEvent {
+        let cluster = self.hub.cluster().cluster_id().map(ToString::to_string).unwrap_or_default();
+        let writes_mode = self.hub.cluster().store_files(store).contains(&START_MODE);
+        NodeEvent::Joined { status: status.to_owned(), cluster, node: node.0, writes_mode }
+    }
+
+    /// Gives a node new certificates. If they are unusable, it keeps its old ones.
+    fn reload_certificates(&self, front: &Front, certs: &NodeCerts) {
+        if let Ok(tls) = acceptor(certs)
+            && let Ok(ca) = authorities(certs)
+        {
+            front.renew_certificates(tls);
+            self.hub.cluster().reload_certificates(front.address(), Security::Ca(ca));
         }
     }
 
@@ -372,12 +412,13 @@ impl Lab {
     /// written status rows.
     fn is_replicated(&self) -> bool {
         let cluster = self.hub.cluster();
-        let written = cluster.members.iter().all(|member| {
-            let good =
-                |row: &StoreRow| (row.ranges_unavailable, row.ranges_underreplicated) == (Some(0), Some(0));
-            !member.status.is_empty() && member.status.iter().all(good)
-        });
-        written && cluster.stores.iter().all(|store| store.under_replicated == 0 && store.unavailable == 0)
+        let rows_agree = cluster
+            .members
+            .iter()
+            .all(|member| !member.status.is_empty() && member.status.iter().all(reports_full_replication));
+        let gauges_agree =
+            cluster.stores.iter().all(|store| store.under_replicated == 0 && store.unavailable == 0);
+        rows_agree && gauges_agree
     }
 
     fn control(&self, control: Control) -> ControlReply {
@@ -391,13 +432,15 @@ impl Lab {
             }
             Control::Replicated => ControlReply::Replicated(self.is_replicated()),
             Control::User { name, password, admin } => {
-                self.hub.set_user(&name, password, admin);
+                self.hub.set_user(&name, User { password, admin });
                 ControlReply::Done
             }
             Control::Freeze { address, frozen } => {
-                match self.hub.cluster().freeze_node(&Address::new(&address), frozen) {
-                    true => ControlReply::Done,
-                    false => ControlReply::Failed(format!("no node runs at {address}")),
+                let is_running = self.hub.cluster().freeze_node(&Address::new(&address), frozen);
+                if is_running {
+                    ControlReply::Done
+                } else {
+                    ControlReply::Failed(format!("no node runs at {address}"))
                 }
             }
             Control::Down => {
@@ -406,6 +449,26 @@ impl Lab {
             }
         }
     }
+}
+
+/// Returns the CA with which the model starts a node.
+fn model_authority(cluster: &Cluster, registration: &Registration) -> io::Result<Option<String>> {
+    // Gossip silently rejects a node with another cluster's data. Model that as a node with a different CA.
+    if let Some(stored_id) = &registration.cluster
+        && let Some(own_id) = cluster.cluster_id().map(ToString::to_string)
+        && own_id != *stored_id
+    {
+        return Ok(Some(stored_id.clone()));
+    }
+    registration.certs.as_ref().map(authorities).transpose()
+}
+
+fn certificate_error(error: io::Error) -> String {
+    format!("ERROR: problem with the node's certificates: {error}")
+}
+
+fn reports_full_replication(row: &StoreRow) -> bool {
+    row.ranges_unavailable == Some(0) && row.ranges_underreplicated == Some(0)
 }
 
 /// Unwraps the reader, keeping the bytes that it buffered beyond the first line.

@@ -1,6 +1,6 @@
 //! Network ports for a model's nodes, served by tasks inside a test instead of by processes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener as StdListener};
 use std::path::Path;
@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use super::hub::{Front, Hub, acceptor};
+use super::hub::{Front, Hub, Port, User, acceptor};
 use super::socket_address;
 use super::wire::NodeCerts;
 use crate::model::{Phase, ProcessView, Shared};
@@ -74,7 +74,7 @@ impl Listeners {
 
     /// Creates or updates a SQL user. Initially only `root` exists.
     pub fn set_user(&self, name: &str, password: &str, admin: bool) {
-        self.hub.set_user(name, Some(password.to_owned()), admin);
+        self.hub.set_user(name, User { password: Some(password.to_owned()), admin });
     }
 
     /// Listens on the RPC, SQL and HTTP ports of the model's process at this RPC address, until it exits.
@@ -87,11 +87,13 @@ impl Listeners {
         let view: ProcessView = view
             .filter(|view| !matches!(view.phase, Phase::Exited { .. }))
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no process at {address}")))?;
+
         // Free the previous process's ports before binding them again.
-        if let Some(mut before) = self.open.remove(address) {
-            before.shutdown().await;
+        if let Some(mut previous) = self.open.remove(address) {
+            previous.shutdown().await;
         }
-        let tls = self.tls.clone().filter(|_| view.security.is_secure());
+
+        let tls = if view.security.is_secure() { self.tls.clone() } else { None };
         let front = Front::new(
             Arc::clone(&self.hub),
             view.process,
@@ -99,30 +101,10 @@ impl Listeners {
             view.sql_address.clone(),
             tls,
         );
-        let mut tasks = JoinSet::new();
-        for sql in std::collections::BTreeSet::from([&view.address, &view.sql_address]) {
-            let (listener, front) = (bind(sql).await?, Arc::clone(&front));
-            let is_sql_port = *sql == view.sql_address;
-            tasks.spawn(accept(listener, move |stream| Arc::clone(&front).serve_sql(stream, is_sql_port)));
-        }
-        if let Some(http) = &view.http_address {
-            let (listener, front) = (bind(http).await?, Arc::clone(&front));
-            tasks.spawn(accept(listener, move |stream| Arc::clone(&front).serve_http(stream)));
-        }
-        let hub = Arc::clone(&self.hub);
-        let mut ports = tasks;
+        let ports = serve_ports(&front, &view).await?;
+
         let mut keeper = JoinSet::new();
-        keeper.spawn(async move {
-            loop {
-                if front.follow().is_none_or(|view| matches!(view.phase, Phase::Exited { .. })) {
-                    // Give the last replies time to reach the clients.
-                    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                    ports.shutdown().await;
-                    return;
-                }
-                hub.tick().await;
-            }
-        });
+        keeper.spawn(close_ports_on_exit(front, ports));
         self.open.insert(address.clone(), keeper);
         Ok(())
     }
@@ -135,14 +117,14 @@ impl std::fmt::Debug for Listeners {
     }
 }
 
-/// Returns `n` loopback addresses that are currently free.
+/// Returns `count` loopback addresses that are currently free.
 ///
 /// # Errors
 /// Fails if no port is available.
-pub fn free_addresses(n: usize) -> io::Result<Vec<Address>> {
+pub fn free_addresses(count: usize) -> io::Result<Vec<Address>> {
     // Hold all the listeners at once, so that the ports differ.
     let held: Vec<StdListener> =
-        (0..n).map(|_| StdListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
+        (0..count).map(|_| StdListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     held.iter().map(|listener| Ok(Address::new(listener.local_addr()?.to_string()))).collect()
 }
 
@@ -155,12 +137,44 @@ pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
     Ok((socket, address))
 }
 
+/// Binds the ports of a process, and returns the tasks that serve them.
+async fn serve_ports(front: &Arc<Front>, view: &ProcessView) -> io::Result<JoinSet<()>> {
+    let mut tasks = JoinSet::new();
+
+    // The two addresses are the same unless the node has `--sql-addr`.
+    for address in BTreeSet::from([&view.address, &view.sql_address]) {
+        let listener = bind(address).await?;
+        let front = Arc::clone(front);
+        let port = if *address == view.sql_address { Port::Sql } else { Port::Rpc };
+        tasks
+            .spawn(accept_forever(listener, move |stream| Arc::clone(&front).serve_sql_or_rpc(stream, port)));
+    }
+
+    if let Some(address) = &view.http_address {
+        let listener = bind(address).await?;
+        let front = Arc::clone(front);
+        tasks.spawn(accept_forever(listener, move |stream| Arc::clone(&front).serve_http(stream)));
+    }
+    Ok(tasks)
+}
+
+/// Follows the model's process until it exits, and then stops the tasks that serve its ports.
+async fn close_ports_on_exit(front: Arc<Front>, mut ports: JoinSet<()>) {
+    while front.publish_phase().is_some_and(|view| !matches!(view.phase, Phase::Exited { .. })) {
+        front.hub().tick().await;
+    }
+
+    // Give the last replies time to reach the clients.
+    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    ports.shutdown().await;
+}
+
 async fn bind(address: &Address) -> io::Result<TcpListener> {
     let address = socket_address(address.as_str());
     TcpListener::bind(address.ok_or(io::ErrorKind::InvalidInput)?).await
 }
 
-async fn accept<F>(listener: TcpListener, serve: impl Fn(tokio::net::TcpStream) -> F + Send)
+async fn accept_forever<F>(listener: TcpListener, serve: impl Fn(tokio::net::TcpStream) -> F + Send)
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {

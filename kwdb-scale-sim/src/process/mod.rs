@@ -65,12 +65,14 @@ pub fn hook() {
     let Ok(role) = env::var(ROLE) else { return };
     let dir = env::var_os(LAB).map(PathBuf::from).unwrap_or_default();
     let args: Vec<OsString> = env::args_os().skip(1).collect();
+
     exit(match role.as_str() {
         ROLE_LAB => lab::main(&dir),
         ROLE_DETACH => detach(args),
-        ROLE_INIT => init(),
+        ROLE_INIT => reap_orphans(),
         ROLE_KWBASE => {
-            kwbase(&dir, &args.iter().map(|a| a.to_string_lossy().into_owned()).collect::<Vec<_>>())
+            let args: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
+            run_kwbase(&dir, &args)
         }
         _ => {
             eprintln!("{ROLE} is not a part of the simulator: {role}");
@@ -91,7 +93,7 @@ fn detach(args: Vec<OsString>) -> i32 {
 }
 
 /// Runs as the init process of a host's process namespace, and reaps orphans until the namespace is removed.
-fn init() -> i32 {
+fn reap_orphans() -> i32 {
     loop {
         if rustix::process::wait(rustix::process::WaitOptions::empty()).is_err() {
             // There are no children at the moment.
@@ -100,7 +102,8 @@ fn init() -> i32 {
     }
 }
 
-fn kwbase(dir: &std::path::Path, args: &[String]) -> i32 {
+/// Runs a `kwbase` command line for the lab in `dir`, and returns the exit code.
+fn run_kwbase(dir: &std::path::Path, args: &[String]) -> i32 {
     match args.first().map(String::as_str) {
         Some("cert") => cert::main(args),
         Some(command) if command.starts_with("start") => node::main(dir, args),
@@ -117,5 +120,5 @@ fn print(out: &str, err: &str) {
 /// Resolves `host:port`, preferring IPv4 like the real kwbase.
 fn socket_address(address: &str) -> Option<std::net::SocketAddr> {
     let found: Vec<std::net::SocketAddr> = address.to_socket_addrs().ok()?.collect();
-    found.iter().find(|a| a.is_ipv4()).or_else(|| found.first()).copied()
+    found.iter().find(|candidate| candidate.is_ipv4()).or_else(|| found.first()).copied()
 }

@@ -11,25 +11,28 @@ use std::thread;
 use std::time::Duration;
 
 use kwdb_scale_core::start_command::BACKGROUND;
-use tokio::io::BufReader;
-use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::io::{AsyncWrite, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::lab::LabAddress;
 use super::store::Store;
-use super::wire::{Ask, NodeCerts, NodeEvent, NodeSignal, Registration, ReportedCommand, receiver, send};
+use super::wire::{
+    Ask, NodeCerts, NodeEvent, NodeSignal, Registration, ReportedCommand, send, spawn_receiver,
+};
 use super::{READY, client, print, socket_address};
 use crate::cli::StartArgs;
 
 /// Runs `kwbase start …` and returns the exit code.
 pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     let command = args.first().map(String::as_str).unwrap_or_default();
-    if args.iter().any(|a| a == "--help" || a == "-h") {
+    if args.iter().any(|arg| arg == "--help" || arg == "-h") {
         return client::main(args);
     }
-    let insecure = args.iter().any(|a| a == "--insecure" || a == "--insecure=true");
+
+    let insecure = args.iter().any(|arg| arg == "--insecure" || arg == "--insecure=true");
     let start = match StartArgs::parse(args) {
         Ok(start) => start,
         // Errors from the server, unlike usage errors, are printed in a box after the insecure warning.
@@ -41,7 +44,7 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
         }
         Err(message) => {
             eprintln!("Usage:\n  kwbase {command} [flags]\n\nERROR: {message}");
-            return failed(command);
+            return report_failure(command);
         }
     };
 
@@ -51,46 +54,50 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     }
 
     if start.background && env::var_os(READY).is_none() {
-        return match background(args) {
+        return match start_in_background(args) {
             Ok(code) => code,
             Err(error) => {
                 eprintln!("ERROR: {error}");
-                failed(command)
+                report_failure(command)
             }
         };
     }
     if insecure {
         eprint!("{}", insecure_warning(start.listen.host()));
     }
-    let certs = match start.certs_dir.as_deref().map(read_certs).transpose() {
-        Ok(certs) => certs,
-        Err(message) => {
-            let message = format!(
-                "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for \
-                 insecure clusters.\n\nfailed to start server: {message}"
-            );
-            return fail_boxed(command, &message);
-        }
-    };
-    let opened = start.stores.iter().map(|path| {
-        std::path::absolute(path).map_err(|error| error.to_string()).and_then(|path| Store::open(&path))
-    });
-    let ended = opened.collect::<Result<Vec<_>, _>>().and_then(|mut stores| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
-        runtime.block_on(run(lab, args, &start, certs, &mut stores))
-    });
-    ended.unwrap_or_else(|message| fail_boxed(command, &message))
+    open_and_run(lab, args, &start).unwrap_or_else(|message| fail_boxed(command, &message))
+}
+
+/// Reads the certificates, opens the stores and runs the node. Returns its exit code.
+fn open_and_run(lab: &Path, args: &[String], start: &StartArgs) -> Result<i32, String> {
+    let certs = start.certs_dir.as_deref().map(read_certs).transpose();
+    let certs = certs.map_err(|message| {
+        format!(
+            "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for \
+             insecure clusters.\n\nfailed to start server: {message}"
+        )
+})?;
+
+    let mut stores = Vec::new();
+    for path in &start.stores {
+        let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+        stores.push(Store::open(&path)?);
+    }
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
+    runtime.block_on(run(lab, args, start, certs, &mut stores))
 }
 
 /// Re-executes this program as a child. Returns 0 once the child is ready, or its exit code if it exits
 /// first.
-fn background(args: &[String]) -> io::Result<i32> {
+fn start_in_background(args: &[String]) -> io::Result<i32> {
     let ready = StdListener::bind("127.0.0.1:0")?;
     ready.set_nonblocking(true)?;
     // As with the real kwbase, the child inherits the file descriptors, so a caller's pipe stays open.
     let mut child =
         Command::new(env::current_exe()?).args(args).env(READY, ready.local_addr()?.to_string()).spawn()?;
+
     loop {
         if ready.accept().is_ok() {
             return Ok(0);
@@ -102,6 +109,7 @@ fn background(args: &[String]) -> io::Result<i32> {
     }
 }
 
+/// Opens the ports, registers with the lab, and serves clients until the node exits. Returns the exit code.
 async fn run(
     lab: &Path,
     args: &[String],
@@ -118,60 +126,74 @@ async fn run(
     // The simulator has no brpc protocol. The port only accepts connections, as the real one does.
     if let Some(address) = brpc_address(args, start.listen.host()) {
         let brpc = bind("--brpc-addr", &address).await?;
-        tokio::spawn(async move {
-            while let Ok((connection, _)) = brpc.accept().await {
-                drop(connection);
-            }
-        });
+        tokio::spawn(accept_and_close(brpc));
     }
 
-    let lab = LabAddress::read(lab).map_err(|e| format!("no lab is running in {}: {e}", lab.display()))?;
-    let registration = Registration {
-        args: args.to_vec(),
-        told: reported_command(args),
-        stores: stores.iter().map(Store::name).collect(),
-        cluster: stores.iter().find_map(Store::cluster),
-        has_mode: stores.first().is_some_and(Store::has_mode),
-        has_lost_rows: stores.iter().any(Store::has_lost_rows),
-        certs,
-    };
-    let stream = lab.ask(Ask::Node(Box::new(registration))).await.map_err(|e| format!("lab: {e}"))?;
-    let (read, mut write) = tokio::io::split(stream);
-    let mut events = receiver::<_, NodeEvent>(BufReader::new(read));
+    let lab =
+        LabAddress::read(lab).map_err(|error| format!("no lab is running in {}: {error}", lab.display()))?;
+    let registration = registration(args, stores, certs);
+    let stream = lab.ask(Ask::Node(Box::new(registration))).await.map_err(|error| format!("lab: {error}"))?;
+    let (from_lab, to_lab) = tokio::io::split(stream);
+    let mut events = spawn_receiver::<_, NodeEvent>(BufReader::new(from_lab));
 
     let process = match events.recv().await {
         Some(NodeEvent::Accepted(process)) => process,
-        Some(NodeEvent::Exit { code, message }) => return Ok(leave(&message, code)),
+        Some(NodeEvent::Exit { code, message }) => return Ok(report_exit(&message, code)),
         _ => return Err("the lab has ended".to_owned()),
     };
-    leave_traces(start, stores).map_err(|e| e.to_string())?;
-    let mut ports = Ports { listeners: JoinSet::new(), connections: mpsc::channel(1), lab };
+    write_address_and_pid_files(start, stores).map_err(|error| error.to_string())?;
+
+    let mut ports = Ports::new(lab);
     ports.serve(listen, move || Ask::Sql(process));
     if let Some(sql) = sql {
         ports.serve(sql, move || Ask::SqlOnly(process));
     }
     ports.serve(http, move || Ask::Http(process));
 
-    let mut terminate = signal(SignalKind::terminate()).map_err(|e| e.to_string())?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(|e| e.to_string())?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(|e| e.to_string())?;
+    follow_events_and_signals(events, to_lab, ports, start, stores).await
+}
+
+async fn accept_and_close(listener: TcpListener) {
+    while let Ok((connection, _)) = listener.accept().await {
+        drop(connection);
+    }
+}
+
+/// Returns what the lab needs to know to start this node in the model.
+fn registration(args: &[String], stores: &[Store], certs: Option<NodeCerts>) -> Registration {
+    Registration {
+        args: args.to_vec(),
+        reported_command: reported_command(args),
+        stores: stores.iter().map(Store::name).collect(),
+        cluster: stores.iter().find_map(Store::cluster),
+        has_mode: stores.first().is_some_and(Store::has_mode),
+        has_lost_rows: stores.iter().any(Store::has_lost_rows),
+        certs,
+    }
+}
+
+/// Acts on the lab's events and passes signals on to it, until the node exits. Returns the exit code.
+async fn follow_events_and_signals(
+    mut events: mpsc::Receiver<NodeEvent>,
+    mut to_lab: impl AsyncWrite + Unpin,
+    ports: Ports,
+    start: &StartArgs,
+    stores: &mut [Store],
+) -> Result<i32, String> {
+    let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(|error| error.to_string())?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(|error| error.to_string())?;
+
     let mut stopping = false;
     loop {
         let event = tokio::select! {
             event = events.recv() => event,
             Some(()) = hangup.recv() => {
                 log(stores, "hangup received, flushing logs");
-                match start.certs_dir.as_deref().map(read_certs) {
-                    Some(Ok(certs)) => {
-                        let _ = send(&mut write, &NodeSignal::Certificates(certs)).await;
-                        log(stores, "successfully reloaded certificates");
-                    }
-                    Some(Err(why)) => log(stores, &format!("could not reload certificates: {why}")),
-                    None => {}
-                }
+                reload_certificates(start, stores, &mut to_lab).await;
                 continue;
             }
-            _ = async { tokio::select! { s = terminate.recv() => s, s = interrupt.recv() => s } } => {
+            () = either_signal(&mut terminate, &mut interrupt) => {
                 // The first signal starts a drain, which may never finish. A second signal exits.
                 if stopping {
                     return Ok(1);
@@ -179,31 +201,50 @@ async fn run(
                 stopping = true;
                 log(stores, "initiating graceful shutdown of server");
                 // If the lab is gone, the next read of its events reports that.
-                let _ = send(&mut write, &NodeSignal::Terminate).await;
+                let _ = send(&mut to_lab, &NodeSignal::Terminate).await;
                 continue;
             }
         };
+
         match event {
-            Some(NodeEvent::Ready) => tell_parent(),
+            Some(NodeEvent::Ready) => report_ready_to_parent(),
             Some(NodeEvent::Waiting) => print("", WAITING),
             Some(NodeEvent::Joined { status, cluster, node, writes_mode }) => {
+                let mode = writes_mode.then_some(start.mode.as_str());
                 for store in stores.iter_mut() {
-                    store
-                        .joined(&cluster, writes_mode.then_some(start.mode.as_str()))
-                        .map_err(|e| e.to_string())?;
+                    store.record_join(&cluster, mode).map_err(|error| error.to_string())?;
                 }
-                announce(start, stores, &status, &cluster, node);
+                announce_startup(start, stores, &status, &cluster, node);
             }
             Some(NodeEvent::Exit { code, message }) => {
                 ports.close().await;
                 if code == 0 {
                     log(stores, "server drained and shutdown completed");
                 }
-                return Ok(leave(&message, code));
+                return Ok(report_exit(&message, code));
             }
             Some(NodeEvent::Accepted(_)) => {}
             None => return Ok(1),
         }
+    }
+}
+
+async fn either_signal(first: &mut Signal, second: &mut Signal) {
+    tokio::select! {
+        _ = first.recv() => {}
+        _ = second.recv() => {}
+    }
+}
+
+/// Reads a secure node's certificates again, and sends them to the lab.
+async fn reload_certificates(start: &StartArgs, stores: &[Store], to_lab: &mut (impl AsyncWrite + Unpin)) {
+    match start.certs_dir.as_deref().map(read_certs) {
+        Some(Ok(certs)) => {
+            let _ = send(to_lab, &NodeSignal::Certificates(certs)).await;
+            log(stores, "successfully reloaded certificates");
+        }
+        Some(Err(why)) => log(stores, &format!("could not reload certificates: {why}")),
+        None => {}
     }
 }
 
@@ -212,53 +253,65 @@ async fn run(
 fn reported_command(args: &[String]) -> ReportedCommand {
     let program = env::var(super::PROGRAM).unwrap_or_else(|_| "kwbase".to_owned());
     let args = args.iter().filter(|arg| *arg != "--background" && !arg.starts_with("--background="));
+    let command_line = std::iter::once(program).chain(args.cloned()).collect();
+
     let background = env::var_os(READY).map(|_| format!("{BACKGROUND}=1"));
-    let own = env::vars_os().filter_map(|(name, value)| {
+    let kwbase_variables = env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str().filter(|name| name.starts_with("KWBASE_"))?;
         Some(format!("{name}={}", value.to_string_lossy()))
     });
-    (std::iter::once(program).chain(args.cloned()).collect(), background.into_iter().chain(own).collect())
+    let environment = background.into_iter().chain(kwbase_variables).collect();
+    (command_line, environment)
 }
 
 /// The listeners and their accepted connections.
 struct Ports {
     listeners: JoinSet<()>,
     /// Every connection holds a clone of the sender, so the channel closes when all have ended.
-    connections: (mpsc::Sender<()>, mpsc::Receiver<()>),
+    connection_guard: mpsc::Sender<()>,
+    connections_ended: mpsc::Receiver<()>,
     lab: LabAddress,
 }
 
 impl Ports {
+    fn new(lab: LabAddress) -> Self {
+        let (connection_guard, connections_ended) = mpsc::channel(1);
+        Self { listeners: JoinSet::new(), connection_guard, connections_ended, lab }
+    }
+
     /// Accepts clients in a background task and forwards their bytes to the lab.
     fn serve(&mut self, listener: TcpListener, ask: impl Fn() -> Ask + Send + 'static) {
-        let (lab, guard) = (self.lab.clone(), self.connections.0.clone());
+        let lab = self.lab.clone();
+        let guard = self.connection_guard.clone();
         self.listeners.spawn(async move {
             loop {
-                let Ok((mut client, _)) = listener.accept().await else {
+                let Ok((client, _)) = listener.accept().await else {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                     continue;
                 };
-                let (lab, ask, guard) = (lab.clone(), ask(), guard.clone());
-                tokio::spawn(async move {
-                    if let Ok(mut stream) = lab.ask(ask).await {
-                        let _ = client.set_nodelay(true);
-                        let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
-                    }
-                    drop(guard);
-                });
+                tokio::spawn(forward_to_lab(client, lab.clone(), ask(), guard.clone()));
             }
         });
     }
 
     /// Stops accepting clients, and waits briefly for the last replies to reach the connected ones.
-    async fn close(&mut self) {
+    async fn close(mut self) {
         self.listeners.shutdown().await;
-        let (last, _) = mpsc::channel(1);
-        drop(std::mem::replace(&mut self.connections.0, last));
-        let _ = tokio::time::timeout(Duration::from_millis(500), self.connections.1.recv()).await;
+        drop(self.connection_guard);
+        let _ = tokio::time::timeout(Duration::from_millis(500), self.connections_ended.recv()).await;
     }
 }
 
+/// Copies bytes between a client and the lab, and holds `guard` until the connection ends.
+async fn forward_to_lab(mut client: TcpStream, lab: LabAddress, ask: Ask, guard: mpsc::Sender<()>) {
+    if let Ok(mut stream) = lab.ask(ask).await {
+        let _ = client.set_nodelay(true);
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
+    }
+    drop(guard);
+}
+
+/// Binds the address of `flag`. The error is the real kwbase's message.
 async fn bind(flag: &str, address: &str) -> Result<TcpListener, String> {
     let Some(resolved) = socket_address(address) else {
         let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
@@ -276,7 +329,7 @@ async fn bind(flag: &str, address: &str) -> Result<TcpListener, String> {
 
 /// Returns the address to bind for `--brpc-addr`, if given. Without a host, it has the node's listen host.
 fn brpc_address(args: &[String], host: &str) -> Option<String> {
-    let address = StartArgs::given(args, "brpc-addr")?;
+    let address = StartArgs::flag_value(args, "brpc-addr")?;
     match port_without_host(&address) {
         Some(port) => Some(format!("{host}:{port}")),
         None => Some(address),
@@ -285,8 +338,8 @@ fn brpc_address(args: &[String], host: &str) -> Option<String> {
 
 /// Returns `true` if neither `--brpc-addr` nor `--listen-addr` gives brpc a host.
 fn lacks_brpc_host(args: &[String]) -> bool {
-    let Some(brpc) = StartArgs::given(args, "brpc-addr") else { return false };
-    let listen = StartArgs::given(args, "listen-addr");
+    let Some(brpc) = StartArgs::flag_value(args, "brpc-addr") else { return false };
+    let listen = StartArgs::flag_value(args, "listen-addr");
     port_without_host(&brpc).is_some() && listen.is_none_or(|listen| listen.starts_with(':'))
 }
 
@@ -313,7 +366,7 @@ fn read_certs(dir: &str) -> Result<NodeCerts, String> {
 }
 
 /// Writes the files with the node's addresses and its pid.
-fn leave_traces(start: &StartArgs, stores: &[Store]) -> io::Result<()> {
+fn write_address_and_pid_files(start: &StartArgs, stores: &[Store]) -> io::Result<()> {
     if let Some(store) = stores.first() {
         store.write("kwbase.listen-addr", start.listen.as_str())?;
         store.write("kwbase.advertise-addr", start.advertise.as_str())?;
@@ -327,7 +380,8 @@ fn leave_traces(start: &StartArgs, stores: &[Store]) -> io::Result<()> {
     Ok(())
 }
 
-fn tell_parent() {
+/// Tells a waiting `start --background` that the node is ready.
+fn report_ready_to_parent() {
     let parent = env::var(READY).ok().and_then(|address| address.parse::<SocketAddr>().ok());
     if let Some(address) = parent {
         // Ignore errors: the parent may already have exited.
@@ -335,12 +389,13 @@ fn tell_parent() {
     }
 }
 
-fn announce(start: &StartArgs, stores: &[Store], status: &str, cluster: &str, node: u32) {
-    let paths = start.stores.iter().enumerate().map(|(i, path)| {
-        let label = format!("store[{i}]:");
+/// Logs the summary of a node that has joined. A node in the foreground also prints it.
+fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: &str, node: u32) {
+    let paths = start.stores.iter().enumerate().map(|(index, path)| {
+        let label = format!("store[{index}]:");
         format!("{label:<21}path={path}\n")
     });
-    let block = format!(
+    let summary = format!(
         "KWDB node starting at {} (took 0.2s)\n\
          build:               V3.2.1 @ 2026/11/23 12:00:00 (go1.19.8)\n\
          sql:                 postgresql://root@{}\n\
@@ -352,9 +407,10 @@ fn announce(start: &StartArgs, stores: &[Store], status: &str, cluster: &str, no
         start.sql.as_ref().unwrap_or(&start.advertise),
         paths.collect::<String>(),
     );
-    log(stores, &format!("node startup completed:\n{block}"));
+
+    log(stores, &format!("node startup completed:\n{summary}"));
     if env::var_os(READY).is_none() {
-        print(&format!("{block}\n"), "");
+        print(&format!("{summary}\n"), "");
     }
 }
 
@@ -380,7 +436,8 @@ fn insecure_warning(host: &str) -> String {
     )
 }
 
-fn leave(message: &str, code: i32) -> i32 {
+/// Prints the node's last message, if any, and returns `code`.
+fn report_exit(message: &str, code: i32) -> i32 {
     if !message.is_empty() {
         // The real one prints this on standard output.
         print(&format!("{message}\n"), "");
@@ -388,12 +445,14 @@ fn leave(message: &str, code: i32) -> i32 {
     code
 }
 
+/// Prints an error of the server in a box of asterisks, and returns the exit code.
 fn fail_boxed(command: &str, message: &str) -> i32 {
     eprintln!("*\n* ERROR: ERROR: {}\n*\nERROR: {message}", message.replace('\n', "\n* "));
-    failed(command)
+    report_failure(command)
 }
 
-fn failed(command: &str) -> i32 {
+/// Prints the last line of a failed command, and returns the exit code.
+fn report_failure(command: &str) -> i32 {
     eprintln!("Failed running \"{command}\"");
     1
 }

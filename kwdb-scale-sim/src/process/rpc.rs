@@ -49,7 +49,7 @@ impl Front {
         tokio::select! {
             ended = connection => ended.map_err(io::Error::other),
             // Drop the connection when the node exits.
-            _ = pgwire::reached(&mut phase, Phase::Closed) => Ok(()),
+            _ = pgwire::wait_for_phase(&mut phase, Phase::Closed) => Ok(()),
         }
     }
 }
@@ -61,39 +61,43 @@ struct Admin {
     caller: Caller,
 }
 
-type Drained = Pin<Box<dyn Messages<Item = Result<DrainResponse, Status>> + Send>>;
+type DrainResponses = Pin<Box<dyn Messages<Item = Result<DrainResponse, Status>> + Send>>;
 
 impl Admin {
+    /// Routes a request to the method that its path names.
     async fn serve(self, request: http::Request<Incoming>) -> http::Response<Body> {
-        if let Err(refused) = self.caller.allowed() {
+        if let Err(refused) = self.caller.check_allowed() {
             return refused.into_http();
         }
+
         let path = request.uri().path().to_owned();
         match path.as_str() {
             HEALTH => {
                 let mut grpc = Grpc::new(ProstCodec::<HealthResponse, HealthRequest>::default());
-                grpc.unary(Call(move |m| self.clone().health(m)), request).await
+                grpc.unary(Call(move |message| self.clone().health(message)), request).await
             }
             DECOMMISSION => {
                 let mut grpc =
                     Grpc::new(ProstCodec::<DecommissionStatusResponse, DecommissionRequest>::default());
-                grpc.unary(Call(move |m| self.clone().decommission(m)), request).await
+                grpc.unary(Call(move |message| self.clone().decommission(message)), request).await
             }
             DECOMMISSION_STATUS => {
                 let codec = ProstCodec::<DecommissionStatusResponse, DecommissionStatusRequest>::default();
-                Grpc::new(codec).unary(Call(move |m| self.clone().decommission_status(m)), request).await
+                Grpc::new(codec)
+                    .unary(Call(move |message| self.clone().decommission_status(message)), request)
+                    .await
             }
             DRAIN => {
                 let mut grpc = Grpc::new(ProstCodec::<DrainResponse, DrainRequest>::default());
-                grpc.server_streaming(Call(move |m| self.clone().drain(m)), request).await
+                grpc.server_streaming(Call(move |message| self.clone().drain(message)), request).await
             }
             ENQUEUE_RANGE => {
                 let mut grpc = Grpc::new(ProstCodec::<EnqueueRangeResponse, EnqueueRangeRequest>::default());
-                grpc.unary(Call(move |m| self.clone().enqueue_range(m)), request).await
+                grpc.unary(Call(move |message| self.clone().enqueue_range(message)), request).await
             }
             RANGES => {
                 let mut grpc = Grpc::new(ProstCodec::<Replicas, RangesRequest>::default());
-                grpc.unary(Call(move |m| self.clone().ranges(m)), request).await
+                grpc.unary(Call(move |message| self.clone().ranges(message)), request).await
             }
             _ => {
                 let text = match path.trim_start_matches('/').split_once('/') {
@@ -119,104 +123,102 @@ impl Admin {
     }
 
     async fn decommission(self, request: DecommissionRequest) -> Result<DecommissionStatusResponse, Status> {
-        let (nodes, mark) = (ids(&request.node_ids), request.decommissioning);
-        let done = self.answer("Decommission", |cluster, via| {
+        let nodes = node_ids(&request.node_ids);
+        let mark = request.decommissioning;
+        let statuses = self.call_model("Decommission", |cluster, via| {
             if mark { cluster.decommission(via, &nodes) } else { cluster.recommission(via, &nodes) }
         });
-        done.await.map(statuses)
+        statuses.await.map(status_response)
     }
 
     async fn decommission_status(
         self,
         request: DecommissionStatusRequest,
     ) -> Result<DecommissionStatusResponse, Status> {
-        let nodes = ids(&request.node_ids);
-        let found =
-            self.answer("DecommissionStatus", |cluster, via| cluster.decommission_status(via, &nodes)).await;
-        found.map(statuses)
+        let nodes = node_ids(&request.node_ids);
+        let statuses = self
+            .call_model("DecommissionStatus", |cluster, via| cluster.decommission_status(via, &nodes))
+            .await;
+        statuses.map(status_response)
     }
 
     async fn ranges(self, request: RangesRequest) -> Result<Replicas, Status> {
         let ranges: Vec<RangeId> = request.range_ids.iter().map(|id| RangeId(id.cast_unsigned())).collect();
-        self.answer("Ranges", |cluster, at| cluster.raft_status(at, &ranges)).await.map(Replicas::new)
+        self.call_model("Ranges", |cluster, address| cluster.raft_status(address, &ranges))
+            .await
+            .map(Replicas::new)
     }
 
-    async fn drain(self, request: DrainRequest) -> Result<Drained, Status> {
-        let shutdown = request.shutdown;
-        let front = Arc::clone(&self.front);
-        let first = self.drain_once(request.do_drain).await?;
-        let said = stream::iter([Ok(first)]);
-        if !shutdown {
-            return Ok(Box::pin(said));
-        }
-        let down = front.hub().cluster().shutdown(front.address());
-        down.map_err(|e| status(&e, "Drain"))?;
-        // The node exits without sending another message.
-        Ok(Box::pin(said.chain(stream::pending())))
-    }
-
-    async fn drain_once(&self, do_drain: bool) -> Result<DrainResponse, Status> {
-        let hub = self.front.hub();
-        let mut remaining = 0;
-        if do_drain {
-            self.answer("Drain", |cluster, at| cluster.refuse_clients(at)).await?;
-            let until = {
-                let cluster = hub.cluster();
-                cluster.drain_waits_until(self.front.address()).unwrap_or_else(|| cluster.now()) + DRAIN_CALL
-            };
-            hub.until(until).await;
-            remaining = self.answer("Drain", |cluster, at| cluster.drain(at)).await?;
+    async fn drain(self, request: DrainRequest) -> Result<DrainResponses, Status> {
+        let remaining = if request.do_drain {
+            self.drain_once().await?
         } else {
             // Without `do_drain` the call only reads. Check that the node can answer at all.
-            self.answer("Drain", |cluster, at| cluster.decommission_status(at, &[])).await?;
+            self.call_model("Drain", |cluster, address| cluster.decommission_status(address, &[])).await?;
+            0
+        };
+        let responses = stream::iter([Ok(self.drain_response(remaining))]);
+        if !request.shutdown {
+            return Ok(Box::pin(responses));
         }
-        let health = hub.cluster().health(self.front.address(), true);
+
+        let shutdown = self.front.hub().cluster().shutdown(self.front.address());
+        shutdown.map_err(|error| grpc_status(&error, "Drain"))?;
+        // The node exits without sending another message.
+        Ok(Box::pin(responses.chain(stream::pending())))
+    }
+
+    /// Refuses new clients, waits for the present ones and drains the node. Returns how much work remains.
+    async fn drain_once(&self) -> Result<u64, Status> {
+        self.call_model("Drain", |cluster, address| cluster.refuse_clients(address)).await?;
+
+        let hub = self.front.hub();
+        let returns_at = {
+            let cluster = hub.cluster();
+            cluster.drain_waits_until(self.front.address()).unwrap_or_else(|| cluster.now()) + DRAIN_CALL
+        };
+        hub.sleep_until(returns_at).await;
+
+        self.call_model("Drain", |cluster, address| cluster.drain(address)).await
+    }
+
+    fn drain_response(&self, remaining: u64) -> DrainResponse {
+        let health = self.front.hub().cluster().health(self.front.address(), true);
         let is_draining = health == Some(Health::NotReady("node is shutting down"));
         let description = match remaining {
             0 => String::new(),
             1 => "liveness record: 1".to_owned(),
             more => format!("liveness record: 1, range lease iterations: {}", more - 1),
         };
-        Ok(DrainResponse {
+
+        DrainResponse {
             deprecated_drain_status: if is_draining { vec![0, 1] } else { Vec::new() },
             is_draining,
             drain_remaining_indicator: remaining,
             drain_remaining_description: description,
-        })
+        }
     }
 
     async fn enqueue_range(self, request: EnqueueRangeRequest) -> Result<EnqueueRangeResponse, Status> {
-        if request.node_id < 0 {
-            let text = format!("node_id must be non-negative; got {}", request.node_id);
-            return Err(Status::invalid_argument(text));
-        }
-        if request.queue.is_empty() {
-            return Err(Status::invalid_argument("queue name must be non-empty"));
-        }
-        let range = u64::try_from(request.range_id).ok().filter(|id| *id > 0);
-        let range = range.ok_or_else(|| {
-            Status::invalid_argument(format!("range_id must be positive; got {}", request.range_id))
-        })?;
-        let job = Enqueue {
-            node: u32::try_from(request.node_id).ok().filter(|id| *id > 0).map(NodeId),
-            queue: request.queue,
-            range,
-            skip_should_queue: request.skip_should_queue,
-        };
-        let begun = self.answer("EnqueueRange", |cluster, via| cluster.enqueue_range(via, &job)).await?;
-        let mut runs = Runs { front: &self.front, runs: begun };
-        while runs.runs.iter().any(|run| run.ended.is_none()) {
+        let job = validate_enqueue(request)?;
+        let begun = self.call_model("EnqueueRange", |cluster, via| cluster.enqueue_range(via, &job)).await?;
+
+        let mut call = Runs { front: &self.front, runs: begun };
+        while call.runs.iter().any(|run| run.ended.is_none()) {
             self.front.hub().tick().await;
             let mut cluster = self.front.hub().cluster();
-            runs.runs.iter_mut().for_each(|run| cluster.enqueue_goes_on(run));
+            for run in &mut call.runs {
+                cluster.enqueue_goes_on(run);
+            }
         }
-        Ok(EnqueueRangeResponse {
-            details: std::mem::take(&mut runs.runs).into_iter().map(details).collect(),
-        })
+
+        // Take the finished runs out, so that dropping `call` does not cancel them.
+        let finished = std::mem::take(&mut call.runs);
+        Ok(EnqueueRangeResponse { details: finished.into_iter().map(enqueue_details).collect() })
     }
 
     /// Calls the model. While the node hangs, retries at every tick.
-    async fn answer<R>(
+    async fn call_model<R>(
         &self,
         method: &str,
         mut ask: impl FnMut(&mut Cluster, &kwdb_scale_core::topology::Address) -> Result<R, RpcError>,
@@ -226,7 +228,7 @@ impl Admin {
             match answer {
                 Ok(answer) => return Ok(answer),
                 Err(RpcError::Hang) => self.front.hub().tick().await,
-                Err(error) => return Err(status(&error, method)),
+                Err(error) => return Err(grpc_status(&error, method)),
             }
         }
     }
@@ -241,23 +243,48 @@ struct Runs<'a> {
 impl Drop for Runs<'_> {
     fn drop(&mut self) {
         let mut cluster = self.front.hub().cluster();
-        self.runs.iter().for_each(|run| cluster.enqueue_left(run));
+        for run in &self.runs {
+            cluster.enqueue_left(run);
+        }
     }
 }
 
-/// Converts ids from the wire. Negative ones become large numbers that no member has.
-fn ids(ids: &[i32]) -> Vec<NodeId> {
-    ids.iter().map(|id| NodeId(u32::from_ne_bytes(id.to_ne_bytes()))).collect()
+/// Converts an `EnqueueRange` request for the model, or rejects it with the server's message.
+fn validate_enqueue(request: EnqueueRangeRequest) -> Result<Enqueue, Status> {
+    if request.node_id < 0 {
+        let text = format!("node_id must be non-negative; got {}", request.node_id);
+        return Err(Status::invalid_argument(text));
+    }
+    if request.queue.is_empty() {
+        return Err(Status::invalid_argument("queue name must be non-empty"));
+    }
+    let range = u64::try_from(request.range_id).ok().filter(|id| *id > 0);
+    let range = range.ok_or_else(|| {
+        Status::invalid_argument(format!("range_id must be positive; got {}", request.range_id))
+    })?;
+
+    Ok(Enqueue {
+        node: u32::try_from(request.node_id).ok().filter(|id| *id > 0).map(NodeId),
+        queue: request.queue,
+        range,
+        skip_should_queue: request.skip_should_queue,
+    })
 }
 
-fn status(error: &RpcError, method: &str) -> Status {
+/// Converts ids from the wire. Negative ones become large numbers that no member has.
+fn node_ids(ids: &[i32]) -> Vec<NodeId> {
+    ids.iter().map(|id| NodeId(id.cast_unsigned())).collect()
+}
+
+/// Returns the gRPC status with which the real server reports this error of `method`.
+fn grpc_status(error: &RpcError, method: &str) -> Status {
     match error {
         RpcError::WaitingForInit => {
             Status::unavailable(format!("node waiting for init; /{SERVICE}/{method} not available"))
         }
         RpcError::Unreachable => Status::unavailable("transport is closing"),
         RpcError::UnknownNode { id, mark } => {
-            let id = i32::from_ne_bytes(id.0.to_ne_bytes());
+            let id = id.0.cast_signed();
             Status::unknown(match method {
                 "DecommissionStatus" => {
                     format!("unable to get liveness for {id}: node not in the liveness table")
@@ -269,8 +296,8 @@ fn status(error: &RpcError, method: &str) -> Status {
     }
 }
 
-fn statuses(found: Vec<DecommissionStatus>) -> DecommissionStatusResponse {
-    let status = found.into_iter().map(|status| NodeStatus {
+fn status_response(statuses: Vec<DecommissionStatus>) -> DecommissionStatusResponse {
+    let status = statuses.into_iter().map(|status| NodeStatus {
         node_id: i32::try_from(status.node.0).unwrap_or(i32::MAX),
         is_live: status.is_live,
         replica_count: i64::try_from(status.replicas).unwrap_or(i64::MAX),
@@ -280,14 +307,14 @@ fn statuses(found: Vec<DecommissionStatus>) -> DecommissionStatusResponse {
     DecommissionStatusResponse { status: status.collect() }
 }
 
-fn details(run: EnqueueRun) -> EnqueueDetails {
-    let event = |(at, message): (jiff::Timestamp, String)| TraceEvent {
-        time: Some(Timestamp { seconds: at.as_second(), nanos: at.subsec_nanosecond() }),
+fn enqueue_details(run: EnqueueRun) -> EnqueueDetails {
+    let events = run.events.into_iter().map(|(time, message)| TraceEvent {
+        time: Some(Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }),
         message,
-    };
+    });
     EnqueueDetails {
         node_id: i32::try_from(run.node.0).unwrap_or(i32::MAX),
-        events: run.events.into_iter().map(event).collect(),
+        events: events.collect(),
         error: run.ended.unwrap_or_default(),
     }
 }

@@ -1,11 +1,11 @@
 //! Answers statements from the model.
 
-use kwdb_scale_core::rows::{Query, RangeKind, Rows};
+use kwdb_scale_core::rows::{Query, RangeKind, Rows, StartFlagsRow};
 use kwdb_scale_core::topology::RangeId;
 use kwdb_scale_core::{start_command, statement};
 use tokio::sync::watch;
 
-use super::hub::Front;
+use super::hub::{Front, User};
 use super::statement::{Statement, Value};
 use crate::model::{Cluster, QueryError, SqlRefusal, TableSpec};
 use crate::pgwire::wire::{Reply, SqlError};
@@ -21,7 +21,7 @@ impl Handler for Front {
 
     async fn admitted(&self) {
         // Looking up a user needs a quorum like any query. Test for that with the cheapest one.
-        while matches!(self.rows(&Query::Cluster), Err(QueryError::Hang)) {
+        while matches!(self.query_model(&Query::Cluster), Err(QueryError::Hang)) {
             self.hub().tick().await;
         }
     }
@@ -34,8 +34,12 @@ impl Handler for Front {
         self.hub().is_admin(user)
     }
 
-    fn transaction(&self, open: bool) {
-        self.count_transaction(open);
+    fn transaction_began(&self) {
+        self.add_transactions(1);
+    }
+
+    fn transaction_ended(&self) {
+        self.add_transactions(-1);
     }
 
     async fn query(&self, user: &str, sql: &str) -> Result<Reply, SqlError> {
@@ -64,15 +68,16 @@ impl From<SqlRefusal> for SqlError {
 }
 
 impl Front {
-    fn rows(&self, query: &Query) -> Result<kwdb_scale_core::rows::Answer, QueryError> {
+    fn query_model(&self, query: &Query) -> Result<kwdb_scale_core::rows::Answer, QueryError> {
         let mut cluster = self.hub().cluster();
         cluster.touch_for(query);
         cluster.rows(self.sql_address(), query)
     }
 
+    /// Answers any statement: the library's queries first, then those of [`Statement`].
     fn answer(&self, user: &str, sql: &str) -> Answered {
         if let Some(query) = statement::query_of(sql) {
-            return self.closed_set(user, &query);
+            return self.answer_query(user, &query);
         }
         if let Some(query) = statement::touch::query_of(sql) {
             return Answered::Now(Ok(self.start_keys(&query)));
@@ -81,67 +86,71 @@ impl Front {
             return Answered::Now(self.lease_holder(key));
         }
         if sql == start_command::SQL {
-            return match self.rows(&Query::Cluster) {
+            return match self.query_model(&Query::Cluster) {
                 Err(QueryError::Hang) => Answered::Hang,
-                Err(error) => Answered::Now(Err(refused(error))),
+                Err(error) => Answered::Now(Err(to_sql_error(error))),
                 Ok(_) => Answered::Now(self.start_commands(user)),
             };
         }
+
         let Some(statement) = Statement::parse(sql) else {
             let message = format!("the simulator does not know this statement: {sql}");
             return Answered::Now(Err(SqlError::new("42601", message)));
         };
         // Every statement needs a quorum. Test for that with the cheapest query.
-        match self.rows(&Query::Cluster) {
+        match self.query_model(&Query::Cluster) {
             Err(QueryError::Hang) => Answered::Hang,
             // A draining node still serves a session that was already in a transaction.
-            Ok(_) | Err(QueryError::NotAccepting) => Answered::Now(self.statement(user, statement)),
-            Err(error) => Answered::Now(Err(refused(error))),
+            Ok(_) | Err(QueryError::NotAccepting) => Answered::Now(self.execute(user, statement)),
+            Err(error) => Answered::Now(Err(to_sql_error(error))),
         }
     }
 
-    fn closed_set(&self, user: &str, query: &Query) -> Answered {
-        let admin = self.hub().is_admin(user);
-        if let (false, Some(table)) = (admin, admin_table(query)) {
+    /// Answers one of the library's own queries, with what `user` is allowed to see.
+    fn answer_query(&self, user: &str, query: &Query) -> Answered {
+        let is_admin = self.hub().is_admin(user);
+        if !is_admin && let Some(table) = admin_table(query) {
             let message = format!("only users with the admin role are allowed to read kwdb_internal.{table}");
             return Answered::Now(Err(SqlError::new("42501", message)));
         }
-        let mut answer = match self.rows(query) {
+
+        let mut answer = match self.query_model(query) {
             Ok(answer) => answer,
             Err(QueryError::Hang) => return Answered::Hang,
-            Err(error) => return Answered::Now(Err(refused(error))),
+            Err(error) => return Answered::Now(Err(to_sql_error(error))),
         };
         match &mut answer.rows {
-            Rows::Cluster(row) => row.is_admin = Some(admin),
+            Rows::Cluster(row) => row.is_admin = Some(is_admin),
             // Without the admin role, these tables omit other users' objects.
-            Rows::Zones(rows) if !admin => rows.clear(),
-            Rows::Jobs(rows) if !admin => rows.clear(),
-            // The model does not know store paths, so take them from the start commands.
-            Rows::StartFlags(rows) => {
-                for command in self.hub().start_commands() {
-                    let Some(row) = rows.iter_mut().find(|row| row.node_id == command.node_id) else {
-                        continue;
-                    };
-                    let first = |name| {
-                        command.flags().into_iter().find(|(flag, _)| flag == name).map(|(_, value)| value)
-                    };
-                    (row.store, row.ts_store) = (first("store"), first("ts-store"));
-                }
-            }
+            Rows::Zones(rows) if !is_admin => rows.clear(),
+            Rows::Jobs(rows) if !is_admin => rows.clear(),
+            Rows::StartFlags(rows) => self.fill_in_store_paths(rows),
             _ => {}
         }
+
         let (columns, mut rows) = statement::encode(query, &answer.rows, answer.server_time);
         if matches!(query, Query::Zones | Query::Jobs)
-            && let Some(at) = columns.iter().position(|c| *c == "is_admin")
+            && let Some(admin_column) = columns.iter().position(|name| *name == "is_admin")
         {
-            for cell in rows.iter_mut().filter_map(|row| row.get_mut(at)) {
-                *cell = Some(admin.to_string());
+            for cell in rows.iter_mut().filter_map(|row| row.get_mut(admin_column)) {
+                *cell = Some(is_admin.to_string());
             }
         }
-        Answered::Now(Ok(Reply::Rows { columns: columns.iter().map(|c| (*c).to_owned()).collect(), rows }))
+        let columns = columns.iter().map(|name| (*name).to_owned()).collect();
+        Answered::Now(Ok(Reply::Rows { columns, rows }))
     }
 
-    /// Lists the ranges of a touch. A range's id stands for its key.
+    /// Takes the paths of the stores from the start commands, because the model does not know them.
+    fn fill_in_store_paths(&self, rows: &mut [StartFlagsRow]) {
+        for command in self.hub().start_commands() {
+            if let Some(row) = rows.iter_mut().find(|row| row.node_id == command.node_id) {
+                row.store = first_flag_value(&command, "store");
+                row.ts_store = first_flag_value(&command, "ts-store");
+            }
+        }
+    }
+
+    /// Lists the ranges that a query would contact, with their start keys. A range's id stands for its key.
     fn start_keys(&self, query: &Query) -> Reply {
         let cluster = self.hub().cluster();
         let ids = cluster.contacted_ranges(query).into_iter().map(|range| Some(range.id.to_string()));
@@ -149,12 +158,12 @@ impl Front {
         Reply::Rows { columns: vec!["range_id".to_owned(), "start_key".to_owned()], rows }
     }
 
-    /// Touches one range, as if under a short statement timeout.
+    /// Contacts the range with this key and returns its lease holder. Times out if the range has none.
     fn lease_holder(&self, key: &str) -> Result<Reply, SqlError> {
         let range = RangeId(key.parse().map_err(|_| SqlError::new("22023", "no range has this key"))?);
         let query = Query::Touch { stores: Vec::new(), ranges: vec![range], limit: u32::MAX };
 
-        if let Rows::Leases(rows) = self.rows(&query).map_err(refused)?.rows
+        if let Rows::Leases(rows) = self.query_model(&query).map_err(to_sql_error)?.rows
             && let Some(store) = rows.iter().find(|row| row.range_id == range).and_then(|row| row.lease_store)
         {
             return Ok(Reply::value("lease_holder", store.0.to_string()));
@@ -163,68 +172,66 @@ impl Front {
     }
 
     fn start_commands(&self, user: &str) -> Result<Reply, SqlError> {
-        if !self.hub().is_admin(user) {
-            let message = "only users with the admin role are allowed to read kwdb_internal.kv_node_status";
-            return Err(SqlError::new("42501", message));
-        }
+        self.require_admin(user, "read kwdb_internal.kv_node_status")?;
         let rows = start_command::encode(&self.hub().start_commands());
         Ok(Reply::Rows { columns: start_command::COLUMNS.map(str::to_owned).to_vec(), rows })
     }
 
-    fn statement(&self, user: &str, statement: Statement) -> Result<Reply, SqlError> {
-        let admin_only = |what: &str| {
-            let message = format!("only users with the admin role are allowed to {what}");
-            if self.hub().is_admin(user) { Ok(()) } else { Err(SqlError::new("42501", message)) }
-        };
+    fn require_admin(&self, user: &str, action: &str) -> Result<(), SqlError> {
+        if self.hub().is_admin(user) {
+            return Ok(());
+        }
+        Err(SqlError::new("42501", format!("only users with the admin role are allowed to {action}")))
+    }
+
+    fn execute(&self, user: &str, statement: Statement) -> Result<Reply, SqlError> {
         let mut cluster = self.hub().cluster();
         match statement {
-            Statement::Constant(column, value) => Ok(Reply::value(
-                column,
-                match value {
-                    Value::Text(text) => text.to_owned(),
-                    Value::Version => VERSION.to_owned(),
-                    Value::User => user.to_owned(),
-                    Value::Now => cluster.now().strftime("%Y-%m-%d %H:%M:%S.%6f+00:00").to_string(),
-                },
-            )),
+            Statement::Constant(column, value) => {
+                Ok(Reply::value(column, constant_text(value, user, &cluster)))
+            }
             Statement::Set => Ok(Reply::Done("SET")),
-            Statement::Show(name) => match variable(&name) {
+            Statement::Show(name) => match session_variable(&name) {
                 Some(value) => Ok(Reply::value(&name, value)),
                 None => Err(SqlError::new("42704", format!("unrecognized configuration parameter {name:?}"))),
             },
+
             Statement::ShowClusterSetting(name) => {
-                admin_only("SHOW CLUSTER SETTING")?;
-                match cluster.setting(&name).or((name == "version").then_some(CLUSTER_VERSION)) {
+                self.require_admin(user, "SHOW CLUSTER SETTING")?;
+                match cluster.setting(&name) {
                     Some(value) => Ok(Reply::value(&name, value)),
+                    None if name == "version" => Ok(Reply::value(&name, CLUSTER_VERSION)),
                     None => Err(SqlError::new("XXUUU", format!("unknown setting: {name:?}"))),
                 }
             }
             Statement::SetClusterSetting { name, value } => {
-                admin_only("SET CLUSTER SETTING")?;
+                self.require_admin(user, "SET CLUSTER SETTING")?;
                 cluster.set_setting(&name, &value)?;
                 Ok(Reply::Done("SET CLUSTER SETTING"))
             }
             Statement::ResetClusterSetting(name) => {
-                admin_only("SET CLUSTER SETTING")?;
+                self.require_admin(user, "SET CLUSTER SETTING")?;
                 cluster.reset_setting(&name)?;
                 Ok(Reply::Done("SET CLUSTER SETTING"))
             }
             Statement::Health => {
-                admin_only("read kwdb_internal.kv_store_status")?;
-                health(&cluster, self)
+                self.require_admin(user, "read kwdb_internal.kv_store_status")?;
+                answer_health_query(&cluster, self)
             }
+
             Statement::CreateUser { name, password } => {
-                admin_only("create users")?;
-                self.hub().set_user(&name, password, false);
+                self.require_admin(user, "create users")?;
+                self.hub().set_user(&name, User { password, admin: false });
                 Ok(Reply::Done("CREATE USER"))
             }
             Statement::GrantAdmin { to } => {
-                admin_only("grant the admin role")?;
+                self.require_admin(user, "grant the admin role")?;
                 if !self.hub().grant_admin(&to) {
                     return Err(SqlError::new("42704", format!("user or role {to} does not exist")));
                 }
                 Ok(Reply::Done("GRANT"))
             }
+
             Statement::CreateDatabase(name) => {
                 cluster.create_database(&name);
                 Ok(Reply::Done("CREATE DATABASE"))
@@ -270,12 +277,26 @@ impl Front {
     }
 }
 
+fn constant_text(value: Value, user: &str, cluster: &Cluster) -> String {
+    match value {
+        Value::Text(text) => text.to_owned(),
+        Value::Version => VERSION.to_owned(),
+        Value::User => user.to_owned(),
+        Value::Now => cluster.now().strftime("%Y-%m-%d %H:%M:%S.%6f+00:00").to_string(),
+    }
+}
+
+fn first_flag_value(command: &start_command::StartCommand, name: &str) -> Option<String> {
+    command.flags().into_iter().find(|(flag, _)| flag == name).map(|(_, value)| value)
+}
+
 /// Answers the health query of KWDB's scaling page. As on a real KWDB, the sums include removed nodes.
-fn health(cluster: &Cluster, front: &Front) -> Result<Reply, SqlError> {
-    let answer = cluster.rows(front.sql_address(), &Query::Stores).map_err(refused)?;
+fn answer_health_query(cluster: &Cluster, front: &Front) -> Result<Reply, SqlError> {
+    let answer = cluster.rows(front.sql_address(), &Query::Stores).map_err(to_sql_error)?;
     let Rows::Stores(stores) = answer.rows else { return Err(SqlError::new("XX000", "no stores")) };
-    let unavailable: u64 = stores.iter().filter_map(|s| s.ranges_unavailable).sum();
-    let under_replicated: u64 = stores.iter().filter_map(|s| s.ranges_underreplicated).sum();
+
+    let unavailable: u64 = stores.iter().filter_map(|store| store.ranges_unavailable).sum();
+    let under_replicated: u64 = stores.iter().filter_map(|store| store.ranges_underreplicated).sum();
     Ok(Reply::Rows {
         columns: vec!["ranges_unavailable".to_owned(), "ranges_underreplicated".to_owned()],
         rows: vec![vec![Some(unavailable.to_string()), Some(under_replicated.to_string())]],
@@ -300,7 +321,7 @@ fn admin_table(query: &Query) -> Option<&'static str> {
     }
 }
 
-fn variable(name: &str) -> Option<&'static str> {
+fn session_variable(name: &str) -> Option<&'static str> {
     Some(match name {
         "server_version" => "9.5.0",
         "server_version_num" => "90500",
@@ -317,7 +338,7 @@ fn variable(name: &str) -> Option<&'static str> {
     })
 }
 
-fn refused(error: QueryError) -> SqlError {
+fn to_sql_error(error: QueryError) -> SqlError {
     match error {
         QueryError::NoSuchFunction => SqlError::new("42883", error.to_string()),
         QueryError::NoReplica => SqlError::new("XXUUU", error.to_string()),

@@ -2,6 +2,9 @@
 //! drivers send by themselves, and those that set up a test's tables, zones, settings and users. There is no
 //! SQL engine.
 
+use std::iter::Peekable;
+use std::str::Chars;
+
 use crate::model::ZoneTarget;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -68,9 +71,10 @@ pub(super) enum Value {
 impl Statement {
     /// Parses a statement. Returns `None` if the simulator does not support it.
     pub(super) fn parse(sql: &str) -> Option<Self> {
-        let words = words(sql.trim().trim_end_matches(';'));
-        let lower: Vec<String> = words.iter().map(|w| w.to_ascii_lowercase()).collect();
+        let original = tokenize(sql.trim().trim_end_matches(';'));
+        let lower: Vec<String> = original.iter().map(|token| token.to_ascii_lowercase()).collect();
         let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
+
         match lower.as_slice() {
             ["select", "1"] => Some(Self::Constant("?column?", Value::Text("1"))),
             ["select", "version", "(", ")"] => Some(Self::Constant("version", Value::Version)),
@@ -78,108 +82,139 @@ impl Statement {
             ["select", "current_user"] | ["select", "current_user", "(", ")"] => {
                 Some(Self::Constant("current_user", Value::User))
             }
-            ["select", ..] => is_health(&lower).then_some(Self::Health),
+            ["select", ..] => is_health_query(&lower).then_some(Self::Health),
             ["show", "cluster", "setting", rest @ ..] => Some(Self::ShowClusterSetting(rest.concat())),
             ["show", name] => Some(Self::Show((*name).to_owned())),
-            ["set", "cluster", "setting", rest @ ..] => {
-                let at = rest.iter().position(|w| matches!(*w, "=" | "to"))?;
-                let name = rest.get(..at)?.concat();
-                // The value keeps its case.
-                let value = words.get(3 + at + 1..)?.concat();
-                Some(Self::SetClusterSetting { name, value: unquoted(&value) })
-            }
+            ["set", "cluster", "setting", rest @ ..] => parse_set_cluster_setting(rest, &original),
             ["reset", "cluster", "setting", rest @ ..] => Some(Self::ResetClusterSetting(rest.concat())),
             ["set", ..] => Some(Self::Set),
-            ["create", "user", rest @ ..] => {
-                let rest = rest.strip_prefix(&["if", "not", "exists"]).unwrap_or(rest);
-                let password = rest
-                    .iter()
-                    .position(|w| *w == "password")
-                    .and_then(|at| words.get(words.len() - rest.len() + at + 1).map(|p| unquoted(p)));
-                Some(Self::CreateUser { name: unquoted(rest.first()?), password })
-            }
+            ["create", "user", rest @ ..] => parse_create_user(skip_if_not_exists(rest), &original),
             ["grant", "admin", "to", user] => Some(Self::GrantAdmin { to: unquoted(user) }),
             ["create", "database", rest @ ..] | ["create", "ts", "database", rest @ ..] => {
-                let rest = rest.strip_prefix(&["if", "not", "exists"]).unwrap_or(rest);
-                Some(Self::CreateDatabase(unquoted(rest.first()?)))
+                Some(Self::CreateDatabase(unquoted(skip_if_not_exists(rest).first()?)))
             }
-            ["create", "table", rest @ ..] => {
-                let rest = rest.strip_prefix(&["if", "not", "exists"]).unwrap_or(rest);
-                let (database, table, rest) = name(rest)?;
-                if rest.contains(&"tags") {
-                    return Some(Self::CreateSeriesTable { database, table });
-                }
-
-                let partitions = rest
-                    .windows(3)
-                    .filter(|w| matches!(w, ["partition", _, "values"]))
-                    .filter_map(|w| w.get(1).map(|p| unquoted(p)))
-                    .collect();
-                Some(Self::CreateTable { database, table, partitions })
-            }
-            ["alter", "table", rest @ ..] if rest.windows(2).any(|w| w == ["split", "at"]) => {
-                let (database, table, rest) = name(rest)?;
-                Some(Self::Split { database, table, points: points(rest.strip_prefix(&["split", "at"])?)? })
+            ["create", "table", rest @ ..] => parse_create_table(skip_if_not_exists(rest)),
+            ["alter", "table", rest @ ..] if rest.windows(2).any(|pair| pair == ["split", "at"]) => {
+                parse_split(rest)
             }
             ["create", "stream", name, "into", ..] => Some(Self::CreateStream(unquoted(name))),
-            ["alter", "stream", name, "set", rest @ ..] => {
-                let is_enabled = rest.windows(3).find_map(|words| match words {
-                    ["enable", "=", "'on'"] => Some(true),
-                    ["enable", "=", "'off'"] => Some(false),
-                    _ => None,
-                })?;
-                Some(Self::AlterStream { name: unquoted(name), is_enabled })
-            }
-            ["alter", rest @ ..] => zone(rest, &words),
+            ["alter", "stream", name, "set", rest @ ..] => parse_alter_stream(name, rest),
+            ["alter", rest @ ..] => parse_configure_zone(rest, &original),
             _ => None,
         }
     }
 }
 
-fn zone(lower: &[&str], words: &[String]) -> Option<Statement> {
+fn skip_if_not_exists<'a>(tokens: &'a [&'a str]) -> &'a [&'a str] {
+    tokens.strip_prefix(&["if", "not", "exists"]).unwrap_or(tokens)
+}
+
+/// Returns `rest`, the last tokens of a statement in lower case, with the case that they have in `original`.
+fn with_original_case<'a>(rest: &[&str], original: &'a [String]) -> &'a [String] {
+    original.get(original.len() - rest.len()..).unwrap_or_default()
+}
+
+/// Parses `name = value` or `name TO value`.
+fn parse_set_cluster_setting(rest: &[&str], original: &[String]) -> Option<Statement> {
+    let operator = rest.iter().position(|token| matches!(*token, "=" | "to"))?;
+    let name = rest.get(..operator)?.concat();
+    let value = with_original_case(rest, original).get(operator + 1..)?.concat();
+    Some(Statement::SetClusterSetting { name, value: unquoted(&value) })
+}
+
+/// Parses `name [WITH PASSWORD 'password']`.
+fn parse_create_user(rest: &[&str], original: &[String]) -> Option<Statement> {
+    let name = unquoted(rest.first()?);
+    let keyword = rest.iter().position(|token| *token == "password");
+    let password = keyword.and_then(|index| with_original_case(rest, original).get(index + 1));
+    Some(Statement::CreateUser { name, password: password.map(|token| unquoted(token)) })
+}
+
+/// Parses a table's name and its partitions. A table with `TAGS` holds time series.
+fn parse_create_table(rest: &[&str]) -> Option<Statement> {
+    let (database, table, definition) = parse_table_name(rest)?;
+    if definition.contains(&"tags") {
+        return Some(Statement::CreateSeriesTable { database, table });
+    }
+
+    let mut partitions = Vec::new();
+    for tokens in definition.windows(3) {
+        if let ["partition", name, "values"] = tokens {
+            partitions.push(unquoted(name));
+        }
+    }
+    Some(Statement::CreateTable { database, table, partitions })
+}
+
+/// Parses `db.table SPLIT AT …`.
+fn parse_split(rest: &[&str]) -> Option<Statement> {
+    let (database, table, rest) = parse_table_name(rest)?;
+    let points = count_split_points(rest.strip_prefix(&["split", "at"])?)?;
+    Some(Statement::Split { database, table, points })
+}
+
+/// Parses the options of `ALTER STREAM name SET`, which must include `enable`.
+fn parse_alter_stream(name: &str, rest: &[&str]) -> Option<Statement> {
+    let is_enabled = rest.windows(3).find_map(|tokens| match tokens {
+        ["enable", "=", "'on'"] => Some(true),
+        ["enable", "=", "'off'"] => Some(false),
+        _ => None,
+    })?;
+    Some(Statement::AlterStream { name: unquoted(name), is_enabled })
+}
+
+/// Parses `target CONFIGURE ZONE …`.
+fn parse_configure_zone(lower: &[&str], original: &[String]) -> Option<Statement> {
     let (target, rest) = match lower {
         ["range", name, rest @ ..] => (ZoneTarget::Range(unquoted(name)), rest),
         ["database", name, rest @ ..] => (ZoneTarget::Database(unquoted(name)), rest),
         ["table", rest @ ..] => {
-            let (database, table, rest) = name(rest)?;
+            let (database, table, rest) = parse_table_name(rest)?;
             (ZoneTarget::Table { database, table }, rest)
         }
         ["partition", partition, "of", "table", rest @ ..] => {
-            let (database, table, rest) = name(rest)?;
+            let (database, table, rest) = parse_table_name(rest)?;
             (ZoneTarget::Partition { database, table, partition: unquoted(partition) }, rest)
         }
         _ => return None,
     };
+
     match rest.strip_prefix(&["configure", "zone"])? {
         ["discard"] => Some(Statement::DiscardZone(target)),
-        ["using", fields @ ..] => {
-            let offset = words.len() - fields.len();
-            let value = |name: &str| {
-                let at = fields.iter().position(|w| *w == name)?;
-                (*fields.get(at + 1)? == "=").then_some(())?;
-                words.get(offset + at + 2).map(|v| unquoted(v))
-            };
-            let num_replicas = match value("num_replicas") {
-                Some(text) => Some(text.parse().ok()?),
-                None => None,
-            };
-            let constraints = value("constraints");
-            // Reject any other field instead of silently ignoring it.
-            let known = [num_replicas.is_some(), constraints.is_some()].iter().filter(|k| **k).count();
-            let given = fields.iter().filter(|w| **w == "=").count();
-            (known == given && given > 0).then_some(Statement::ConfigureZone {
-                target,
-                num_replicas,
-                constraints,
-            })
-        }
+        ["using", fields @ ..] => parse_zone_fields(target, fields, original),
+        _ => None,
+    }
+}
+
+/// Parses the fields that follow `CONFIGURE ZONE USING`.
+fn parse_zone_fields(target: ZoneTarget, fields: &[&str], original: &[String]) -> Option<Statement> {
+    let num_replicas = match field_value("num_replicas", fields, original) {
+        Some(text) => Some(text.parse::<u32>().ok()?),
+        None => None,
+    };
+    let constraints = field_value("constraints", fields, original);
+
+    // Reject any other field instead of silently ignoring it.
+    let known = usize::from(num_replicas.is_some()) + usize::from(constraints.is_some());
+    let given = fields.iter().filter(|token| **token == "=").count();
+    if given == 0 || given != known {
+        return None;
+    }
+    Some(Statement::ConfigureZone { target, num_replicas, constraints })
+}
+
+/// Returns the value of `name = value` among `fields`.
+fn field_value(name: &str, fields: &[&str], original: &[String]) -> Option<String> {
+    let start = fields.iter().position(|token| *token == name)?;
+    match with_original_case(fields, original).get(start..)? {
+        [_name, operator, value, ..] if operator == "=" => Some(unquoted(value)),
         _ => None,
     }
 }
 
 /// Parses `db.table` or `db.public.table`, and also returns the remaining tokens.
-fn name<'a>(words: &'a [&'a str]) -> Option<(String, String, &'a [&'a str])> {
-    match words {
+fn parse_table_name<'a>(tokens: &'a [&'a str]) -> Option<(String, String, &'a [&'a str])> {
+    match tokens {
         [database, ".", "public", ".", table, rest @ ..] | [database, ".", table, rest @ ..] => {
             Some((unquoted(database), unquoted(table), rest))
         }
@@ -188,13 +223,16 @@ fn name<'a>(words: &'a [&'a str]) -> Option<(String, String, &'a [&'a str])> {
 }
 
 /// The number of split points of `VALUES (…), (…)` or `SELECT generate_series(a, b[, step])`.
-fn points(words: &[&str]) -> Option<u32> {
-    match words {
-        ["values", rows @ ..] => u32::try_from(rows.iter().filter(|w| **w == "(").count()).ok(),
+fn count_split_points(tokens: &[&str]) -> Option<u32> {
+    match tokens {
+        ["values", rows @ ..] => u32::try_from(rows.iter().filter(|token| **token == "(").count()).ok(),
         ["select", "generate_series", "(", rest @ ..]
         | ["select", "*", "from", "generate_series", "(", rest @ ..] => {
-            let numbers: Vec<i64> =
-                rest.iter().take_while(|w| **w != ")").filter_map(|w| w.parse().ok()).collect();
+            let numbers: Vec<i64> = rest
+                .iter()
+                .take_while(|token| **token != ")")
+                .filter_map(|token| token.parse().ok())
+                .collect();
             let (from, to, step) = match numbers.as_slice() {
                 [from, to] => (*from, *to, 1),
                 [from, to, step] if *step > 0 => (*from, *to, *step),
@@ -208,7 +246,7 @@ fn points(words: &[&str]) -> Option<u32> {
 
 /// Recognizes the health query of KWDB's scaling page, ignoring whitespace: both sums over `kv_store_status`,
 /// without a condition.
-fn is_health(lower: &[&str]) -> bool {
+fn is_health_query(lower: &[&str]) -> bool {
     let text = lower.concat();
     text.contains("'ranges.unavailable'")
         && text.contains("'ranges.underreplicated'")
@@ -217,46 +255,50 @@ fn is_health(lower: &[&str]) -> bool {
 }
 
 /// Splits SQL into tokens: words, quoted strings and single punctuation characters.
-fn words(sql: &str) -> Vec<String> {
-    let mut words: Vec<String> = Vec::new();
+fn tokenize(sql: &str) -> Vec<String> {
+    let mut tokens: Vec<String> = Vec::new();
     let mut chars = sql.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c.is_whitespace() {
+    while let Some(first) = chars.next() {
+        if first.is_whitespace() {
             continue;
         }
-        let mut word = c.to_string();
-        if c == '\'' || c == '"' {
-            while let Some(next) = chars.next() {
-                word.push(next);
-                if next == c {
-                    // A doubled quote is an escaped quote.
-                    if chars.peek() != Some(&c) {
-                        break;
-                    }
-                    word.extend(chars.next());
-                }
-            }
-        } else if is_word(c) {
-            while let Some(next) = chars.next_if(|n| is_word(*n)) {
-                word.push(next);
+
+        let mut token = first.to_string();
+        if first == '\'' || first == '"' {
+            read_to_closing_quote(first, &mut chars, &mut token);
+        } else if is_word_character(first) {
+            while let Some(next) = chars.next_if(|next| is_word_character(*next)) {
+                token.push(next);
             }
         }
-        words.push(word);
+        tokens.push(token);
     }
-    words
+    tokens
 }
 
-fn is_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_'
+/// Appends the rest of a quoted string to `token`, including the closing quote.
+fn read_to_closing_quote(quote: char, chars: &mut Peekable<Chars<'_>>, token: &mut String) {
+    while let Some(next) = chars.next() {
+        token.push(next);
+        if next == quote {
+            // A doubled quote is an escaped quote.
+            let Some(second_quote) = chars.next_if_eq(&quote) else { return };
+            token.push(second_quote);
+        }
+    }
 }
 
-fn unquoted(word: &str) -> String {
+fn is_word_character(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
+}
+
+fn unquoted(token: &str) -> String {
     for quote in ["'", "\""] {
-        if let Some(inner) = word.strip_prefix(quote).and_then(|w| w.strip_suffix(quote)) {
+        if let Some(inner) = token.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {
             return inner.replace(&quote.repeat(2), quote);
         }
     }
-    word.to_owned()
+    token.to_owned()
 }
 
 #[cfg(test)]
@@ -265,37 +307,37 @@ mod tests {
 
     #[test]
     fn parses_the_supported_statements() {
-        use Statement as S;
-        let table = || ("app".to_owned(), "kv".to_owned());
-        let (database, table) = table();
+        let database = "app".to_owned();
+        let table = "kv".to_owned();
+
         for (sql, statement) in [
-            ("SELECT 1", S::Constant("?column?", Value::Text("1"))),
-            ("select version();", S::Constant("version", Value::Version)),
-            ("SHOW server_version", S::Show("server_version".to_owned())),
-            ("SET statement_timeout = '5s'", S::Set),
+            ("SELECT 1", Statement::Constant("?column?", Value::Text("1"))),
+            ("select version();", Statement::Constant("version", Value::Version)),
+            ("SHOW server_version", Statement::Show("server_version".to_owned())),
+            ("SET statement_timeout = '5s'", Statement::Set),
             (
                 "SHOW CLUSTER SETTING kv.allocator.ts_consider_rebalance.enabled",
-                S::ShowClusterSetting("kv.allocator.ts_consider_rebalance.enabled".to_owned()),
+                Statement::ShowClusterSetting("kv.allocator.ts_consider_rebalance.enabled".to_owned()),
             ),
             (
                 "SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '8 MiB'",
-                S::SetClusterSetting {
+                Statement::SetClusterSetting {
                     name: "kv.snapshot_recovery.max_rate".to_owned(),
                     value: "8 MiB".to_owned(),
                 },
             ),
             (
                 "create user alice with password 'Alice_1''2'",
-                S::CreateUser { name: "alice".to_owned(), password: Some("Alice_1'2".to_owned()) },
+                Statement::CreateUser { name: "alice".to_owned(), password: Some("Alice_1'2".to_owned()) },
             ),
-            ("GRANT admin TO alice", S::GrantAdmin { to: "alice".to_owned() }),
+            ("GRANT admin TO alice", Statement::GrantAdmin { to: "alice".to_owned() }),
             (
                 "ALTER TABLE app.kv SPLIT AT SELECT generate_series(1000, 20000, 1000)",
-                S::Split { database: database.clone(), table: table.clone(), points: 20 },
+                Statement::Split { database: database.clone(), table: table.clone(), points: 20 },
             ),
             (
                 "ALTER TABLE app.kv CONFIGURE ZONE USING num_replicas=5",
-                S::ConfigureZone {
+                Statement::ConfigureZone {
                     target: ZoneTarget::Table { database: database.clone(), table: table.clone() },
                     num_replicas: Some(5),
                     constraints: None,
@@ -303,7 +345,7 @@ mod tests {
             ),
             (
                 "ALTER PARTITION a OF TABLE app.public.kv CONFIGURE ZONE USING constraints = '[-region=NODE3]'",
-                S::ConfigureZone {
+                Statement::ConfigureZone {
                     target: ZoneTarget::Partition {
                         database: database.clone(),
                         table: table.clone(),
@@ -316,7 +358,7 @@ mod tests {
             (
                 "CREATE TABLE app.kv (id INT, city STRING, PRIMARY KEY (city, id)) PARTITION BY LIST (city) \
                  (PARTITION a VALUES IN ('a'), PARTITION b VALUES IN ('b'))",
-                S::CreateTable { database, table, partitions: vec!["a".to_owned(), "b".to_owned()] },
+                Statement::CreateTable { database, table, partitions: vec!["a".to_owned(), "b".to_owned()] },
             ),
         ] {
             assert_eq!(Statement::parse(sql), Some(statement), "{sql}");

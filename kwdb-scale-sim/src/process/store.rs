@@ -34,20 +34,13 @@ impl Store {
     /// Opens a store, or creates one in an absent or empty directory. The error is the text that follows
     /// `ERROR: `.
     pub(crate) fn open(path: &Path) -> Result<Self, String> {
-        let fail = |error: io::Error| format!("failed to create engines: {}: {error}", path.display());
-        fs::DirBuilder::new().recursive(true).mode(0o750).create(path).map_err(fail)?;
-        let lock_path = path.join("LOCK");
-        let lock = OpenOptions::new().create(true).append(true).mode(0o640).open(&lock_path).map_err(fail)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                return Err(format!(
-                    "failed to create engines: IO error: While lock file: {}: Resource temporarily unavailable",
-                    lock_path.display()
-                ));
-            }
-            Err(TryLockError::Error(error)) => return Err(fail(error)),
-        }
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o750)
+            .create(path)
+            .map_err(|error| engine_error(path, &error))?;
+        let lock = lock_directory(path)?;
+
         let manifest = match fs::read(path.join(IDENTITY)) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| {
                 format!("failed to create engines: {}: not a store of the simulator: {error}", path.display())
@@ -55,12 +48,17 @@ impl Store {
             Err(_) => Manifest { store: fresh_name(), cluster: None },
         };
         let store = Self { path: path.to_owned(), manifest, _lock: lock };
+        store.write_engine_files().map_err(|error| engine_error(path, &error))?;
+        Ok(store)
+    }
+
+    /// Writes the files by which a directory is recognized as a store.
+    fn write_engine_files(&self) -> io::Result<()> {
         for (file, content) in [("CURRENT", "MANIFEST-000001\n"), ("OPTIONS-000003", ""), ("000002.log", "")]
         {
-            store.write(file, content).map_err(fail)?;
+            self.write(file, content)?;
         }
-        store.save().map_err(fail)?;
-        Ok(store)
+        self.save_manifest()
     }
 
     /// Returns the store's key in the model: its path, and an id that differs from that of any earlier store
@@ -81,20 +79,19 @@ impl Store {
 
     /// Returns `true` if a version file of the time-series engine is empty, as a power cut can leave it.
     pub(crate) fn has_lost_rows(&self) -> bool {
-        let entries = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
-        entries(self.path.join("tsdb"))
-            .flat_map(|group| entries(group.path()))
+        readable_entries(self.path.join("tsdb"))
+            .flat_map(|group| readable_entries(group.path()))
             .filter(|file| file.file_name().to_string_lossy().starts_with("TSVERSION-"))
             .any(|file| file.metadata().is_ok_and(|file| file.len() == 0))
     }
 
     /// Records that the store has joined a cluster, and writes the start mode if given.
-    pub(crate) fn joined(&mut self, cluster: &str, mode: Option<&str>) -> io::Result<()> {
+    pub(crate) fn record_join(&mut self, cluster: &str, mode: Option<&str>) -> io::Result<()> {
         self.manifest.cluster = Some(cluster.to_owned());
         if let Some(mode) = mode {
             self.write(START_MODE, mode)?;
         }
-        self.save()
+        self.save_manifest()
     }
 
     /// Writes a small file into the directory.
@@ -115,9 +112,34 @@ impl Store {
         }
     }
 
-    fn save(&self) -> io::Result<()> {
+    fn save_manifest(&self) -> io::Result<()> {
         self.write(IDENTITY, &serde_json::to_string(&self.manifest)?)
     }
+}
+
+/// Takes the lock of a store, which lasts until the returned file is closed.
+fn lock_directory(path: &Path) -> Result<File, String> {
+    let lock_path = path.join("LOCK");
+    let opened = OpenOptions::new().create(true).append(true).mode(0o640).open(&lock_path);
+    let lock = opened.map_err(|error| engine_error(path, &error))?;
+
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => Err(format!(
+            "failed to create engines: IO error: While lock file: {}: Resource temporarily unavailable",
+            lock_path.display()
+        )),
+        Err(TryLockError::Error(error)) => Err(engine_error(path, &error)),
+    }
+}
+
+fn engine_error(path: &Path, error: &io::Error) -> String {
+    format!("failed to create engines: {}: {error}", path.display())
+}
+
+/// Lists a directory, and skips whatever cannot be read.
+fn readable_entries(directory: PathBuf) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
 /// Atomically writes a file that only its owner can read.
@@ -149,13 +171,15 @@ mod tests {
         let path = tmp.path().join("n1");
         let mut store = Store::open(&path).unwrap();
         assert!(Store::open(&path).unwrap_err().contains("Resource temporarily unavailable"));
-        store.joined("c", Some("start")).unwrap();
+        store.record_join("c", Some("start")).unwrap();
         let name = store.name();
         drop(store);
         assert_eq!(fs::read_to_string(path.join(START_MODE)).unwrap(), "start");
+
         let store = Store::open(&path).unwrap();
         assert_eq!((store.name(), store.cluster()), (name.clone(), Some("c".to_owned())));
         drop(store);
+
         fs::remove_dir_all(&path).unwrap();
         let store = Store::open(&path).unwrap();
         assert_ne!(store.name(), name);

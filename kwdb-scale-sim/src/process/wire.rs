@@ -43,7 +43,7 @@ pub(crate) type ReportedCommand = (Vec<String>, Vec<String>);
 pub(crate) struct Registration {
     /// The command line, from the sub-command on.
     pub(crate) args: Vec<String>,
-    pub(crate) told: ReportedCommand,
+    pub(crate) reported_command: ReportedCommand,
     /// One key for each store. A wiped store gets a new key.
     pub(crate) stores: Vec<String>,
     /// The cluster whose data the stores hold.
@@ -144,7 +144,7 @@ pub(crate) enum ClientEvent {
 
 /// Reads values into a channel in a separate task. Unlike `receive`, waiting on the channel in a `select!`
 /// loses no data.
-pub(crate) fn receiver<R, T>(mut stream: R) -> mpsc::Receiver<T>
+pub(crate) fn spawn_receiver<R, T>(mut stream: R) -> mpsc::Receiver<T>
 where
     R: AsyncBufRead + Send + Unpin + 'static,
     T: DeserializeOwned + Send + 'static,
