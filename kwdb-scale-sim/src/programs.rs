@@ -19,23 +19,26 @@ pub fn write_program(path: impl AsRef<Path>, text: &str, mode: u32) -> io::Resul
     install(OsStr::new("/dev/stdin"), text.as_bytes(), path.as_ref(), mode)
 }
 
+/// Runs the `install` program, with `input` on its standard input.
 fn install(from: &OsStr, input: &[u8], to: &Path, mode: u32) -> io::Result<()> {
-    let mut install = Command::new("install")
+    let mut child = Command::new("install")
         .args(["-m", &format!("{mode:o}"), "--"])
         .args([from, to.as_os_str()])
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    if let Some(mut stdin) = install.stdin.take() {
+
+    if let Some(mut stdin) = child.stdin.take() {
         match stdin.write_all(input) {
             // After a broken pipe, `install` reports the real cause on stderr.
-            Err(e) if e.kind() != io::ErrorKind::BrokenPipe => return Err(e),
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(error),
             _ => {}
         }
     }
-    let ended = install.wait_with_output()?;
-    if ended.status.success() {
+
+    let output = child.wait_with_output()?;
+    if output.status.success() {
         return Ok(());
     }
-    Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned()))
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }

@@ -60,14 +60,8 @@ pub(super) fn apply(
             cure: "make another lab, or one with --hosts netns",
         })?;
     }
-    let number = host.name.as_str().trim_start_matches('n');
-    let expand = |flag: &String| {
-        with_zone(flag, number)
-            .replace("{n}", number)
-            .replace("{sql}", host.sql_address.as_str())
-            .replace("{dir}", &dir.display().to_string())
-    };
-    let flags: Vec<String> = flags.iter().map(expand).collect();
+
+    let flags: Vec<String> = flags.iter().map(|flag| fill_in_placeholders(flag, host, dir)).collect();
     let stores = flags.iter().filter_map(|flag| flag.strip_prefix("--store="));
     let stores: Vec<_> = stores.map(|store| StoreSpec::from_flag(store).path.into()).collect();
     if !stores.is_empty() {
@@ -77,13 +71,30 @@ pub(super) fn apply(
     Ok(())
 }
 
+/// Replaces `{n%K}`, `{n}`, `{sql}` and `{dir}` with the host's values.
+fn fill_in_placeholders(flag: &str, host: &LabHost, dir: &Path) -> String {
+    let number = host.name.as_str().trim_start_matches('n');
+    fill_in_zones(flag, number)
+        .replace("{n}", number)
+        .replace("{sql}", host.sql_address.as_str())
+        .replace("{dir}", &dir.display().to_string())
+}
+
 /// Replaces `{n%K}` with the host's number, wrapped around to the range 1 to K.
-fn with_zone(flag: &str, number: &str) -> String {
-    let replaced = || {
-        let (before, rest) = flag.split_once("{n%")?;
-        let (count, after) = rest.split_once('}')?;
-        let zone = number.parse::<u32>().ok()?.checked_sub(1)?.checked_rem(count.parse().ok()?)? + 1;
-        Some(format!("{before}{zone}{}", with_zone(after, number)))
-    };
-    replaced().unwrap_or_else(|| flag.to_owned())
+fn fill_in_zones(flag: &str, host_number: &str) -> String {
+    if let Some((before, rest)) = flag.split_once("{n%")
+        && let Some((zone_count, after)) = rest.split_once('}')
+        && let Some(zone) = zone_of(host_number, zone_count)
+    {
+        return format!("{before}{zone}{}", fill_in_zones(after, host_number));
+    }
+    flag.to_owned()
+}
+
+/// Assigns hosts to zones in turn. Both are numbered from 1.
+fn zone_of(host_number: &str, zone_count: &str) -> Option<u32> {
+    let host_number: u32 = host_number.parse().ok()?;
+    let zone_count: u32 = zone_count.parse().ok()?;
+    let zone_index = host_number.checked_sub(1)?.checked_rem(zone_count)?;
+    Some(zone_index + 1)
 }

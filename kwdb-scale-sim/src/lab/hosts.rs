@@ -2,8 +2,8 @@
 //! them.
 
 use std::fs;
-use std::io::Write;
-use std::net::TcpStream;
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -16,19 +16,20 @@ use kwdb_scale_core::topology::{Address, HostName};
 use super::netns::{
     CERTS, HUB, HostFile, LabNet, Machine, NetnsOptions, STORE, Tools, prepare_operator, write_into,
 };
-use super::{Hosts, Lab, LabError, LabHost, LabOptions, append, io_error, last_lines, netns, proc};
+use super::{Hosts, Lab, LabError, LabHost, LabOptions, io_error, last_lines, netns, open_for_append, proc};
 use crate::certs;
 use crate::process::lab::{Hub, LabAddress, SOCKET};
 use crate::process::wire::{Control, ControlReply};
 use crate::standin::Standin;
 
 /// Root's client certificate and key, and the CA's certificate, with their modes.
-const CLIENT: [(&str, u32); 3] = [("ca.crt", 0o644), ("client.root.crt", 0o644), ("client.root.key", 0o600)];
+const CLIENT_FILES: [(&str, u32); 3] =
+    [("ca.crt", 0o644), ("client.root.crt", 0o644), ("client.root.key", 0o600)];
 /// Maximum length of a Unix socket's path on Linux.
 const LONGEST_SOCKET: usize = 107;
 
 /// Timeout of a start command. On an idle machine it returns within two seconds.
-pub(super) const START: Duration = Duration::from_secs(60);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The purpose of a new namespaced host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -51,7 +52,7 @@ pub fn machines_can_be_made() -> Result<(), LabError> {
 }
 
 /// Checks, before anything is created, that this machine can create the requested hosts in `dir`.
-pub(super) fn must_be_fit(options: &LabOptions, dir: &Path) -> Result<(), LabError> {
+pub(super) fn check_requirements(options: &LabOptions, dir: &Path) -> Result<(), LabError> {
     if matches!(options.hosts, Hosts::Processes) {
         return Ok(());
     }
@@ -62,8 +63,10 @@ pub(super) fn must_be_fit(options: &LabOptions, dir: &Path) -> Result<(), LabErr
             cure: "leave ends_with_caller out, and end the lab with down",
         });
     }
+
     let socket = dir.join("hub").join(SOCKET);
-    if socket.as_os_str().len() > LONGEST_SOCKET || dir.to_str().is_none_or(|d| d.contains(['"', '\n'])) {
+    if socket.as_os_str().len() > LONGEST_SOCKET || dir.to_str().is_none_or(|text| text.contains(['"', '\n']))
+    {
         return Err(LabError::Unfit {
             what: format!(
                 "the path {} is too long or too strange for sockets and an ssh_config",
@@ -76,26 +79,30 @@ pub(super) fn must_be_fit(options: &LabOptions, dir: &Path) -> Result<(), LabErr
 }
 
 impl Lab {
-    pub(super) fn prepare_machines(&mut self, how: &NetnsOptions, nodes: usize) -> Result<(), LabError> {
+    /// Creates the files that all hosts share, the network, and the first `nodes` hosts.
+    pub(super) fn prepare_machines(&mut self, options: &NetnsOptions, nodes: usize) -> Result<(), LabError> {
         let tools = Tools::find()?;
         let dir = self.info.dir.clone();
-        for sub in ["hub", "files", "hosts"] {
-            fs::create_dir_all(dir.join(sub)).map_err(io_error(sub))?;
+        for name in ["hub", "files", "hosts"] {
+            fs::create_dir_all(dir.join(name)).map_err(io_error(name))?;
         }
-        for file in &how.files {
+        for file in &options.files {
             write_into(&dir.join("files"), file)
                 .map_err(io_error(format!("the hosts' {}", file.path().display())))?;
         }
         fs::write(dir.join("hub/hosts"), "127.0.0.1 localhost\n").map_err(io_error("hub/hosts"))?;
-        prepare_operator(&tools, &dir, how.login.user())?;
-        let net = LabNet::choose(&tools, how)?;
-        if how.deploy {
-            self.prepare_programs()?;
+
+        prepare_operator(&tools, &dir, options.login.user())?;
+        let net = LabNet::choose(&tools, options)?;
+        if options.deploy {
+            self.prepare_programs().map_err(io_error("the hosts' programs"))?;
         }
+
         // Record the network before creating it, so that `down` removes it even if a later step fails.
         self.info.net = Some(net.clone());
         self.save()?;
-        net.make(&tools)?;
+        net.create(&tools)?;
+
         for _ in 0..nodes {
             self.check_cancelled()?;
             self.add_machine(&net, Role::Member)?;
@@ -113,53 +120,23 @@ impl Lab {
         self.add_machine(&net, Role::WithoutCertificates)
     }
 
+    /// Records another namespaced host and creates it.
     pub(super) fn add_machine(&mut self, net: &LabNet, role: Role) -> Result<LabHost, LabError> {
         let tools = Tools::find()?;
         let index = self.info.hosts.len();
-        let address = net.host(index).ok_or_else(|| LabError::Unfit {
-            what: format!("a lab has at most {} hosts", netns::MOST),
+        let address = net.host_address(index).ok_or_else(|| LabError::Unfit {
+            what: format!("a lab has at most {} hosts", netns::MAX_HOSTS),
             cure: "make another lab",
         })?;
+
         let name = format!("n{}", index + 1);
-        let at = |port: u16| Address::new(format!("{address}:{port}"));
-        let mut host = LabHost {
-            name: HostName::new(&name),
-            address: at(26257),
-            sql_address: at(26257),
-            http_address: at(8080),
-            brpc_address: at(27257),
-            stores: match self.info.stores_per_node {
-                0 | 1 => vec![STORE.into()],
-                n => (1..=n).map(|i| Path::new(STORE).join(format!("store{i}"))).collect(),
-            },
-            pid_file: "/run/kwbase.pid".into(),
-            output_file: self.info.dir.join("hosts").join(&name).join("output"),
-            extra_flags: ["--cache=1GiB", "--max-sql-memory=256MiB", "--pid-file=/run/kwbase.pid"]
-                .map(str::to_owned)
-                .to_vec(),
-        };
-        super::flags::apply(&self.info.flags, &mut host, Path::new(STORE), Some(at(26258)))?;
+        let host = self.describe_machine(&name, address)?;
         self.info.hosts.push(host.clone());
         self.save()?;
+
         let dir = self.info.dir.clone();
         let machine = Machine::new(&dir, net, &name);
-        let made = || {
-            machine.prepare(self.info.real)?;
-            machine.prepare_sshd(&tools, address)?;
-            if role != Role::WithoutCertificates && self.info.certs_dir.is_some() {
-                self.prepare_certs(&machine, index, &[&address.to_string(), &name])?;
-            }
-            if net.deploy {
-                self.prepare_installation(&machine, address, role)?;
-            }
-            append(&dir.join("hub/hosts"))
-                .and_then(|mut file| writeln!(file, "{address} {name}"))
-                .map_err(io_error("hub/hosts"))?;
-            let kwbase = self.info.real.then_some(self.info.kwbase.as_path());
-            machine.boot(&tools, address, &self.info.executable, kwbase)?;
-            machine.start_sshd(&tools, address)
-        };
-        if let Err(error) = made() {
+        if let Err(error) = self.set_up_machine(&machine, &tools, index, address, role) {
             // Clean up, so that a retry starts afresh. Whatever cannot be removed now is removed with the
             // lab.
             if machine.remove(&tools).is_ok() && fs::remove_dir_all(machine.home()).is_ok() {
@@ -171,116 +148,175 @@ impl Lab {
         Ok(host)
     }
 
-    /// Writes the stand-in programs under `/usr/bin`, which are the same on all hosts.
-    fn prepare_programs(&self) -> Result<(), LabError> {
-        let files = self.info.dir.join("files");
-        let standin = self.standin(std::net::Ipv4Addr::UNSPECIFIED, Role::Spare);
-        let make = || {
-            for (path, text, mode) in
-                standin.files().into_iter().filter(|(path, ..)| path.starts_with("/usr/bin"))
-            {
-                write_into(&files, &HostFile::new(path, text, mode)?)?;
-            }
-            let Some((target, link)) = standin.link() else { return Ok(()) };
-            let link = files.join(link.strip_prefix("/").map_err(std::io::Error::other)?);
-            // A file that the caller supplied takes precedence.
-            if link.symlink_metadata().is_ok() { Ok(()) } else { std::os::unix::fs::symlink(target, link) }
+    /// Returns the addresses, paths and flags of a new namespaced host, which uses KWDB's default ports.
+    fn describe_machine(&self, name: &str, address: Ipv4Addr) -> Result<LabHost, LabError> {
+        let with_port = |port: u16| Address::new(format!("{address}:{port}"));
+        let mut host = LabHost {
+            name: HostName::new(name),
+            address: with_port(26257),
+            sql_address: with_port(26257),
+            http_address: with_port(8080),
+            brpc_address: with_port(27257),
+            stores: match self.info.stores_per_node {
+                0 | 1 => vec![STORE.into()],
+                count => (1..=count).map(|number| Path::new(STORE).join(format!("store{number}"))).collect(),
+            },
+            pid_file: "/run/kwbase.pid".into(),
+            output_file: self.info.dir.join("hosts").join(name).join("output"),
+            extra_flags: ["--cache=1GiB", "--max-sql-memory=256MiB", "--pid-file=/run/kwbase.pid"]
+                .map(str::to_owned)
+                .to_vec(),
         };
-        make().map_err(io_error("the hosts' programs"))
+        super::flags::apply(&self.info.flags, &mut host, Path::new(STORE), Some(with_port(26258)))?;
+        Ok(host)
+    }
+
+    /// Writes a new host's files, boots it and starts its sshd.
+    fn set_up_machine(
+        &self,
+        machine: &Machine<'_>,
+        tools: &Tools,
+        index: usize,
+        address: Ipv4Addr,
+        role: Role,
+    ) -> Result<(), LabError> {
+        let name = machine.name();
+        machine.prepare()?;
+        if !self.info.real {
+            machine.install_simulated_kwbase()?;
+        }
+        machine.prepare_sshd(tools, address)?;
+
+        if role != Role::WithoutCertificates && self.info.certs_dir.is_some() {
+            self.prepare_certs(machine, index, &[&address.to_string(), name])
+                .map_err(io_error(format!("certificates of {name}")))?;
+        }
+        if self.info.net.as_ref().is_some_and(|net| net.deploy) {
+            self.prepare_installation(machine, address, role)
+                .map_err(io_error(format!("installation of {name}")))?;
+        }
+        open_for_append(&self.info.dir.join("hub/hosts"))
+            .and_then(|mut file| writeln!(file, "{address} {name}"))
+            .map_err(io_error("hub/hosts"))?;
+
+        let kwbase = self.info.real.then_some(self.info.kwbase.as_path());
+        machine.boot(tools, address, &self.info.executable, kwbase)?;
+        machine.start_sshd(tools, address)
+    }
+
+    /// Writes the stand-in programs under `/usr/bin`, which are the same on all hosts.
+    fn prepare_programs(&self) -> io::Result<()> {
+        let root = self.info.dir.join("files");
+        let standin = self.standin(Ipv4Addr::UNSPECIFIED, Role::Spare);
+        for (path, text, mode) in standin.files() {
+            if path.starts_with("/usr/bin") {
+                write_into(&root, &HostFile::new(path, text, mode)?)?;
+            }
+        }
+
+        let Some((target, link)) = standin.kw_status_link() else { return Ok(()) };
+        let link = root.join(link.strip_prefix("/").map_err(io::Error::other)?);
+        // A file that the caller supplied takes precedence.
+        if link.symlink_metadata().is_ok() {
+            return Ok(());
+        }
+        std::os::unix::fs::symlink(target, link)
     }
 
     /// Writes the files that the installer leaves on a host.
-    fn prepare_installation(
-        &self,
-        machine: &Machine<'_>,
-        address: std::net::Ipv4Addr,
-        role: Role,
-    ) -> Result<(), LabError> {
-        let write = || {
-            let files = self.standin(address, role).files();
-            for (path, text, mode) in files.into_iter().filter(|(path, ..)| !path.starts_with("/usr/bin")) {
-                write_into(&machine.own("/"), &HostFile::new(path, text, mode)?)?;
+    fn prepare_installation(&self, machine: &Machine<'_>, address: Ipv4Addr, role: Role) -> io::Result<()> {
+        for (path, text, mode) in self.standin(address, role).files() {
+            // All hosts share the programs that `prepare_programs` has written.
+            if !path.starts_with("/usr/bin") {
+                write_into(&machine.local_path("/"), &HostFile::new(path, text, mode)?)?;
             }
-            // Create the directory as the installer does, so that the unit's user can enter it.
-            fs::create_dir_all(machine.own(CERTS))
-        };
-        write().map_err(io_error(format!("installation of {}", machine.name())))
+        }
+
+        // Create the directory as the installer does, so that the unit's user can enter it.
+        fs::create_dir_all(machine.local_path(CERTS))
     }
 
-    fn standin(&self, address: std::net::Ipv4Addr, role: Role) -> Standin {
-        let first = self.info.hosts.first().map(|host| host.address.to_string());
+    /// Describes the installation on a host. The unit of a member joins the first host.
+    fn standin(&self, address: Ipv4Addr, role: Role) -> Standin {
+        let first_address = self.info.hosts.first().map(|host| host.address.to_string());
         Standin {
             mode: self.info.start_mode.clone(),
             secure: self.info.certs_dir.is_some(),
             user: netns::ORDINARY_USER.to_owned(),
             start_arg: "--cache=1GiB --max-sql-memory=256MiB".to_owned(),
-            join: first.filter(|_| role == Role::Member),
+            join: if role == Role::Member { first_address } else { None },
             ..Standin::new("", netns::INSTALL_DIR, netns::PROGRAM, address.to_string())
         }
     }
 
     /// Starts a host's node from its unit, and waits until its port accepts connections.
     pub(super) fn start_unit(&self, host: &LabHost) -> Result<(), LabError> {
-        let what = || format!("systemctl start {UNIT} on {}", host.name);
-        let output = proc::run(self.enter(host)?.args(["systemctl", "start", UNIT]), START)
-            .map_err(io_error(what()))?;
-        let deadline = Instant::now() + START;
-        // The unit is active before a node process exists, because `setpriv` runs first.
-        let active = || -> Result<bool, LabError> {
-            let mut ask = self.enter(host)?;
-            let asked =
-                proc::run(ask.args(["systemctl", "is-active", UNIT]), START).map_err(io_error(what()))?;
-            Ok(matches!(asked.stdout.trim(), "active" | "activating"))
-        };
-        while output.code == Some(0)
-            && Instant::now() < deadline
-            && (self.runs(host.name.as_str())? || active()?)
-        {
-            let socket = host.address.as_str().parse().map_err(std::io::Error::other);
-            let socket = socket.map_err(io_error(what()))?;
+        let what = format!("systemctl start {UNIT} on {}", host.name);
+        let output = proc::run(self.enter(host)?.args(["systemctl", "start", UNIT]), START_TIMEOUT)
+            .map_err(io_error(&what))?;
+
+        let deadline = Instant::now() + START_TIMEOUT;
+        while output.code == Some(0) && Instant::now() < deadline && self.unit_is_alive(host, &what)? {
+            let socket = host.address.as_str().parse().map_err(io::Error::other);
+            let socket = socket.map_err(io_error(&what))?;
             if TcpStream::connect_timeout(&socket, Duration::from_secs(1)).is_ok() {
                 return Ok(());
             }
             thread::sleep(Duration::from_millis(20));
         }
+
         let log = self.info.seen_here(host.name.as_str(), "/run/kwdb-scale-standin/kaiwudb.log");
         let log = fs::read_to_string(log).unwrap_or_default();
         Err(LabError::Command {
-            command: what(),
+            command: what,
             end: format!("ended with {:?}, and its node does not answer", output.code),
             words: format!("{} {}", output.stderr.trim(), last_lines(&log)),
         })
     }
 
+    /// Returns `true` if the host's node runs or is about to. `what` names the operation in an error.
+    fn unit_is_alive(&self, host: &LabHost, what: &str) -> Result<bool, LabError> {
+        if self.runs(host.name.as_str())? {
+            return Ok(true);
+        }
+
+        // The unit is active before a node process exists, because `setpriv` runs first.
+        let mut command = self.enter(host)?;
+        command.args(["systemctl", "is-active", UNIT]);
+        let output = proc::run(&mut command, START_TIMEOUT).map_err(io_error(what))?;
+        Ok(matches!(output.stdout.trim(), "active" | "activating"))
+    }
+
     /// Creates a host's certificates. The first host holds the CA's key, like the host from which a real
     /// cluster was installed.
-    fn prepare_certs(&self, machine: &Machine<'_>, index: usize, names: &[&str]) -> Result<(), LabError> {
-        let Some(mine) = &self.info.certs_dir else { return Ok(()) };
+    fn prepare_certs(&self, machine: &Machine<'_>, index: usize, names: &[&str]) -> io::Result<()> {
+        let Some(operator_dir) = &self.info.certs_dir else { return Ok(()) };
         let Some(net) = &self.info.net else { return Ok(()) };
-        let holder = Machine::new(&self.info.dir, net, "n1").own(CERTS);
-        let own = machine.own(CERTS);
-        let make = || {
-            fs::create_dir_all(&own)?;
-            if index == 0 {
-                certs::create_ca(&own)?;
-                certs::create_client(&own, "root")?;
-                fs::create_dir_all(mine)?;
-                for (file, _) in CLIENT {
-                    fs::copy(own.join(file), mine.join(file))?;
-                }
+        let ca_dir = Machine::new(&self.info.dir, net, "n1").local_path(CERTS);
+        let host_dir = machine.local_path(CERTS);
+        let is_first_host = index == 0;
+
+        fs::create_dir_all(&host_dir)?;
+        if is_first_host {
+            certs::create_ca(&host_dir)?;
+            certs::create_client(&host_dir, "root")?;
+            fs::create_dir_all(operator_dir)?;
+            for (file, _) in CLIENT_FILES {
+                fs::copy(host_dir.join(file), operator_dir.join(file))?;
             }
-            fs::set_permissions(&own, fs::Permissions::from_mode(0o700))?;
-            certs::create_node(&holder, &own, &[names, &["127.0.0.1", "localhost"]].concat())?;
-            for (file, mode) in CLIENT {
-                if index > 0 {
-                    let text = fs::read(mine.join(file))?;
-                    let file = HostFile::new(Path::new(CERTS).join(file), text, mode)?;
-                    write_into(&machine.own("/"), &file)?;
-                }
+        }
+
+        fs::set_permissions(&host_dir, fs::Permissions::from_mode(0o700))?;
+        certs::create_node(&ca_dir, &host_dir, &[names, &["127.0.0.1", "localhost"]].concat())?;
+
+        if !is_first_host {
+            for (file, mode) in CLIENT_FILES {
+                let text = fs::read(operator_dir.join(file))?;
+                let file = HostFile::new(Path::new(CERTS).join(file), text, mode)?;
+                write_into(&machine.local_path("/"), &file)?;
             }
-            Ok(())
-        };
-        make().map_err(io_error(format!("certificates of {}", machine.name())))
+        }
+        Ok(())
     }
 
     /// Returns the directory through which namespaced hosts reach the simulator's process.
@@ -305,6 +341,7 @@ impl Lab {
         Ok((Machine::new(&self.info.dir, net, host.name.as_str()), net, Tools::find()?))
     }
 
+    /// Returns a command that runs a program in the host's namespaces.
     pub(super) fn enter(&self, host: &LabHost) -> Result<Command, LabError> {
         let (machine, _, tools) = self.machine(host.name.as_str())?;
         machine.enter(&tools)
@@ -336,7 +373,7 @@ impl Lab {
     /// Fails if the host is unknown, or if the lab's hosts are plain directories.
     pub fn cut(&self, name: &str) -> Result<(), LabError> {
         let (_, net, tools) = self.machine(name)?;
-        net.connect(&tools, name, false)?;
+        net.disconnect(&tools, name)?;
         self.freeze(name, true)
     }
 
@@ -346,7 +383,7 @@ impl Lab {
     /// Fails if the host is unknown, or if the lab's hosts are plain directories.
     pub fn heal(&self, name: &str) -> Result<(), LabError> {
         let (_, net, tools) = self.machine(name)?;
-        net.connect(&tools, name, true)?;
+        net.connect(&tools, name)?;
         self.freeze(name, false)
     }
 
@@ -357,6 +394,7 @@ impl Lab {
         if self.info.real || !self.runs(name)? {
             return Ok(());
         }
+
         let control = Control::Freeze { address: self.host(name)?.address.to_string(), frozen };
         let reply = LabAddress::read(&self.info.dir)
             .and_then(|lab| lab.control(&control))
@@ -374,7 +412,8 @@ impl Lab {
     /// # Errors
     /// Fails if the host is unknown, the lab's hosts are plain directories, or sshd is not running.
     pub fn stop_sshd(&self, name: &str) -> Result<(), LabError> {
-        self.machine(name)?.0.stop_sshd()
+        let (machine, ..) = self.machine(name)?;
+        machine.stop_sshd()
     }
 
     /// Starts a host's sshd.
@@ -384,7 +423,7 @@ impl Lab {
     /// does not start.
     pub fn start_sshd(&self, name: &str) -> Result<(), LabError> {
         let (machine, net, tools) = self.machine(name)?;
-        machine.start_sshd(&tools, self.ip(net, name)?)
+        machine.start_sshd(&tools, self.ip_address(net, name)?)
     }
 
     /// Gives a host a new SSH host key and restarts its sshd. The operator's `known_hosts` is not updated.
@@ -393,11 +432,11 @@ impl Lab {
     /// Fails if the host is unknown, the lab's hosts are plain directories, or sshd does not start.
     pub fn rekey(&self, name: &str) -> Result<(), LabError> {
         let (machine, net, tools) = self.machine(name)?;
-        machine.rekey(&tools, self.ip(net, name)?)
+        machine.rekey(&tools, self.ip_address(net, name)?)
     }
 
-    fn ip(&self, net: &LabNet, name: &str) -> Result<std::net::Ipv4Addr, LabError> {
+    fn ip_address(&self, net: &LabNet, name: &str) -> Result<Ipv4Addr, LabError> {
         let index = self.info.hosts.iter().position(|host| host.name.as_str() == name);
-        index.and_then(|index| net.host(index)).ok_or_else(|| LabError::NoHost(name.to_owned()))
+        index.and_then(|index| net.host_address(index)).ok_or_else(|| LabError::NoHost(name.to_owned()))
     }
 }

@@ -113,15 +113,15 @@ impl LabInfo {
 
     /// Returns the certificate directory on the hosts of a secure lab.
     pub fn host_certs_dir(&self) -> Option<PathBuf> {
-        let own = self.net.as_ref().map(|_| PathBuf::from(CERTS));
-        self.certs_dir.as_ref().map(|dir| own.unwrap_or_else(|| dir.clone()))
+        let local = self.certs_dir.as_ref()?;
+        Some(if self.net.is_some() { PathBuf::from(CERTS) } else { local.clone() })
     }
 
     /// Returns the path on this machine of a host's file, such as `/var/lib/kaiwudb/LOCK`. This works only
     /// under the host's private directories. If hosts are plain directories, the path is returned unchanged.
     pub fn seen_here(&self, host: &str, path: &str) -> PathBuf {
         match &self.net {
-            Some(net) => super::netns::Machine::new(&self.dir, net, host).own(path),
+            Some(net) => super::netns::Machine::new(&self.dir, net, host).local_path(path),
             None => PathBuf::from(path),
         }
     }

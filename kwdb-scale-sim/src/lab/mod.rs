@@ -121,12 +121,13 @@ impl Lab {
     /// Returns the errors of [`up`](Self::up), and [`LabError::Unfit`] for a flag that the lab sets itself.
     pub fn up_with_flags(options: LabOptions, flags: Vec<String>) -> Result<Self, LabError> {
         flags::validate(&options, &flags)?;
-        let end = Instant::now() + options.deadline;
+        let deadline = Instant::now() + options.deadline;
+
         let (mut lab, _ports) = Self::prepare(&options, flags)?;
-        match lab.start_all(&options, end) {
+        match lab.start_all(&options, deadline) {
             Ok(()) => Ok(lab),
             Err(error) => {
-                lab.give_up();
+                lab.abort_start();
                 Err(error)
             }
         }
@@ -164,6 +165,7 @@ impl Lab {
         }
     }
 
+    /// Adds a host that is a directory and three loopback ports of this machine.
     fn add_directory(&mut self) -> Result<LabHost, LabError> {
         let index = self.info.hosts.len();
         let ports = ports::of_node(self.info.block, index).ok_or_else(|| LabError::Io {
@@ -173,11 +175,11 @@ impl Lab {
         let name = format!("n{}", index + 1);
         let home = self.info.dir.join("nodes").join(&name);
         fs::create_dir_all(&home).map_err(io_error(home.display().to_string()))?;
-        let address = |port: u16| Address::new(format!("127.0.0.1:{port}"));
-        let [rpc, http, brpc] = ports.map(address);
+
+        let [rpc, http, brpc] = ports.map(loopback_address);
         let stores = match self.info.stores_per_node {
             0 | 1 => vec![home.join("store")],
-            n => (1..=n).map(|i| home.join(format!("store{i}"))).collect(),
+            count => (1..=count).map(|number| home.join(format!("store{number}"))).collect(),
         };
         let pid_file = home.join("pid");
         let mut host = LabHost {
@@ -196,7 +198,9 @@ impl Lab {
             ],
             pid_file,
         };
-        flags::apply(&self.info.flags, &mut host, &home, ports::spare(self.info.block, index).map(address))?;
+        let sql_address = ports::spare(self.info.block, index).map(loopback_address);
+        flags::apply(&self.info.flags, &mut host, &home, sql_address)?;
+
         self.info.hosts.push(host.clone());
         self.save()?;
         Ok(host)
@@ -207,7 +211,7 @@ impl Lab {
     /// # Errors
     /// Fails if the host is unknown or its node is not running.
     pub fn kill(&self, name: &str) -> Result<(), LabError> {
-        let process = self.running(name)?;
+        let process = self.require_running(name)?;
         process.signal(Signal::KILL);
         if process.ends_within(Duration::from_secs(10)) {
             Ok(())
@@ -221,7 +225,7 @@ impl Lab {
     /// # Errors
     /// Fails if the host is unknown, its node is running, or the start command fails.
     pub fn restart(&self, name: &str) -> Result<(), LabError> {
-        if self.running(name).is_ok() {
+        if self.require_running(name).is_ok() {
             return Err(LabError::Running(name.to_owned()));
         }
         self.start(self.host(name)?)
@@ -232,7 +236,7 @@ impl Lab {
     /// # Errors
     /// Fails if the host is unknown.
     pub fn runs(&self, name: &str) -> Result<bool, LabError> {
-        match self.running(name) {
+        match self.require_running(name) {
             Ok(_) => Ok(true),
             Err(LabError::NotRunning(_)) => Ok(false),
             Err(error) => Err(error),
@@ -248,7 +252,7 @@ impl Lab {
         command.args(args).args(security_flags(self.info.certs_dir.as_deref()));
         let output =
             proc::run(&mut command, deadline).map_err(io_error(format!("kwbase {}", args.join(" "))))?;
-        if output.code == Some(0) { Ok(output.stdout) } else { Err(failed(args, &output)) }
+        if output.code == Some(0) { Ok(output.stdout) } else { Err(kwbase_error(args, &output)) }
     }
 
     /// Stops every process of the lab, with or without a quorum, and deletes the lab's files.
@@ -256,58 +260,70 @@ impl Lab {
     /// # Errors
     /// Fails if a process cannot be stopped or a file cannot be deleted.
     pub fn down(self) -> Result<(), LabError> {
-        self.end()
+        self.stop_and_delete()
     }
 
     /// Stops a lab that failed to start. Its files are kept for diagnosis.
-    fn give_up(&self) {
-        self.end_processes();
+    fn abort_start(&self) {
+        self.stop_processes();
         // If this fails, `down` removes the rest.
         let _ = self.remove_machines();
     }
 
-    fn end(&self) -> Result<(), LabError> {
-        self.end_processes();
-        if let Some(host) = self.info.hosts.iter().find(|host| self.process(host).is_some()) {
+    fn stop_and_delete(&self) -> Result<(), LabError> {
+        self.stop_processes();
+        if let Some(host) = self.info.hosts.iter().find(|host| self.node_process(host).is_some()) {
             return Err(LabError::Deadline(format!("{} did not end", host.name)));
         }
         self.remove_machines()?;
+
         for directory in ["nodes", "bin", "certs", "hosts", "hub", "files"] {
-            remove(fs::remove_dir_all(self.info.dir.join(directory)))?;
+            ignore_not_found(fs::remove_dir_all(self.info.dir.join(directory)))?;
         }
         for file in netns::OPERATOR_FILES {
-            remove(fs::remove_file(self.info.dir.join(file)))?;
+            ignore_not_found(fs::remove_file(self.info.dir.join(file)))?;
         }
         for file in [CONFIG, "twin.addr", "twin.log", STATE] {
-            remove(fs::remove_file(self.info.dir.join(file)))?;
+            ignore_not_found(fs::remove_file(self.info.dir.join(file)))?;
         }
         // This fails, as it should, if the directory holds files that are not the lab's.
         let _ = fs::remove_dir(&self.info.dir);
         Ok(())
     }
 
-    fn end_processes(&self) {
-        if let Ok(address) = LabAddress::read(&self.info.dir) {
-            let process = Process::find(address.pid, &lab_marker(&self.info.dir));
-            // Simulated nodes exit when they lose their connection to the lab's process.
-            let asked = address.control(&Control::Down).is_ok();
-            if let Some(process) = process
-                && !(asked && process.ends_within(Duration::from_secs(2)))
-            {
-                process.signal(Signal::KILL);
-                process.ends_within(Duration::from_secs(2));
-            }
+    fn stop_processes(&self) {
+        self.stop_simulator();
+        self.stop_nodes();
+    }
+
+    /// Asks the lab's process to exit, and kills it if it does not. Simulated nodes exit when they lose their
+    /// connection to it.
+    fn stop_simulator(&self) {
+        let Ok(address) = LabAddress::read(&self.info.dir) else { return };
+        let process = Process::find(address.pid, &lab_marker(&self.info.dir));
+        let was_asked = address.control(&Control::Down).is_ok();
+
+        let Some(process) = process else { return };
+        if was_asked && process.ends_within(Duration::from_secs(2)) {
+            return;
         }
-        let processes: Vec<Process> = self.info.hosts.iter().filter_map(|host| self.process(host)).collect();
+        process.signal(Signal::KILL);
+        process.ends_within(Duration::from_secs(2));
+    }
+
+    fn stop_nodes(&self) {
+        let processes: Vec<Process> =
+            self.info.hosts.iter().filter_map(|host| self.node_process(host)).collect();
+
         // Once the quorum is lost, the last real nodes cannot finish draining. A lab's data is disposable, so
         // kill them after a short grace period.
-        let grace =
-            Instant::now() + if self.info.real { Duration::from_secs(5) } else { Duration::from_secs(1) };
+        let grace = Duration::from_secs(if self.info.real { 5 } else { 1 });
+        let kill_at = Instant::now() + grace;
         for process in &processes {
             process.signal(Signal::TERM);
         }
         for process in &processes {
-            if !process.ends_within(grace.saturating_duration_since(Instant::now())) {
+            if !process.ends_within(kill_at.saturating_duration_since(Instant::now())) {
                 process.signal(Signal::KILL);
             }
         }
@@ -326,11 +342,11 @@ impl Lab {
         host.ok_or_else(|| LabError::NoHost(name.to_owned()))
     }
 
-    fn running(&self, name: &str) -> Result<Process, LabError> {
-        self.process(self.host(name)?).ok_or_else(|| LabError::NotRunning(name.to_owned()))
+    fn require_running(&self, name: &str) -> Result<Process, LabError> {
+        self.node_process(self.host(name)?).ok_or_else(|| LabError::NotRunning(name.to_owned()))
     }
 
-    fn process(&self, host: &LabHost) -> Option<Process> {
+    fn node_process(&self, host: &LabHost) -> Option<Process> {
         if let Some(net) = &self.info.net {
             return Machine::new(&self.info.dir, net, host.name.as_str()).node();
         }
@@ -338,7 +354,7 @@ impl Lab {
     }
 
     fn save(&self) -> Result<(), LabError> {
-        let text = serde_json::to_vec_pretty(&self.info).map_err(|e| io_error(STATE)(e.into()))?;
+        let text = serde_json::to_vec_pretty(&self.info).map_err(|error| io_error(STATE)(error.into()))?;
         write_private(&self.info.dir.join(STATE), &text).map_err(io_error(STATE))
     }
 }
@@ -367,25 +383,30 @@ impl Deref for ScopedLab {
 
 impl Drop for ScopedLab {
     fn drop(&mut self) {
-        if let Err(error) = self.0.end() {
+        if let Err(error) = self.0.stop_and_delete() {
             tracing::warn!(%error, "the lab was not ended");
         }
     }
 }
 
+fn loopback_address(port: u16) -> Address {
+    Address::new(format!("127.0.0.1:{port}"))
+}
+
+/// Returns a function for `map_err` that names the operation that failed.
 fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> LabError {
     let what = what.into();
     move |source| LabError::Io { what, source }
 }
 
 fn security_flags(certs_dir: Option<&Path>) -> Vec<String> {
-    vec![match certs_dir {
-        Some(dir) => format!("--certs-dir={}", dir.display()),
-        None => "--insecure".to_owned(),
-    }]
+    match certs_dir {
+        Some(dir) => vec![format!("--certs-dir={}", dir.display())],
+        None => vec!["--insecure".to_owned()],
+    }
 }
 
-fn append(path: &Path) -> io::Result<fs::File> {
+fn open_for_append(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
@@ -403,14 +424,14 @@ fn host_flag(host: &LabHost) -> String {
     format!("--host={}", host.sql_address)
 }
 
-fn remove(removed: io::Result<()>) -> Result<(), LabError> {
+fn ignore_not_found(removed: io::Result<()>) -> Result<(), LabError> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("what the lab made")(error)),
         _ => Ok(()),
     }
 }
 
-fn failed(args: &[&str], output: &Output) -> LabError {
+fn kwbase_error(args: &[&str], output: &Output) -> LabError {
     LabError::Command {
         command: format!("kwbase {}", args.join(" ")),
         end: output.code.map_or("was killed".to_owned(), |code| format!("ended with exit code {code}")),

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::process::random;
 
@@ -38,6 +38,11 @@ fn lock_file(first: u16) -> PathBuf {
     std::env::temp_dir().join(format!("kwdb-scale-lab-ports.{first}"))
 }
 
+fn is_still_at(file: &File, path: &Path) -> bool {
+    let Ok(opened) = file.metadata() else { return false };
+    fs::metadata(path).is_ok_and(|current| current.ino() == opened.ino())
+}
+
 impl Block {
     /// Reserves a block. Returns `None` if another starting lab has reserved it, or if a needed port is in
     /// use.
@@ -45,11 +50,14 @@ impl Block {
         let path = lock_file(first);
         // Any user can write to this directory, so never truncate an existing file.
         let lock = File::options().write(true).create(true).truncate(false).open(&path).ok();
-        // A lock on a file that has been unlinked since it was opened protects nothing.
-        let is_there = |file: &File| Some(file.metadata().ok()?.ino() == fs::metadata(&path).ok()?.ino());
-        if lock.as_ref().is_some_and(|file| file.try_lock().is_err() || is_there(file) != Some(true)) {
-            return None;
+        if let Some(file) = &lock {
+            file.try_lock().ok()?;
+            // A lock on a file that has been unlinked since it was opened protects nothing.
+            if !is_still_at(file, &path) {
+                return None;
+            }
         }
+
         let block = Self { first, lock };
         (first..=first + needed).all(is_free).then_some(block)
     }
@@ -58,25 +66,32 @@ impl Block {
 /// Reserves a block with enough free ports for `nodes` nodes.
 pub(super) fn find_block(nodes: usize) -> io::Result<Block> {
     let end = first_ephemeral().unwrap_or(32_768).max(LOWEST + 8 * BLOCK);
-    let blocks = (end - LOWEST) / BLOCK;
-    let start = u16::try_from(random() % u64::from(blocks)).unwrap_or(0);
-    let needed = u16::try_from(nodes).ok().and_then(|n| n.checked_mul(PER_NODE)).filter(|n| *n < BLOCK);
+    let block_count = (end - LOWEST) / BLOCK;
+    let start = u16::try_from(random() % u64::from(block_count)).unwrap_or(0);
+
+    let needed = u16::try_from(nodes)
+        .ok()
+        .and_then(|nodes| nodes.checked_mul(PER_NODE))
+        .filter(|ports| *ports < BLOCK);
     let Some(needed) = needed else {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
             format!("a lab has at most {} nodes", BLOCK / PER_NODE),
         ));
     };
-    (0..blocks)
-        .map(|i| LOWEST + (start + i) % blocks * BLOCK)
-        .find_map(|block| Block::take(block, needed))
+
+    // Try every block once. Begin at a random one, so that labs that start together rarely compete.
+    (0..block_count)
+        .map(|attempt| LOWEST + (start + attempt) % block_count * BLOCK)
+        .find_map(|first_port| Block::take(first_port, needed))
         .ok_or_else(|| io::Error::new(io::ErrorKind::AddrInUse, "no block of loopback ports is free"))
 }
 
 /// The three ports of the `index`-th node, counted from zero.
 pub(super) fn of_node(block: u16, index: usize) -> Option<[u16; 3]> {
-    let first = u16::try_from(index).ok()?.checked_mul(PER_NODE)?.checked_add(1)?;
-    (first + PER_NODE <= BLOCK).then_some([block + first, block + first + 1, block + first + 2])
+    // The block's first port belongs to the lab's process.
+    let offset = u16::try_from(index).ok()?.checked_mul(PER_NODE)?.checked_add(1)?;
+    (offset + PER_NODE <= BLOCK).then_some([block + offset, block + offset + 1, block + offset + 2])
 }
 
 /// Returns a fourth port for one of the first ten nodes, from the end of the block.
@@ -102,11 +117,13 @@ mod tests {
     fn port_block_fits_21_nodes_and_is_reserved_until_dropped() {
         let held = find_block(6).unwrap();
         let block = held.first;
+
         assert!(block >= LOWEST && (block - LOWEST).is_multiple_of(BLOCK));
         assert_eq!(of_node(block, 0).unwrap(), [block + 1, block + 2, block + 3]);
         assert_eq!(of_node(block, 20).unwrap().last(), Some(&(block + 63)));
         assert_eq!(of_node(block, 21), None);
         assert!(find_block(22).is_err());
+
         // Nothing listens yet, so only the lock file reserves the block.
         assert!(Block::take(block, 1).is_none());
         drop(held);

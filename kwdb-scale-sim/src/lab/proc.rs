@@ -23,14 +23,16 @@ pub(super) struct Process {
 impl Process {
     /// Opens the process named in a pid file, if one of its arguments is `marker`.
     pub(super) fn of_pid_file(path: &Path, marker: &str) -> Option<Self> {
-        Self::find(fs::read_to_string(path).ok()?.trim().parse().ok()?, marker)
+        let text = fs::read_to_string(path).ok()?;
+        let pid = text.trim().parse().ok()?;
+        Self::find(pid, marker)
     }
 
     /// Opens the process `pid`, if one of its arguments is `marker`.
     pub(super) fn find(pid: u32, marker: &str) -> Option<Self> {
         let process = Self::open(pid)?;
         // Read the arguments after opening the handle, so that both refer to the same process.
-        arguments(pid).iter().any(|a| a == marker).then_some(process)
+        arguments(pid).iter().any(|argument| argument == marker).then_some(process)
     }
 
     /// Opens the process `pid` without checking what it is.
@@ -85,7 +87,7 @@ fn start_time_if_running(pid: Pid) -> Option<u64> {
 pub(super) fn arguments(pid: u32) -> Vec<String> {
     let text = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let text = text.strip_suffix(b"\0").unwrap_or(&text);
-    text.split(|b| *b == 0).map(|a| String::from_utf8_lossy(a).into_owned()).collect()
+    text.split(|byte| *byte == 0).map(|argument| String::from_utf8_lossy(argument).into_owned()).collect()
 }
 
 /// Exit code and output of a command.
@@ -99,18 +101,9 @@ pub(super) struct Output {
 /// Runs a command with empty input, and kills it at the deadline.
 pub(super) fn run(command: &mut Command, deadline: Duration) -> io::Result<Output> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let reader = |stream: Option<Box<dyn Read + Send>>| {
-        thread::spawn(move || {
-            let mut text = Vec::new();
-            if let Some(mut stream) = stream {
-                // Keep the output that was read before an error.
-                let _ = stream.read_to_end(&mut text);
-            }
-            String::from_utf8_lossy(&text).into_owned()
-        })
-    };
-    let stdout = reader(child.stdout.take().map(|s| Box::new(s) as _));
-    let stderr = reader(child.stderr.take().map(|s| Box::new(s) as _));
+    let stdout = read_in_thread(child.stdout.take());
+    let stderr = read_in_thread(child.stderr.take());
+
     let end = Instant::now() + deadline;
     let status = loop {
         if let Some(status) = child.try_wait()? {
@@ -123,8 +116,24 @@ pub(super) fn run(command: &mut Command, deadline: Duration) -> io::Result<Outpu
         }
         thread::sleep(POLL);
     };
-    let text = |thread: thread::JoinHandle<String>| thread.join().unwrap_or_default();
-    Ok(Output { code: status.code(), stdout: text(stdout), stderr: text(stderr) })
+
+    Ok(Output {
+        code: status.code(),
+        stdout: stdout.join().unwrap_or_default(),
+        stderr: stderr.join().unwrap_or_default(),
+    })
+}
+
+/// Reads a pipe to its end in another thread, so that the child never blocks on it.
+fn read_in_thread(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> {
+    thread::spawn(move || {
+        let mut bytes = Vec::new();
+        if let Some(mut pipe) = pipe {
+            // Keep the output that was read before an error.
+            let _ = pipe.read_to_end(&mut bytes);
+        }
+        String::from_utf8_lossy(&bytes).into_owned()
+    })
 }
 
 #[cfg(test)]

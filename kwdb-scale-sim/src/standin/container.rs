@@ -16,31 +16,31 @@ impl Standin {
     }
 
     /// Returns the security flag for commands inside the container.
-    fn inside(&self) -> &'static str {
+    fn container_security_flag(&self) -> &'static str {
         if self.secure { "--certs-dir=/kaiwudb/certs" } else { "--insecure" }
     }
 
     pub(super) fn container_files(&self) -> Vec<(PathBuf, String, u32)> {
         vec![
-            (self.at("/usr/bin/docker"), self.script(DOCKER), 0o755),
-            (self.at("/usr/bin/docker-compose"), self.script(DOCKER), 0o755),
-            (self.at("/etc/kaiwudb/script/docker-compose.yml"), self.compose(), 0o755),
+            (self.at("/usr/bin/docker"), self.fill_in_script(DOCKER), 0o755),
+            (self.at("/usr/bin/docker-compose"), self.fill_in_script(DOCKER), 0o755),
+            (self.at("/etc/kaiwudb/script/docker-compose.yml"), self.compose_file(), 0o755),
         ]
     }
 
     pub(super) fn container_kw_status(&self) -> String {
-        let flag = self.inside();
+        let flag = self.container_security_flag();
         format!(
             "\n#!/bin/bash\ndocker exec -i kaiwudb-container ./kwbase node status {flag} --host=127.0.0.1:26257\n"
         )
     }
 
     pub(super) fn container_unit(&self) -> String {
-        let more: String = self.service.iter().map(|line| format!("{line}\n")).collect();
+        let extra_lines: String = self.service.iter().map(|line| format!("{line}\n")).collect();
         format!(
             "\n[Unit]\nDescription=KaiwuDB Service\nAfter=network.target\nWants=network.target\n[Service]\nUser=root\n\
              Group=root\nType=simple\nLimitMEMLOCK=infinity\nLimitNOFILE=1048576\nWorkingDirectory={script}\n\
-             ExecStart={compose} --compatibility up\nExecStop={compose} stop\n# Restart=on-failure\n{more}[Install]\n\
+             ExecStart={compose} --compatibility up\nExecStop={compose} stop\n# Restart=on-failure\n{extra_lines}[Install]\n\
              WantedBy=multi-user.target\n",
             script = self.at("/etc/kaiwudb/script").display(),
             compose = self.at("/usr/bin/docker-compose").display(),
@@ -49,7 +49,7 @@ impl Standin {
 
     /// Returns the compose file. As in V3.0.0, the brpc port is the same inside and outside. Later releases
     /// publish 27257 under another number, which the other nodes do not dial.
-    fn compose(&self) -> String {
+    fn compose_file(&self) -> String {
         let Self { address, port, http_port, brpc_port, .. } = self;
         format!(
             "version: '3.3'\nservices:\n  kaiwudb-container:\n    image: {image}\n    container_name: kaiwudb-container\n    \
@@ -66,7 +66,7 @@ impl Standin {
             certs = self.at("/etc/kaiwudb/certs").display(),
             data = self.data_root().display(),
             mode = self.mode,
-            security = self.inside(),
+            security = self.container_security_flag(),
             join = self.join.clone().unwrap_or_else(|| format!("{address}:{port}")),
         )
     }

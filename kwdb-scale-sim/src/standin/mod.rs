@@ -97,7 +97,7 @@ impl Standin {
         }
     }
 
-    fn can(&self) -> Capabilities {
+    fn capabilities(&self) -> Capabilities {
         Capabilities::of(Some(self.release))
     }
 
@@ -121,26 +121,24 @@ impl Standin {
     /// Fails if a file cannot be written, or if a directory's path has a character that would break the
     /// scripts.
     pub fn install(&self) -> io::Result<()> {
-        for path in [&self.root, &self.install_dir] {
-            let text = path.to_string_lossy();
-            if !text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
-                let what = format!("'{text}' has characters that deploy.sh pastes unquoted into shell texts");
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
-            }
-        }
+        check_safe_for_shell(&self.root)?;
+        check_safe_for_shell(&self.install_dir)?;
+
         let program = self.program();
         let bin = program.parent().map(Path::to_owned);
         for dir in [self.at("/etc/kaiwudb/certs"), self.data_root()].into_iter().chain(bin) {
             fs::create_dir_all(dir)?;
         }
+
         for (path, text, mode) in self.files() {
             if let Some(dir) = path.parent() {
                 fs::create_dir_all(dir)?;
             }
             write_program(&path, &text, mode)?;
         }
+
         replace_link(&self.kwbase, &program)?;
-        if let Some((target, link)) = self.link() {
+        if let Some((target, link)) = self.kw_status_link() {
             replace_link(&target, &link)?;
         }
         Ok(())
@@ -155,52 +153,59 @@ impl Standin {
     pub(crate) fn files(&self) -> Vec<(PathBuf, String, u32)> {
         let start_arg = format!("KAIWUDB_START_ARG=\"{}\"\n", self.start_arg);
         let mut files = vec![
-            (self.install_dir.join("deploy.sh"), self.script(DEPLOY), 0o755),
-            (self.at("/usr/bin/systemctl"), self.script(SYSTEMCTL), 0o755),
+            (self.install_dir.join("deploy.sh"), self.fill_in_script(DEPLOY), 0o755),
+            (self.at("/usr/bin/systemctl"), self.fill_in_script(SYSTEMCTL), 0o755),
             (self.at(MODE_FILE), self.mode_file(), 0o644),
             // NODE has only empty lines when the host was installed on its own.
             (self.at(NODE_FILE), "\n\n\n".to_owned(), 0o644),
             (self.at("/etc/kaiwudb/script/kaiwudb_env"), start_arg, 0o644),
         ];
+
         let (unit, kw_status) = if self.container {
             files.extend(self.container_files());
             (self.container_unit(), self.container_kw_status())
         } else {
-            (self.unit(), self.script(KW_STATUS))
+            (self.unit(), self.fill_in_script(KW_STATUS))
         };
         files.push((self.at("/etc/systemd/system/kaiwudb.service"), unit, 0o644));
-        if let Some((target, _)) = self.link() {
+        if let Some((target, _)) = self.kw_status_link() {
             files.push((target, kw_status, 0o755));
         }
         files
     }
 
     /// Returns the path of the `kw-status` script and of its symlink, if the release has them.
-    pub(crate) fn link(&self) -> Option<(PathBuf, PathBuf)> {
+    pub(crate) fn kw_status_link(&self) -> Option<(PathBuf, PathBuf)> {
+        if !self.capabilities().kw_status {
+            return None;
+        }
         let dir = if self.container { "/etc/kaiwudb/script" } else { "/usr/local/kaiwudb/bin" };
-        let target = || self.at(dir).join("kw-status.sh");
-        self.can().kw_status.then(|| (target(), self.at("/usr/bin/kw-status")))
+        Some((self.at(dir).join("kw-status.sh"), self.at("/usr/bin/kw-status")))
     }
 
-    fn script(&self, text: &str) -> String {
-        let yes = |is: bool| if is { "yes" } else { "no" };
+    /// Replaces the `@NAME@` placeholders of a script with this installation's values.
+    fn fill_in_script(&self, template: &str) -> String {
+        let yes_or_no = |condition: bool| if condition { "yes" } else { "no" };
         let root = self.root.display().to_string();
         let as_user = if root.is_empty() { format!("sudo -u {} ", self.user) } else { String::new() };
-        text.replace("@ROOT@", &root)
+        let (wait_after_start, wait_between_checks) = self.waits;
+
+        template
+            .replace("@ROOT@", &root)
             .replace("@RELEASE@", &self.release.to_string())
             .replace("@PASSWORD@", self.password.as_deref().unwrap_or_default())
-            .replace("@TLS@", yes(self.can().deploy_join_tls))
-            .replace("@WAITS@", yes(self.can().deploy_join_waits))
-            .replace("@LOG_BY_SUDO@", yes(self.release >= Version::new(3, 1, 0)))
-            .replace("@GRACE@", &self.waits.0.to_string())
-            .replace("@PAUSE@", &self.waits.1.to_string())
-            .replace("@SECURITY@", &self.security())
+            .replace("@TLS@", yes_or_no(self.capabilities().deploy_join_tls))
+            .replace("@WAITS@", yes_or_no(self.capabilities().deploy_join_waits))
+            .replace("@LOG_BY_SUDO@", yes_or_no(self.release >= Version::new(3, 1, 0)))
+            .replace("@GRACE@", &wait_after_start.to_string())
+            .replace("@PAUSE@", &wait_between_checks.to_string())
+            .replace("@SECURITY@", &self.security_flag())
             .replace("@PORT@", &self.port.to_string())
             .replace("@AS@", &as_user)
             .replace("@IMAGE@", &self.image())
     }
 
-    fn security(&self) -> String {
+    fn security_flag(&self) -> String {
         if self.secure {
             format!("--certs-dir={}", self.at("/etc/kaiwudb/certs").display())
         } else {
@@ -208,12 +213,14 @@ impl Standin {
         }
     }
 
+    /// Returns the installer's file MODE, which has one setting on each line. V2.2.0 added a line.
     fn mode_file(&self) -> String {
         let mode = match self.mode {
             StartMode::SingleReplica => "single-replication",
             StartMode::SingleNode => "single",
             _ => "multi-replication",
         };
+
         let mut lines = vec![
             if self.container { "container" } else { "bare" }.to_owned(),
             mode.to_owned(),
@@ -231,12 +238,16 @@ impl Standin {
         lines.join("\n") + "\n"
     }
 
+    /// Returns the systemd unit of a bare-metal installation.
     fn unit(&self) -> String {
         let Self { address, port, http_port, brpc_port, user, .. } = self;
         let bin = self.at("/usr/local/kaiwudb/bin").display().to_string();
-        let brpc =
-            if self.can().brpc_addr { format!("--brpc-addr=0.0.0.0:{brpc_port} ") } else { String::new() };
-        let more: String = self.service.iter().map(|line| format!("{line}\n")).collect();
+        let brpc = if self.capabilities().brpc_addr {
+            format!("--brpc-addr=0.0.0.0:{brpc_port} ")
+        } else {
+            String::new()
+        };
+        let extra_lines: String = self.service.iter().map(|line| format!("{line}\n")).collect();
         format!(
             "\n[Unit]\nDescription=KaiwuDB Service\nAfter=network.target\nWants=network.target\n[Service]\nUser={user}\n\
              Group={user}\nType=simple\nLimitMEMLOCK=infinity\nLimitNOFILE=1048576\n\nWorkingDirectory={bin}\n\
@@ -244,20 +255,31 @@ impl Standin {
              --listen-addr=0.0.0.0:{port} --advertise-addr={address}:{port} --http-addr=0.0.0.0:{http_port} \
              {brpc}--store={data}  --join {join}\nExecStop=/bin/kill $MAINPID\nKillMode=control-group\n\
              # Restart=on-failure\n# ExecStopPost=sudo umount -a -t squashfs\n#RuntimeMaxSec=2592000\n\
-             # Don't restart in the case of configuration error\nRestartPreventExitStatus=INVALIDARGUMENT\n{more}\
+             # Don't restart in the case of configuration error\nRestartPreventExitStatus=INVALIDARGUMENT\n{extra_lines}\
              [Install]\nWantedBy=multi-user.target\n",
             env = self.at("/etc/kaiwudb/script/kaiwudb_env").display(),
             mode = self.mode,
-            security = self.security(),
+            security = self.security_flag(),
             data = self.data_root().display(),
             join = self.join.clone().unwrap_or_else(|| format!("{address}:{port}")),
         )
     }
 }
 
+/// Fails if the path has a character that would break the scripts.
+fn check_safe_for_shell(path: &Path) -> io::Result<()> {
+    let text = path.to_string_lossy();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
+        return Ok(());
+    }
+    let what = format!("'{text}' has characters that deploy.sh pastes unquoted into shell texts");
+    Err(io::Error::new(io::ErrorKind::InvalidInput, what))
+}
+
+/// Creates a symlink, and first removes any file of that name.
 fn replace_link(target: &Path, link: &Path) -> io::Result<()> {
     match fs::remove_file(link) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     symlink(target, link)

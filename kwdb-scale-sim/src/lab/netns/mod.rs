@@ -2,7 +2,7 @@
 //! view of this machine's files, its own processes and an sshd. Needs Linux and root.
 //!
 //! The only changes to this machine are namespaces, one network interface and the lab's directory. A host
-//! sees this machine's files through an overlay that captures its writes. The directories of `OWN` are stored
+//! sees this machine's files through an overlay that captures its writes. The directories of `PRIVATE_DIRS` are stored
 //! under `hosts/NAME/root` in the lab's directory.
 
 mod machine;
@@ -34,9 +34,9 @@ pub const INSTALL_DIR: &str = "/opt/kwdb_install";
 /// The store on a host, where KWDB's packages keep it.
 pub(super) const STORE: &str = "/var/lib/kaiwudb";
 /// The first host's address ends in this number plus one.
-const FIRST: usize = 10;
+const HOST_OCTET_OFFSET: usize = 10;
 /// Maximum number of hosts in a lab.
-pub(super) const MOST: usize = 200;
+pub(super) const MAX_HOSTS: usize = 200;
 
 /// The kind of hosts that a lab has.
 #[derive(Clone, Debug, Default)]
@@ -98,8 +98,8 @@ impl HostFile {
     /// Returns `InvalidInput` if the path is not absolute or contains `..`.
     pub fn new(path: impl Into<PathBuf>, content: impl Into<Vec<u8>>, mode: u32) -> io::Result<Self> {
         let path = path.into();
-        let normal = path.components().skip(1).all(|c| matches!(c, Component::Normal(_)));
-        if !path.is_absolute() || !normal || path.file_name().is_none() || path.to_str().is_none() {
+        let is_normalized = path.components().skip(1).all(|part| matches!(part, Component::Normal(_)));
+        if !path.is_absolute() || !is_normalized || path.file_name().is_none() || path.to_str().is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!(

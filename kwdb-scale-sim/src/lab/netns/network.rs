@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::{LabError, io_error};
-use super::{FIRST, Login, NetnsOptions, unfit};
+use super::{HOST_OCTET_OFFSET, Login, NetnsOptions, unfit};
+use crate::lab::{LabError, io_error};
 use crate::process::random;
 
 /// Last octet of the operator's address.
@@ -43,54 +43,57 @@ impl Tools {
                 "run it as root (sudo)",
             ));
         }
-        let find = |name: &str, cure| {
-            let path = env::var_os("PATH").unwrap_or_default();
-            let system = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from);
-            let found = env::split_paths(&path).chain(system).map(|dir| dir.join(name)).find(|p| p.is_file());
-            found.ok_or_else(|| {
-                unfit(
-                    format!("hosts with namespaces of their own need `{name}`, which is not installed"),
-                    cure,
-                )
-            })
-        };
+
         Ok(Self {
-            ip: find("ip", "install iproute2")?,
-            setsid: find("setsid", "install util-linux")?,
-            nsenter: find("nsenter", "install util-linux")?,
-            unshare: find("unshare", "install util-linux")?,
-            sshd: find("sshd", "install openssh-server")?,
-            keygen: find("ssh-keygen", "install openssh-client")?,
+            ip: find_program("ip", "install iproute2")?,
+            setsid: find_program("setsid", "install util-linux")?,
+            nsenter: find_program("nsenter", "install util-linux")?,
+            unshare: find_program("unshare", "install util-linux")?,
+            sshd: find_program("sshd", "install openssh-server")?,
+            keygen: find_program("ssh-keygen", "install openssh-client")?,
         })
     }
 
     /// Runs `ip` in batch mode, one command per line, in `namespace` or else in the current one.
-    fn ip(&self, namespace: Option<&str>, lines: &str) -> Result<String, LabError> {
-        let what = || format!("`ip` in {}", namespace.unwrap_or("the namespace of the operator"));
+    fn run_ip(&self, namespace: Option<&str>, lines: &str) -> Result<String, LabError> {
+        let what = format!("`ip` in {}", namespace.unwrap_or("the namespace of the operator"));
         let mut command = Command::new(&self.ip);
         if let Some(namespace) = namespace {
             command.args(["-n", namespace]);
         }
+
         let mut child = command
             .args(["-4", "-batch", "-"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(io_error(what()))?;
+            .map_err(io_error(&what))?;
         if let Some(mut input) = child.stdin.take() {
-            input.write_all(lines.as_bytes()).map_err(io_error(what()))?;
+            input.write_all(lines.as_bytes()).map_err(io_error(&what))?;
         }
-        let output = child.wait_with_output().map_err(io_error(what()))?;
+
+        let output = child.wait_with_output().map_err(io_error(&what))?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         Err(LabError::Command {
-            command: format!("{}: {}", what(), lines.trim().replace('\n', "; ")),
+            command: format!("{what}: {}", lines.trim().replace('\n', "; ")),
             end: format!("ended with {}", output.status),
             words: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         })
     }
+}
+
+/// Searches `PATH` and the system's directories for a program. `cure` says how to install it.
+fn find_program(name: &str, cure: &'static str) -> Result<PathBuf, LabError> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let system = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from);
+    let mut candidates = env::split_paths(&path).chain(system).map(|dir| dir.join(name));
+
+    candidates.find(|file| file.is_file()).ok_or_else(|| {
+        unfit(format!("hosts with namespaces of their own need `{name}`, which is not installed"), cure)
+    })
 }
 
 /// The network of a lab whose hosts have their own namespaces.
@@ -111,20 +114,22 @@ pub struct LabNet {
 impl LabNet {
     /// Chooses a random name, and a subnet that overlaps no address or route of this machine. Creates
     /// nothing.
-    pub(in crate::lab) fn choose(tools: &Tools, how: &NetnsOptions) -> Result<Self, LabError> {
-        let taken = prefixes(&tools.ip(None, "addr show\nroute show table all\n")?);
+    pub(in crate::lab) fn choose(tools: &Tools, options: &NetnsOptions) -> Result<Self, LabError> {
+        let taken = parse_prefixes(&tools.run_ip(None, "addr show\nroute show table all\n")?);
         let subnet = free_subnet(&taken, random).ok_or_else(|| {
             unfit(
                 "every private subnet that was tried is in use on this machine",
                 "remove the routes that cover 10.0.0.0/8, 172.16.0.0/12 and 192.168.0.0/16",
             )
         })?;
+
+        // The id names an interface, and so has at most 15 characters. Fold the number to 32 bits.
         let bits = random();
         Ok(Self {
             id: format!("kw{:08x}", (bits >> 32) ^ (bits & 0xffff_ffff)),
             subnet,
-            login: how.login,
-            deploy: how.deploy,
+            login: options.login,
+            deploy: options.deploy,
         })
     }
 
@@ -139,110 +144,136 @@ impl LabNet {
     }
 
     /// The address of the host of that index, counted from zero.
-    pub(in crate::lab) fn host(&self, index: usize) -> Option<Ipv4Addr> {
-        let number = u8::try_from(index + FIRST + 1).ok().filter(|n| *n < OPERATOR)?;
-        (index < super::MOST).then(|| self.address(number))
+    pub(in crate::lab) fn host_address(&self, index: usize) -> Option<Ipv4Addr> {
+        let last_octet =
+            u8::try_from(index + HOST_OCTET_OFFSET + 1).ok().filter(|octet| *octet < OPERATOR)?;
+        (index < super::MAX_HOSTS).then(|| self.address(last_octet))
     }
 
-    fn address(&self, number: u8) -> Ipv4Addr {
-        let [a, b, c] = self.subnet;
-        Ipv4Addr::new(a, b, c, number)
+    fn address(&self, last_octet: u8) -> Ipv4Addr {
+        let [first, second, third] = self.subnet;
+        Ipv4Addr::new(first, second, third, last_octet)
     }
 
     /// Creates the bridge and the operator's interface.
-    pub(in crate::lab) fn make(&self, tools: &Tools) -> Result<(), LabError> {
-        let (id, operator) = (&self.id, self.operator());
-        tools.ip(None, &format!("netns add {id}\n"))?;
-        tools.ip(
+    pub(in crate::lab) fn create(&self, tools: &Tools) -> Result<(), LabError> {
+        let id = &self.id;
+        let operator = self.operator();
+
+        tools.run_ip(None, &format!("netns add {id}\n"))?;
+        tools.run_ip(
             Some(id),
             &format!("link set lo up\nlink add {BRIDGE} type bridge\nlink set {BRIDGE} up\n"),
         )?;
-        tools.ip(
+        tools.run_ip(
             None,
             &format!(
                 "link add {id} type veth peer name {UPLINK} netns {id}\naddr add {operator}/24 dev {id}\nlink set {id} up\n"
             ),
         )?;
-        tools.ip(Some(id), &format!("link set {UPLINK} master {BRIDGE} up\n")).map(drop)
+        tools.run_ip(Some(id), &format!("link set {UPLINK} master {BRIDGE} up\n")).map(drop)
     }
 
     /// Creates a host's namespace and its interface.
-    pub(super) fn make_host(&self, tools: &Tools, host: &str, address: Ipv4Addr) -> Result<(), LabError> {
+    pub(super) fn create_host(&self, tools: &Tools, host: &str, address: Ipv4Addr) -> Result<(), LabError> {
         let namespace = self.namespace(host);
-        tools.ip(None, &format!("netns add {namespace}\n"))?;
-        tools.ip(
+        tools.run_ip(None, &format!("netns add {namespace}\n"))?;
+        tools.run_ip(
             Some(&self.id),
             &format!("link add {host} type veth peer name eth0 netns {namespace}\nlink set {host} master {BRIDGE} up\n"),
         )?;
         let lines = format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n");
-        tools.ip(Some(&namespace), &lines).map(drop)
+        tools.run_ip(Some(&namespace), &lines).map(drop)
     }
 
-    /// Sets a host's link up or down.
-    pub(in crate::lab) fn connect(&self, tools: &Tools, host: &str, on: bool) -> Result<(), LabError> {
-        let state = if on { "up" } else { "down" };
-        tools.ip(Some(&self.id), &format!("link set {host} {state}\n")).map(drop)
+    /// Sets a host's link up.
+    pub(in crate::lab) fn connect(&self, tools: &Tools, host: &str) -> Result<(), LabError> {
+        tools.run_ip(Some(&self.id), &format!("link set {host} up\n")).map(drop)
+    }
+
+    /// Sets a host's link down.
+    pub(in crate::lab) fn disconnect(&self, tools: &Tools, host: &str) -> Result<(), LabError> {
+        tools.run_ip(Some(&self.id), &format!("link set {host} down\n")).map(drop)
     }
 
     /// Removes a namespace in which no process is left.
     pub(super) fn remove_host(&self, tools: &Tools, host: &str) -> Result<(), LabError> {
         let namespace = self.namespace(host);
         // Delete the link explicitly, because the kernel cleans up a deleted namespace only after a delay.
-        if exists(&self.id) {
-            let _ = tools.ip(Some(&self.id), &format!("link del {host}\n"));
+        if namespace_exists(&self.id) {
+            let _ = tools.run_ip(Some(&self.id), &format!("link del {host}\n"));
         }
-        remove(tools, &namespace)
+        remove_namespace(tools, &namespace)
     }
 
     /// Removes the bridge and the operator's interface.
     pub(in crate::lab) fn remove(&self, tools: &Tools) -> Result<(), LabError> {
         if Path::new("/sys/class/net").join(&self.id).exists() {
-            tools.ip(None, &format!("link del {}\n", self.id))?;
+            tools.run_ip(None, &format!("link del {}\n", self.id))?;
         }
-        remove(tools, &self.id)
+        remove_namespace(tools, &self.id)
     }
 }
 
-fn remove(tools: &Tools, namespace: &str) -> Result<(), LabError> {
-    if exists(namespace) { tools.ip(None, &format!("netns del {namespace}\n")).map(drop) } else { Ok(()) }
+fn remove_namespace(tools: &Tools, namespace: &str) -> Result<(), LabError> {
+    if namespace_exists(namespace) {
+        tools.run_ip(None, &format!("netns del {namespace}\n")).map(drop)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the file that represents a namespace.
-pub(super) fn file(namespace: &str) -> PathBuf {
+pub(super) fn namespace_file(namespace: &str) -> PathBuf {
     Path::new(NAMESPACES).join(namespace)
 }
 
-fn exists(namespace: &str) -> bool {
-    fs::symlink_metadata(file(namespace)).is_ok()
+fn namespace_exists(namespace: &str) -> bool {
+    fs::symlink_metadata(namespace_file(namespace)).is_ok()
 }
 
 /// Extracts the addresses and networks from the output of `ip` as (address, mask), except the default route.
-fn prefixes(text: &str) -> Vec<(u32, u32)> {
-    text.split_whitespace()
-        .filter_map(|word| {
-            let (address, length) = word.split_once('/').unwrap_or((word, "32"));
-            let (address, length) = (address.parse::<Ipv4Addr>().ok()?, length.parse::<u32>().ok()?);
-            (1..=32).contains(&length).then(|| (u32::from(address), u32::MAX << (32 - length)))
-        })
-        .collect()
+fn parse_prefixes(text: &str) -> Vec<(u32, u32)> {
+    text.split_whitespace().filter_map(parse_prefix).collect()
+}
+
+/// Parses `10.0.0.0/8` or a single address as (address, mask).
+fn parse_prefix(word: &str) -> Option<(u32, u32)> {
+    let (address, length) = word.split_once('/').unwrap_or((word, "32"));
+    let address: Ipv4Addr = address.parse().ok()?;
+    let length: u32 = length.parse().ok()?;
+    if !(1..=32).contains(&length) {
+        return None;
+    }
+
+    let mask = u32::MAX << (32 - length);
+    Some((u32::from(address), mask))
 }
 
 /// Picks a private /24 subnet that overlaps nothing in `taken`.
 fn free_subnet(taken: &[(u32, u32)], mut random: impl FnMut() -> u64) -> Option<[u8; 3]> {
-    let free = |net: &[u8; 3]| {
-        let [a, b, c] = *net;
-        let address = u32::from(Ipv4Addr::new(a, b, c, 0));
-        taken.iter().all(|(other, mask)| (address ^ other) & mask & 0xffff_ff00 != 0)
-    };
-    let tries = (0..256).map(|attempt| {
-        let [x, y, ..] = random().to_le_bytes();
-        match attempt {
-            0..128 => [10, x, y],
-            128..192 => [172, 16 + x % 16, y],
-            _ => [192, 168, y],
+    for attempt in 0..256 {
+        // Try the three private ranges, the largest first.
+        let [second, third, ..] = random().to_le_bytes();
+        let subnet = match attempt {
+            0..128 => [10, second, third],
+            128..192 => [172, 16 + second % 16, third],
+            _ => [192, 168, third],
+        };
+        if !taken.iter().any(|&(address, mask)| overlaps(subnet, address, mask)) {
+            return Some(subnet);
         }
-    });
-    tries.into_iter().find(free)
+    }
+
+    None
+}
+
+/// Returns `true` if a /24 subnet and another network agree in the bits that both masks cover.
+fn overlaps(subnet: [u8; 3], other: u32, other_mask: u32) -> bool {
+    let [first, second, third] = subnet;
+    let own = u32::from(Ipv4Addr::new(first, second, third, 0));
+    let common_mask = other_mask & 0xffff_ff00;
+    (own & common_mask) == (other & common_mask)
 }
 
 #[cfg(test)]
@@ -253,15 +284,17 @@ mod tests {
     fn chosen_subnet_avoids_existing_addresses_and_routes() {
         let text = "2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0\n\
                     default via 192.0.2.1 dev eth0\n10.0.0.0/9 via 192.0.2.1 dev eth0\n10.200.7.0/24 dev x";
-        let taken = prefixes(text);
-        let mut next = [[1_u8, 1], [127, 255], [200, 7], [200, 8]].into_iter();
-        let mut draw = || next.next().map_or(0, |[x, y]| u64::from_le_bytes([x, y, 0, 0, 0, 0, 0, 0]));
-        assert_eq!(free_subnet(&taken, &mut draw), Some([10, 200, 8]));
-        assert_eq!(
-            free_subnet(&[(u32::from(Ipv4Addr::new(10, 0, 0, 0)), 0xff00_0000)], || 0x0507),
-            Some([172, 23, 5])
-        );
-        assert_eq!(free_subnet(&[(0, 0)], || 1), None);
+        let taken = parse_prefixes(text);
+        // The low two bytes of a random number are the second and third octet. Only the last pair is free.
+        let mut octets = [[1_u8, 1], [127, 255], [200, 7], [200, 8]].into_iter();
+        let draw = || octets.next().map_or(0, |pair| u64::from(u16::from_le_bytes(pair)));
+        assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));
+
+        let all_of_ten = (u32::from(Ipv4Addr::new(10, 0, 0, 0)), 0xff00_0000);
+        assert_eq!(free_subnet(&[all_of_ten], || 0x0507), Some([172, 23, 5]));
+
+        let everything = (0, 0);
+        assert_eq!(free_subnet(&[everything], || 1), None);
     }
 
     #[test]
@@ -269,8 +302,8 @@ mod tests {
         let net =
             LabNet { id: "kw01234567".to_owned(), subnet: [10, 1, 2], login: Login::Root, deploy: false };
         assert!(net.id.len() <= 15, "IFNAMSIZ");
-        assert_eq!(net.host(0), Some(Ipv4Addr::new(10, 1, 2, 11)));
-        assert_eq!((net.host(199).is_some(), net.host(200)), (true, None));
+        assert_eq!(net.host_address(0), Some(Ipv4Addr::new(10, 1, 2, 11)));
+        assert_eq!((net.host_address(199).is_some(), net.host_address(200)), (true, None));
         assert_eq!(net.namespace("n3"), "kw01234567-n3");
     }
 }
