@@ -59,7 +59,9 @@ mod tests {
         let clock = SystemClock::new();
         let start = clock.now();
         let until = start + SignedDuration::from_hours(5) + SignedDuration::from_micros(1);
+
         clock.sleep_until(until).await;
+
         assert!(clock.now() >= until);
         assert!(clock.now() < until + SignedDuration::from_secs(1));
     }
@@ -68,8 +70,10 @@ mod tests {
     async fn sleeping_until_a_past_time_returns_at_once() {
         let clock = SystemClock::new();
         let start = clock.now();
+
         clock.sleep_until(start - SignedDuration::from_hours(1)).await;
         clock.sleep_until(start).await;
+
         assert_eq!(clock.now(), start);
     }
 

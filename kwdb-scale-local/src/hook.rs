@@ -68,11 +68,15 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_includes_the_end_of_both_outputs() {
-        let both = error_of("echo warning >&2; echo cause; exit 2", 600).await.to_string();
+        let ample_seconds = 600;
+        let both = error_of("echo warning >&2; echo cause; exit 2", ample_seconds).await.to_string();
         assert!(both.ends_with("exit code 2: stdout: cause; stderr: warning"), "{both}");
-        let long = error_of("seq 900000; echo cause; exit 2", 600).await.to_string();
+
+        let long = error_of("seq 900000; echo cause; exit 2", ample_seconds).await.to_string();
         assert!(long.ends_with("900000\ncause") && long.len() < 2 * SHOWN_CHARS, "{long}");
-        let late = error_of("echo cause >&2; sleep 600", 3).await;
+
+        let deadline_seconds = 3;
+        let late = error_of("echo cause >&2; sleep 600", deadline_seconds).await;
         assert!(late.kind() == PortErrorKind::Deadline && late.to_string().ends_with("cause"), "{late}");
     }
 }

@@ -290,6 +290,8 @@ mod tests {
     #[test]
     fn read_only_disk_is_not_reported_as_a_rival() {
         let error = append_error("x", io::ErrorKind::ReadOnlyFilesystem.into());
+
+        // `Denied` from an append would mean that another program has taken the operation over.
         assert_eq!(error.kind(), PortErrorKind::Other);
     }
 
@@ -298,14 +300,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let journal = FileJournal::create(dir.path(), "x").await.unwrap();
         journal.append(&record(1)).await.unwrap();
+
         // A read-only descriptor simulates a full disk.
         let unwritable = File::open(journal.path()).unwrap();
-        let good = std::mem::replace(&mut journal.state.lock().unwrap().file, unwritable);
+        let writable = std::mem::replace(&mut journal.state.lock().unwrap().file, unwritable);
         journal.append(&record(2)).await.unwrap_err();
-        journal.state.lock().unwrap().file = good;
+
+        // The disk works again, but the failed append may have left part of a line.
+        journal.state.lock().unwrap().file = writable;
         let error = journal.append(&record(2)).await.unwrap_err();
         assert!(error.to_string().contains("then resume"), "{error}");
         assert_eq!(journal.records().await.unwrap(), [record(1)], "it can still be read");
+
         let journal = FileJournal::open(journal.path()).await.unwrap();
         journal.append(&record(2)).await.unwrap();
         assert_eq!(journal.records().await.unwrap(), [record(1), record(2)]);

@@ -134,12 +134,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
         assert!(journals.first("1").await.unwrap().is_none(), "nothing was recorded");
+
         let journal = journals.open("1").await.unwrap();
         for (seq, record) in (1..).zip([Record::Admitted, Record::Resumed]) {
             journal.append(&JournalRecord { seq, at: Timestamp::UNIX_EPOCH, record }).await.unwrap();
         }
+
         let first = journals.first("1").await.unwrap();
         assert_eq!(first.as_ref(), journal.records().await.unwrap().first());
-        assert!(first.is_some() && journals.first("../1").await.is_err());
+        assert!(first.is_some());
+
+        assert!(journals.first("../1").await.is_err(), "an id must not lead out of the directory");
     }
 }

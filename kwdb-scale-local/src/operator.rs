@@ -43,6 +43,7 @@ mod tests {
         let passwd = "root:x:0:0:root:/root:/bin/sh\n\nops:x:1005:1005::/home/ops:/bin/sh\n";
         assert_eq!(user_name_of(1005, passwd).as_deref(), Some("ops"));
         assert_eq!(user_name_of(5, passwd), None);
+
         let operator = operator();
         let (user, machine) = operator.split_once('@').unwrap();
         assert!(!user.is_empty() && !machine.is_empty() && !machine.contains('\n'), "{operator}");

@@ -54,34 +54,47 @@ mod tests {
 
     #[test]
     fn a_file_above_the_limit_is_refused() {
+        const MIB: usize = 1 << 20;
+        const GIB: u64 = 1 << 30;
+        let limit_in_mib = 1;
+
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, vec![b'x'; 1 << 20]).unwrap();
-        assert_eq!(read_text_up_to(file.path(), 1).unwrap().len(), 1 << 20);
-        file.as_file().set_len(4 << 30).unwrap();
-        for error in [read_text(file.path()), read_text_up_to(Path::new("/dev/zero"), 1)] {
-            assert!(error.unwrap_err().to_string().contains("larger than the limit"));
+        std::fs::write(&file, vec![b'x'; MIB]).unwrap();
+        assert_eq!(read_text_up_to(file.path(), limit_in_mib).unwrap().len(), MIB);
+
+        file.as_file().set_len(4 * GIB).unwrap();
+        let huge = read_text(file.path());
+        let endless = read_text_up_to(Path::new("/dev/zero"), limit_in_mib);
+        for result in [huge, endless] {
+            assert!(result.unwrap_err().to_string().contains("larger than the limit"));
         }
     }
 
     #[test]
     fn utf8_and_utf16_are_decoded_and_other_encodings_rejected() {
         let text = "[cluster]\r\nlabel = \"北\"\r\n";
-        let units = || text.encode_utf16();
-        let little: Vec<u8> = [0xfeff].into_iter().chain(units()).flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = [0xfeff].into_iter().chain(units()).flat_map(u16::to_be_bytes).collect();
-        for bytes in [text.as_bytes().to_vec(), format!("\u{feff}{text}").into_bytes(), little.clone(), big] {
+        let byte_order_mark = 0xfeff_u16;
+        let units = || [byte_order_mark].into_iter().chain(text.encode_utf16());
+        let utf16_le: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
+        let utf16_be: Vec<u8> = units().flat_map(u16::to_be_bytes).collect();
+        for bytes in
+            [text.as_bytes().to_vec(), format!("\u{feff}{text}").into_bytes(), utf16_le.clone(), utf16_be]
+        {
             assert_eq!(decode(bytes).unwrap(), text);
         }
+
+        // Unusual line endings and repeated byte-order marks are tolerated.
         for odd in ["a\rb\r", "a\r\r\nb\r\r\n", "\u{feff}a\n\u{feff}b"] {
             assert_eq!(decode(odd.into()).unwrap().lines().collect::<Vec<_>>(), ["a", "b"], "{odd:?}");
         }
+
         // Rejected: GBK, Latin-1, UTF-16 without a byte-order mark, UTF-32, and truncated UTF-16.
         for bytes in [
             b"label = \"\xb1\xb1\"".to_vec(),
             b"caf\xe9".to_vec(),
             b"l\0a\0".to_vec(),
             b"\xff\xfe\0\0l\0\0\0".to_vec(),
-            little[..little.len() - 1].to_vec(),
+            utf16_le[..utf16_le.len() - 1].to_vec(),
         ] {
             assert!(decode(bytes).unwrap_err().to_string().contains("save it as UTF-8"));
         }

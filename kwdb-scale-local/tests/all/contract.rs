@@ -31,6 +31,7 @@ async fn the_file_journal_meets_the_journal_contract() {
     let dir = tempfile::tempdir().unwrap();
     let first = FileJournal::create(dir.path(), "contract").await.unwrap();
     contract::journal(&first).await;
+
     let path = first.path().to_owned();
     drop(first);
     contract::journal_reopened(&FileJournal::open(path).await.unwrap()).await;

@@ -31,6 +31,7 @@ async fn records_are_read_back_after_reopening_the_journal() {
     let journal = FileJournal::create(&dir, "scale-in/4").await.unwrap();
     journal.append(&record(1)).await.unwrap();
     journal.append(&record(2)).await.unwrap();
+
     let path = journal.path().to_owned();
     let name = path.file_name().unwrap().to_str().unwrap();
     assert!(name.ends_with("Z-scale-in-4.jsonl"), "{name}");
@@ -39,6 +40,7 @@ async fn records_are_read_back_after_reopening_the_journal() {
 
     let journal = FileJournal::open(&path).await.unwrap();
     assert_eq!(journal.records().await.unwrap(), [record(1), record(2)]);
+
     journal.append(&record(3)).await.unwrap();
     assert_eq!(journal.records().await.unwrap(), [record(1), record(2), record(3)]);
     assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 3);
@@ -49,11 +51,15 @@ async fn latest_returns_the_newest_journal_in_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(FileJournal::latest(dir.path().join("absent")).await.unwrap(), None);
     assert_eq!(FileJournal::latest(dir.path()).await.unwrap(), None);
+
+    // The lock shares the directory, but is not a journal.
     fs::write(dir.path().join("operation.lock"), "").unwrap();
-    fs::write(dir.path().join("20200102T030405.678Z-b.jsonl"), "").unwrap();
+    let old = dir.path().join("20200102T030405.678Z-b.jsonl");
+    fs::write(&old, "").unwrap();
     let new = FileJournal::create(dir.path(), "a").await.unwrap();
+
     let all = FileJournal::list(dir.path()).await.unwrap();
-    assert_eq!(all, [dir.path().join("20200102T030405.678Z-b.jsonl"), new.path().to_owned()]);
+    assert_eq!(all, [old, new.path().to_owned()]);
     assert_eq!(FileJournal::latest(dir.path()).await.unwrap().as_deref(), Some(new.path()));
 }
 
@@ -62,10 +68,13 @@ async fn an_existing_journal_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
     let before = write_journal(&path, 2).await;
+
     let error = FileJournal::create_at(&path).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("resume"), "{error}");
     assert_eq!(FileJournal::open(&path).await.unwrap().records().await.unwrap(), before);
+
+    // Nor does `open` create a journal.
     let absent = FileJournal::open(dir.path().join("absent.jsonl")).await.unwrap_err();
     assert_eq!(absent.kind(), PortErrorKind::NotFound);
 }
@@ -137,9 +146,12 @@ async fn corruption_before_the_last_line_is_an_error() {
 async fn an_out_of_sequence_record_is_rejected_and_the_journal_stays_usable() {
     let dir = tempfile::tempdir().unwrap();
     let journal = FileJournal::create(dir.path(), "x").await.unwrap();
+
+    // The first record must have the number 1.
     for seq in [0, 2] {
         assert_eq!(journal.append(&record(seq)).await.unwrap_err().kind(), PortErrorKind::Config);
     }
+
     journal.append(&record(1)).await.unwrap();
     assert_eq!(journal.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Config);
     assert_eq!(journal.records().await.unwrap(), [record(1)]);
@@ -195,8 +207,10 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
 
 #[tokio::test]
 async fn an_oversized_journal_is_refused() {
+    const GIB: u64 = 1 << 30;
     let file = tempfile::NamedTempFile::new().unwrap();
-    file.as_file().set_len(4 << 30).unwrap();
+    file.as_file().set_len(4 * GIB).unwrap();
+
     let error = FileJournal::open(file.path()).await.unwrap_err().chain();
     assert!(error.contains(file.path().to_str().unwrap()) && error.contains("limit of 256 MiB"), "{error}");
 }

@@ -43,12 +43,15 @@ fn pid(id: u32) -> Pid {
 #[tokio::test]
 async fn an_unknown_host_is_rejected_and_named_in_the_error() {
     let local = LocalTransport::new([n1(), "n2".into()]);
+
     let error = local.run(&"n3".into(), &sh("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("'n3'") && error.to_string().contains("n1, n2"), "{error}");
+
     let detached = Detached { command: sh("true"), output_file: "/dev/null".into(), wait: Duration::ZERO };
     assert_eq!(local.spawn(&"n3".into(), &detached).await.unwrap_err().kind(), PortErrorKind::Config);
     assert_eq!(local.get(&"n3".into(), "/dev/null", 1).await.unwrap_err().kind(), PortErrorKind::Config);
+
     let any = LocalTransport::any_host();
     assert_eq!(any.run(&"n3".into(), &sh("true")).await.unwrap().end, CommandEnd::Exit(0));
 }
@@ -78,13 +81,16 @@ async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
     let path = dir.path().join("pid");
     let local = LocalTransport::any_host();
     let host = n1();
-    let stubborn = sh(&format!("trap '' TERM; echo $$ >'{}'; exec sleep 300", path.display()));
+    let ignores_sigterm = sh(&format!("trap '' TERM; echo $$ >'{}'; exec sleep 300", path.display()));
+
+    // Cancel the command by dropping its future as soon as it runs.
     let id = tokio::select! {
-        ended = local.run(&host, &stubborn) => panic!("it does not end by itself: {ended:?}"),
+        ended = local.run(&host, &ignores_sigterm) => panic!("it does not end by itself: {ended:?}"),
         id = until("it runs", async || read_if_complete(&path).await) => id.trim().parse().unwrap(),
     };
+
     local.clone().wait_idle().await.unwrap();
-    assert!(test_kill_process(pid(id)).is_err());
+    assert!(test_kill_process(pid(id)).is_err(), "the process must be gone");
 }
 
 #[tokio::test]
@@ -92,19 +98,23 @@ async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let bye = dir.path().join("bye");
     let script = format!("trap 'echo >\"{}\"; exit 0' TERM; while :; do sleep 0.05; done", bye.display());
+
     let error = LocalTransport::any_host()
         .run(&n1(), &sh(&script).deadline(Duration::from_secs(2)))
         .await
         .unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Deadline);
-    assert!(bye.exists());
+    assert!(bye.exists(), "the handler of SIGTERM writes this file");
 }
 
 #[tokio::test]
 async fn the_maximum_duration_works_as_deadline_and_wait() {
     let local = LocalTransport::any_host();
+
     let output = local.run(&n1(), &sh("echo x").deadline(Duration::MAX)).await.unwrap();
     assert_eq!(output.stdout, "x\n");
+
     let detached = Detached { command: sh("exit 1"), output_file: "/dev/null".into(), wait: Duration::MAX };
     assert_eq!(local.spawn(&n1(), &detached).await.unwrap(), Spawned::Ended(CommandEnd::Exit(1)));
 }
@@ -140,7 +150,9 @@ async fn a_dead_detached_command_is_reaped() {
     let spawned = LocalTransport::any_host().spawn(&n1(), &detached).await.unwrap();
     let Spawned::Running(id) = spawned else { panic!("{spawned:?}") };
     assert_eq!(getsid(Some(pid(id))).unwrap(), pid(id), "it leads a session of its own");
+
     kill_process_group(pid(id), Signal::KILL).unwrap();
+
     // Signalling a zombie still succeeds, so a failure proves that it was reaped.
     until("it is reaped", || async { test_kill_process(pid(id)).is_err().then_some(()) }).await;
 }
@@ -261,13 +273,16 @@ async fn names_are_probed_at_all_their_addresses() {
     let local = LocalTransport::any_host();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("localhost:{}", listener.local_addr().unwrap().port());
+
     // `localhost` may resolve to ::1 first, where nothing listens, so the probe must also try 127.0.0.1.
     let state = local.probe(&n1(), &address.as_str().into(), Duration::from_secs(30)).await.unwrap();
     assert_eq!(state, PortState::Open);
+
     // A name with an empty label is invalid, so this needs no name server.
     let unknown = local.probe(&n1(), &"no..host:1".into(), Duration::from_secs(30)).await;
     assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Unreachable);
+
     // TCP cannot connect to the broadcast address. That network error says nothing about a listener.
-    let odd = local.probe(&n1(), &"255.255.255.255:1".into(), Duration::from_secs(30)).await;
-    assert_eq!(odd.unwrap(), PortState::NoAnswer);
+    let to_broadcast = local.probe(&n1(), &"255.255.255.255:1".into(), Duration::from_secs(30)).await;
+    assert_eq!(to_broadcast.unwrap(), PortState::NoAnswer);
 }
