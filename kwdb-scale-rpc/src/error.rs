@@ -409,11 +409,13 @@ mod tests {
 
     #[test]
     fn each_known_server_error_gets_its_kind_and_advice() {
-        for (code, message, kind, cure) in SEEN {
+        for (code, message, kind, advice) in SEEN {
             let error = of(*code, message);
+
             assert_eq!(error.kind(), *kind, "{message}");
             assert!(error.to_string().starts_with("10.0.0.1:26257: "), "{error}");
-            assert!(error.to_string().contains(cure), "{error}");
+            assert!(error.to_string().contains(advice), "{error}");
+
             let said = error.source().unwrap().downcast_ref::<ServerSaid>().unwrap();
             assert_eq!(said.message, *message, "the raw text is kept");
             assert!(error.chain().contains(message), "{}", error.chain());
@@ -430,16 +432,21 @@ mod tests {
     #[test]
     fn a_reset_is_a_lost_connection_unless_connecting_in_plaintext() {
         let address = Address::new("10.0.0.1:26257");
-        let of = |stage, secure| {
+        let with_tls = true;
+        let without_tls = false;
+        let reset_while = |stage, secure| {
             let io = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
             Peer { address: &address, secure }.status_error(stage, Status::from_error(Box::new(io)))
         };
-        assert_eq!(of(Stage::Calling, false).kind(), Kind::ConnectionLost);
-        assert_eq!(of(Stage::Calling, true).kind(), Kind::ConnectionLost);
-        assert_eq!(of(Stage::Connecting, true).kind(), Kind::ConnectionLost);
-        let plaintext = of(Stage::Connecting, false);
-        assert_eq!(plaintext.kind(), Kind::Tls);
-        assert!(plaintext.to_string().contains("secure"), "{plaintext}");
+
+        assert_eq!(reset_while(Stage::Calling, without_tls).kind(), Kind::ConnectionLost);
+        assert_eq!(reset_while(Stage::Calling, with_tls).kind(), Kind::ConnectionLost);
+        assert_eq!(reset_while(Stage::Connecting, with_tls).kind(), Kind::ConnectionLost);
+
+        // A secure node resets a connection that does not start with TLS.
+        let error = reset_while(Stage::Connecting, without_tls);
+        assert_eq!(error.kind(), Kind::Tls);
+        assert!(error.to_string().contains("secure"), "{error}");
     }
 
     #[test]
@@ -448,6 +455,7 @@ mod tests {
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::BadCertificate);
         let status = Status::from_error(Box::new(std::io::Error::other(alert)));
         let address = Address::new("10.0.0.1:26257");
+
         let error = Peer { address: &address, secure: true }.status_error(Stage::Connecting, status);
         assert_eq!(error.kind(), Kind::Authentication, "{}", error.chain());
     }

@@ -179,12 +179,16 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
     let fake = Fake::start(vec![Say::FourIsEmpty, Say::Cut]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
+
     // The status check succeeds. The decommission call is then cut off twice: on the reused channel and on a
     // new one.
     let error = fails(rpc.mark(&via, &[NodeId(4)], DEADLINE).await);
+
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.kind().may_have_been_done());
-    assert_eq!(fake.counts(), (2, 3));
+    let (connections, calls) = fake.counts();
+    assert_eq!(connections, 2);
+    assert_eq!(calls, 3);
 }
 
 #[tokio::test]
@@ -254,6 +258,8 @@ async fn an_unknown_server_error_is_passed_on_verbatim() {
     let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Other, "{error}");
     assert!(error.to_string().contains("raft: stopped [UNKNOWN]"), "{error}");
+
+    // In contrast, a known message gets a kind of its own.
     let fake = Fake::start(vec![Say::Code(Code::Unavailable, "node is shutting down")]).await;
     let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::ShuttingDown, "{error}");
@@ -264,10 +270,14 @@ async fn the_number_of_cached_channels_is_limited() {
     let rpc = AdminRpc::builder().max_channels(1).build().unwrap();
     let one = Fake::start(vec![Say::FourIsEmpty]).await;
     let other = Fake::start(vec![Say::FourIsEmpty]).await;
+
     for fake in [&one, &one, &other, &one] {
         rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
     }
-    assert_eq!((one.counts(), other.counts()), ((2, 3), (1, 1)));
+
+    // The call to `other` evicts the channel to `one`, which must then connect again.
+    assert_eq!(one.counts(), (2, 3), "connections and calls");
+    assert_eq!(other.counts(), (1, 1), "connections and calls");
 }
 
 #[tokio::test]

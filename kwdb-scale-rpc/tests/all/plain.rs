@@ -196,12 +196,16 @@ async fn a_drain_blocked_by_an_open_transaction_times_out() {
     let sim = SimCluster::plain(4, Pace::Times(4.0)).await;
     insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
     move_replicas_off(&sim, NodeId(4)).await;
+
+    let node_4 = &sim.addresses[3];
     {
         let mut cluster = sim.cluster.lock().unwrap();
         let until = cluster.now() + Duration::from_secs(60);
-        cluster.hold_transaction(&sim.addresses[3], until);
+        cluster.hold_transaction(node_4, until);
     }
-    let error = fails(insecure().drain(&sim.addresses[3], Duration::from_millis(700), |_| {}).await);
+
+    let deadline = Duration::from_millis(700);
+    let error = fails(insecure().drain(node_4, deadline, |_| {}).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
 
@@ -465,7 +469,9 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
 async fn decommissioning_is_refused_while_a_node_is_upgrading() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     sim.cluster.lock().unwrap().set_upgrading(NodeId(2), true);
+
     let error = fails(insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await);
+
     assert_eq!(error.kind(), PortErrorKind::Upgrading, "{}", error.chain());
     let said = "can not run node decommission when cluster has node UPGRADING";
     assert!(error.chain().contains(said), "{}", error.chain());

@@ -140,7 +140,9 @@ async fn tls_to_an_insecure_node_reports_that_it_lacks_tls() {
     let ours = &*OURS;
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let secure = rpc(Secure::certs_dir(ours.path(), "root"));
+
     let error = fails(secure.status(&sim.via(1), &[NodeId(1)], DEADLINE).await);
+
     assert_eq!(error.kind(), PortErrorKind::Tls, "{}", error.chain());
     assert!(error.to_string().contains("does not support TLS"), "{error}");
 }
@@ -212,17 +214,23 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
 #[test]
 fn missing_or_invalid_credentials_are_rejected_before_connecting() {
     let ours = &*OURS;
-    let build = |secure: Secure| AdminRpc::builder().security(secure).build().unwrap_err();
-    let none = build(Secure::ca_file(ours.path().join("ca.crt")));
-    assert_eq!(none.kind(), PortErrorKind::Config, "{none}");
-    assert!(none.to_string().contains("client.root.crt"), "{none}");
-    let absent = build(Secure::certs_dir(ours.path(), "bob"));
-    assert_eq!(absent.kind(), PortErrorKind::NotFound, "{absent}");
-    assert!(absent.to_string().contains("client.bob.crt"), "{absent}");
+    let build_error = |secure: Secure| AdminRpc::builder().security(secure).build().unwrap_err();
+
+    let no_certificate = build_error(Secure::ca_file(ours.path().join("ca.crt")));
+    assert_eq!(no_certificate.kind(), PortErrorKind::Config, "{no_certificate}");
+    assert!(no_certificate.to_string().contains("client.root.crt"), "{no_certificate}");
+
+    let missing_file = build_error(Secure::certs_dir(ours.path(), "bob"));
+    assert_eq!(missing_file.kind(), PortErrorKind::NotFound, "{missing_file}");
+    assert!(missing_file.to_string().contains("client.bob.crt"), "{missing_file}");
+
     let cert = ours.path().join("client.root.crt");
-    let twice = build(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(&cert, &cert));
-    assert_eq!(twice.kind(), PortErrorKind::Config, "{twice}");
-    let other = ours.path().join("client.alice.key");
-    let unfit = build(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(&cert, other));
-    assert_eq!(unfit.kind(), PortErrorKind::Config, "{unfit}");
+    let certificate_as_key =
+        build_error(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(&cert, &cert));
+    assert_eq!(certificate_as_key.kind(), PortErrorKind::Config, "{certificate_as_key}");
+
+    let key_of_alice = ours.path().join("client.alice.key");
+    let wrong_key =
+        build_error(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(&cert, key_of_alice));
+    assert_eq!(wrong_key.kind(), PortErrorKind::Config, "{wrong_key}");
 }
