@@ -61,5 +61,6 @@ async fn port_contracts_hold_on_a_secure_cluster() {
     let certs_dir = dir.path().join("certs");
     certs::create(&certs_dir, &["127.0.0.1"], &["root"]).unwrap();
     let security = Security::Ca(std::fs::read_to_string(certs_dir.join("ca.crt")).unwrap());
+
     suites(security, Some(&certs_dir)).await;
 }

@@ -89,13 +89,17 @@ async fn consecutive_queries_reuse_one_connection() {
 async fn an_idle_connection_is_closed() {
     let node = healthy_node().await;
     let source = source(&node.address);
-    for (idle, connections) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+
+    // The limit is 120 s since the last use, so the three short pauses do not add up.
+    for (idle_seconds, connections_so_far) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
+
         tokio::time::pause();
-        tokio::time::sleep(Duration::from_secs(idle)).await;
+        tokio::time::sleep(Duration::from_secs(idle_seconds)).await;
         tokio::time::resume();
+
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
-        assert_eq!(node.connections(), connections);
+        assert_eq!(node.connections(), connections_so_far);
     }
 }
 
@@ -230,16 +234,19 @@ async fn touches_make_do_with_the_connections_that_a_node_accepts() {
 
 #[tokio::test]
 async fn login_to_a_node_that_waits_for_init_times_out_with_a_hint() {
+    // Such a node accepts the connection, but never answers the login.
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
         talk.message().await.map(drop)
     })
     .await;
-    let e =
+
+    let error =
         source_with_short_timeouts(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Deadline);
-    assert!(e.to_string().contains("it waits for init"), "{e}");
+
+    assert_eq!(error.kind(), PortErrorKind::Deadline);
+    assert!(error.to_string().contains("it waits for init"), "{error}");
     node.wait_for("end").await;
 }
 
@@ -330,12 +337,15 @@ async fn a_truncated_response_is_reported_as_a_lost_connection() {
         talk.log_in().await?;
         talk.message().await?;
         let bytes = table(&Query::Cluster, &rows(&Query::Cluster));
-        talk.send(&bytes[..bytes.len() - 20]).await
+        let missing_bytes = 20;
+        talk.send(&bytes[..bytes.len() - missing_bytes]).await
     })
     .await;
     let source = source(&node.address);
-    let e = source.fetch(&node.address, &Query::Cluster).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::ConnectionLost, "{e}");
+
+    let error = source.fetch(&node.address, &Query::Cluster).await.unwrap_err();
+
+    assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{error}");
     assert_eq!(node.connections(), 1, "a new connection that is lost is not tried again");
 }
 
@@ -377,8 +387,11 @@ async fn a_query_is_retried_after_a_serialization_failure() {
     })
     .await;
     let source = source(&node.address);
-    assert_eq!(source.fetch(&node.address, &Query::Cluster).await.unwrap().rows, rows(&Query::Cluster));
-    assert_eq!(node.connections(), 1);
+
+    let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
+
+    assert_eq!(answer.rows, rows(&Query::Cluster));
+    assert_eq!(node.connections(), 1, "the retry uses the same connection");
 }
 
 #[tokio::test]
@@ -404,13 +417,16 @@ async fn no_password_is_sent_over_plaintext() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
-        talk.send(&fake::message('R', &[0, 0, 0, 3])).await?;
+        let cleartext_password_request = fake::message('R', &[0, 0, 0, 3]);
+        talk.send(&cleartext_password_request).await?;
         talk.message().await.map(drop)
     })
     .await;
-    let e = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Tls);
-    assert!(e.to_string().contains("the node runs in secure mode"), "{e}");
+
+    let error = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
+
+    assert_eq!(error.kind(), PortErrorKind::Tls);
+    assert!(error.to_string().contains("the node runs in secure mode"), "{error}");
     node.wait_for("end").await;
     assert_eq!(node.heard(), ["startup", "end"]);
 }
@@ -456,13 +472,14 @@ async fn a_closed_port_or_unknown_host_is_reported_as_unreachable() {
 #[tokio::test]
 async fn invalid_addresses_are_rejected_before_connecting() {
     for seeds in [vec![], vec!["127.0.0.1"], vec!["127.0.0.1:0"], vec![":26257"], vec!["/tmp/x:26257"]] {
-        let e = SqlSource::builder(seeds.clone()).build().unwrap_err();
-        assert_eq!(e.kind(), PortErrorKind::Config, "{seeds:?}");
+        let error = SqlSource::builder(seeds.clone()).build().unwrap_err();
+        assert_eq!(error.kind(), PortErrorKind::Config, "{seeds:?}");
     }
+
     let source = source(&Address::new("127.0.0.1:26257"));
-    let e = source.fetch(&Address::new("h"), &Query::Cluster).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Config);
-    assert!(e.to_string().contains("'h' is not an SQL address"), "{e}");
+    let error = source.fetch(&Address::new("h"), &Query::Cluster).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Config);
+    assert!(error.to_string().contains("'h' is not an SQL address"), "{error}");
 }
 
 #[tokio::test]

@@ -193,13 +193,14 @@ async fn password_login_over_tls_accepts_only_the_right_password() {
 #[tokio::test]
 async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
     let ca = Ca::new();
-    let other = Ca::new();
+    let other_ca = Ca::new();
     let node = node(&ca, &["127.0.0.1"]).await;
-    let e = ask(&node.address, Secure::ca_pem(other.pem()).password(Secret::new("Alice_12345")))
-        .await
-        .unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Tls);
-    assert!(e.to_string().contains("not signed by the given CA"), "{e}");
+    let secure = Secure::ca_pem(other_ca.pem()).password(Secret::new("Alice_12345"));
+
+    let error = ask(&node.address, secure).await.unwrap_err();
+
+    assert_eq!(error.kind(), PortErrorKind::Tls);
+    assert!(error.to_string().contains("not signed by the given CA"), "{error}");
     assert_eq!(node.heard(), ["SSLRequest"]);
 }
 
@@ -223,15 +224,17 @@ async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
 #[tokio::test]
 async fn a_client_certificate_of_another_ca_is_refused() {
     let ca = Ca::new();
-    let other = Ca::new();
+    let other_ca = Ca::new();
     let node = node(&ca, &["127.0.0.1"]).await;
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let secure = Secure::ca_pem(ca.pem())
-        .client_cert_pem(other.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
+        .client_cert_pem(other_ca.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
         .password(Secret::new("Alice_12345"));
-    let e = ask(&node.address, secure).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Authentication, "{}", e.chain());
-    assert!(e.to_string().contains("refused the client certificate"), "{e}");
+
+    let error = ask(&node.address, secure).await.unwrap_err();
+
+    assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
+    assert!(error.to_string().contains("refused the client certificate"), "{error}");
 }
 
 #[tokio::test]
@@ -239,14 +242,17 @@ async fn a_non_tls_response_to_the_handshake_is_a_tls_error() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
+        // The leading `S` agrees to TLS. What follows is not a handshake.
         talk.send(b"SHTTP/1.1 400 Bad Request\r\n\r\n").await?;
         let mut rest = Vec::new();
         talk.stream.read_to_end(&mut rest).await.map(drop)
     })
     .await;
     let secure = Secure::ca_pem(Ca::new().pem()).password(Secret::new("Alice_12345"));
-    let e = ask(&node.address, secure).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Tls, "{}", e.chain());
+
+    let error = ask(&node.address, secure).await.unwrap_err();
+
+    assert_eq!(error.kind(), PortErrorKind::Tls, "{}", error.chain());
 }
 
 #[test]
@@ -296,6 +302,8 @@ fn debug_output_hides_the_password_and_the_key() {
             .client_cert_pem(ca.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
             .password(Secret::new("hunter2")),
     );
+
     let shown = format!("{builder:?} {:?}", builder.clone().build().unwrap());
+
     assert!(!shown.contains("hunter2") && !shown.contains("PRIVATE KEY"), "{shown}");
 }

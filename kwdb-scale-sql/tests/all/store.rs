@@ -30,12 +30,17 @@ async fn until(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortErrorKind>)
 #[ignore = "starts PostgreSQL"]
 async fn store_passes_the_contract_suites() {
     let Some(server) = Postgres::start() else { return };
+
     // Two clusters create the tables at the same time, and do not see each other's rows.
     let suite = async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
     tokio::join!(suite("north"), suite("it's 南"));
+
+    // An unfinished operation counts as recent, however old it is. The suite has written `1-B`.
     assert_eq!(server.store("north").recent(2).await.unwrap().len(), 2);
     server.sql("UPDATE kwscale_operations SET is_final = false WHERE id = '1-B'");
     assert_eq!(server.store("north").recent(2).await.unwrap(), ["1-B", "12", "2"]);
+
+    // Old events of both clusters have been deleted.
     assert!(server.sql("SELECT count(*) FROM kwscale_events").parse::<u32>().unwrap() <= 2 * 1400);
 }
 
@@ -173,13 +178,15 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     let Some(server) = Postgres::start() else { return };
     let holder = server.store("north");
     let held = holder.acquire("scale-in").await.unwrap();
-    let restart_and_expect = async |cure: &str| {
+
+    let restart_and_expect = async |advice: &str| {
         server.down();
         server.up();
         let error = server.store("north").acquire("another").await.unwrap_err();
-        assert!(error.kind() == PortErrorKind::Config && error.to_string().contains(cure), "{error:?}");
+        assert!(error.kind() == PortErrorKind::Config && error.to_string().contains(advice), "{error:?}");
+
         let error = holder.append_events(&[]).await.unwrap_err();
-        assert!(error.kind().is_transient() && error.to_string().contains(cure), "{error:?}");
+        assert!(error.kind().is_transient() && error.to_string().contains(advice), "{error:?}");
     };
 
     server.configure("max_prepared_transactions = 1");
@@ -193,6 +200,7 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     server.put("standby.signal", "");
     restart_and_expect("address of the primary").await;
 
+    // Without the lock, the same failure is no longer transient.
     drop(held);
     assert_eq!(holder.list().await.unwrap_err().kind(), PortErrorKind::Config);
 }
