@@ -233,9 +233,11 @@ mod tests {
 
     #[test]
     fn authenticated_ciphers_are_preferred() {
-        let both = [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305];
-        assert_eq!(ciphers(true)[..2], both);
-        assert_eq!(ciphers(false)[..2], [both[1], both[0]]);
-        assert_eq!(ciphers(true).len(), Preferred::DEFAULT.cipher.len());
+        let aes_in_hardware = ciphers(true);
+        let aes_in_software = ciphers(false);
+
+        assert_eq!(aes_in_hardware[..2], [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305]);
+        assert_eq!(aes_in_software[..2], [cipher::CHACHA20_POLY1305, cipher::AES_256_GCM]);
+        assert_eq!(aes_in_hardware.len(), Preferred::DEFAULT.cipher.len());
     }
 }

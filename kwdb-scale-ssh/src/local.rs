@@ -51,6 +51,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pipe = dir.path().join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+
         for (path, why) in [
             (pipe.as_path(), "is a pipe"),
             (dir.path(), "is a directory"),
@@ -59,11 +60,15 @@ mod tests {
             let error = read(path).unwrap_err().to_string();
             assert!(error.contains(why) && error.contains(": name "), "{error}");
         }
+
         assert_eq!(read(Path::new("/dev/null")).unwrap(), b"");
         let text = dir.path().join("text");
         std::fs::write(&text, "a\n").unwrap();
         assert_eq!(read_text(&text).unwrap(), "a\n");
+
         std::fs::write(&text, b"secret\xff").unwrap();
-        assert!(!format!("{:?}", read_text(&text).unwrap_err()).contains("115"), "without what it holds");
+        let error = format!("{:?}", read_text(&text).unwrap_err());
+        let first_byte_in_decimal = b's'.to_string();
+        assert!(!error.contains(&first_byte_in_decimal), "the error must not show the file's bytes");
     }
 }

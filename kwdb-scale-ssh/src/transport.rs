@@ -236,14 +236,18 @@ mod tests {
             let ssh = transport(privilege).unwrap();
             ssh.run_on_terminal(&"n1".into(), &Command::new(["true"]), answers.into()).await.unwrap_err()
         };
+
+        // `Unreachable` shows that the input was accepted, and that a connection was tried.
         assert_eq!(run(Privilege::AsIs, "hunter2").await.kind(), PortErrorKind::Unreachable);
         let error = run(Privilege::AsIs, "hunter2\nyes").await;
         assert_eq!(error.kind(), PortErrorKind::Config);
         assert!(error.to_string().contains("'Password:' contains a line break"), "{error}");
+
         // sudo accepts control characters such as a tab in a password, but a terminal does not.
         let password = |text: &str| Privilege::SudoPassword { user: None, password: Secret::new(text) };
         assert_eq!(run(password("hunter2"), "x").await.kind(), PortErrorKind::Unreachable);
         assert_eq!(run(password("hunter\u{3}"), "x").await.kind(), PortErrorKind::Config);
+
         let error = transport(password("hunter2\n")).unwrap_err().chain();
         assert!(error.starts_with("host 'n1' cannot be used") && error.contains("a line break"), "{error}");
     }

@@ -103,16 +103,19 @@ mod tests {
     #[test]
     fn connect_error_messages_map_to_port_states() {
         let host = SshHost::new("h", "u", HostKeyPolicy::default_files());
-        let said = |reason| classify_connect_error(&host, "x", reason).map_err(|e| e.kind());
-        assert_eq!(said("Connection refused"), Ok(PortState::Closed));
+        let classify = |reason| classify_connect_error(&host, "x", reason).map_err(|e| e.kind());
+
+        assert_eq!(classify("Connection refused"), Ok(PortState::Closed));
+
         for unknown in
             ["", "Connection timed out", "No route to host", "open failed", "Network is unreachable"]
         {
-            assert_eq!(said(unknown), Ok(PortState::NoAnswer), "{unknown}");
+            assert_eq!(classify(unknown), Ok(PortState::NoAnswer), "{unknown}");
         }
+
         for unresolved in ["Name or service not known", "unknown host (Temporary failure in name resolution)"]
         {
-            assert_eq!(said(unresolved), Err(PortErrorKind::Unreachable), "{unresolved}");
+            assert_eq!(classify(unresolved), Err(PortErrorKind::Unreachable), "{unresolved}");
         }
     }
 }

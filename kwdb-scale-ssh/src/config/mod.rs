@@ -570,6 +570,7 @@ mod tests {
     fn a_terminal_answer_with_a_control_character_is_rejected() {
         let answer = |secret: &str| Answer::new("Password:", Secret::new(secret)).check_typeable();
         assert!(answer("correct horse ü").is_ok());
+
         for (secret, name) in [
             ("hunter2\nyes", "a line break"),
             ("hunter2\r", "a carriage return"),
@@ -580,9 +581,11 @@ mod tests {
             ("hunter2\u{7f}", "a control character"),
         ] {
             let error = answer(secret).unwrap_err();
+
             assert_eq!(error.kind(), PortErrorKind::Config);
             let text = error.to_string();
-            assert!(text.contains(name) && text.contains("'Password:'") && !text.contains("hun"), "{text}");
+            assert!(text.contains(name) && text.contains("'Password:'"), "{text}");
+            assert!(!text.contains("hun"), "the secret must not be shown: {text}");
         }
     }
 }

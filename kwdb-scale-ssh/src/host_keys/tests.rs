@@ -108,8 +108,10 @@ fn revoked_keys_are_never_accepted() {
 
 #[test]
 fn an_unreadable_known_hosts_file_is_an_error() {
+    // A directory cannot be read as a file, even by root.
     let dir = tempfile::tempdir().unwrap();
     let policy = HostKeyPolicy::Strict { files: vec![dir.path().into()] };
+
     let error = HostCheck::load(&SshHost::new("h", "root", policy)).unwrap_err();
     assert!(error.to_string().contains(dir.path().to_str().unwrap()), "{error}");
 }
@@ -119,12 +121,16 @@ fn pinned_policy_accepts_only_the_listed_fingerprints() {
     let key = private();
     let other = private();
     let pin = |key: &PrivateKey| key.fingerprint(HashAlg::Sha256).to_string();
+
     let policy = HostKeyPolicy::Pinned { fingerprints: vec![pin(&other), pin(&key)] };
     policy.check().unwrap();
     check(&policy).check(&plain(&key)).unwrap();
+
     let policy = HostKeyPolicy::Pinned { fingerprints: vec![pin(&other)] };
     let error = check(&policy).check(&plain(&key)).unwrap_err();
     assert!(error.to_string().contains(&pin(&key)), "{error}");
+
+    // A policy with a malformed fingerprint, or with none, is itself invalid.
     for wrong in ["", "SHA256:", "MD5:00", "SHA256:AAAA"] {
         let policy = HostKeyPolicy::Pinned { fingerprints: vec![wrong.into()] };
         assert_eq!(policy.check().unwrap_err().kind(), PortErrorKind::Config, "{wrong}");
@@ -140,10 +146,13 @@ fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
     let file = dir.path().join("known_hosts");
     let policy =
         HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![dir.path().join("also")], hashed: false };
+
+    // The key is presented twice, and recorded once.
     check(&policy).check(&plain(&key)).unwrap();
     check(&policy).check(&plain(&key)).unwrap();
     assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("[node.example.com]:2222 {}\n", text(&key)));
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+
     let error = check(&policy).check(&plain(&other)).unwrap_err();
     assert!(error.to_string().contains(&format!("{}:1", file.display())), "{error}");
 
@@ -211,7 +220,10 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
 fn types_of_known_host_keys_are_requested_first() {
     let rsa = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAgQC7vbqajDw4o6gJy8UtmIbkcpnkO3Kwc4qsEnSZp/TR+fQi62F79RHWmwKOtFmwteURgLbj7D/WGuNLGOfa/2vse3G2eHnHl5CB8ruRX9fBl/KgwCVr2JaEuUm66bBQeP5XeBotdR4cvX38uPYivCDdPjJ1QWPdspTBKcxeFbccDw==";
     let (_file, policy) = strict(&format!("[node.example.com]:2222 {rsa}\n"));
+
     let algorithms = check(&policy).algorithms();
+
+    // An RSA key has two algorithms: with SHA-512 and with SHA-256.
     assert!(
         algorithms.iter().take(2).all(|a| matches!(a, Algorithm::Rsa { hash: Some(_) })),
         "{algorithms:?}"
@@ -294,14 +306,16 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
 #[test]
 fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
     let authority = private();
-    let other = private();
+    let unknown_authority = private();
     let key = private();
-    let certificate = Cert::default().sign(&other, &key);
+    let certificate = Cert::default().sign(&unknown_authority, &key);
     let known = format!("@cert-authority * {}\n", text(&authority));
     assert!(check(&strict(&known).1).check(&certificate).is_err());
+
     // The certificate is accepted if its key is itself known.
     let (_file, policy) = strict(&format!("{known}[node.example.com]:2222 {}\n", text(&key)));
     check(&policy).check(&certificate).unwrap();
+
     // A revoked CA or a revoked key is rejected.
     for revoked in [&authority, &key] {
         let (_file, policy) = strict(&format!("{known}@revoked * {}\n", text(revoked)));
@@ -320,12 +334,14 @@ fn a_revoked_certificate_revokes_its_key() {
     let known =
         format!("@cert-authority * {}\n{host} {}\n@revoked {host} {revoked}\n", text(&authority), text(&key));
     let (file, policy) = strict(&known);
+
     // Rejected: the certificate, the bare key, and another certificate for the same key.
     for presented in [&presented, &plain(&key), &Cert::default().sign(&authority, &key)] {
         let error = check(&policy).check(presented).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:3 revokes", file.path().display())), "{error}");
     }
+
     // Also rejected: a certificate that the key signed as a CA.
     let (_file, policy) = strict(&format!("@cert-authority * {}\n@revoked {host} {revoked}\n", text(&key)));
     let error = check(&policy).check(&Cert::default().sign(&key, &private())).unwrap_err();
@@ -337,10 +353,12 @@ fn an_unparsable_revoked_line_blocks_connections_to_that_host() {
     let key = private();
     let host = "[node.example.com]:2222";
     let (file, policy) = strict(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", text(&key)));
+
     let error =
         HostCheck::load(&SshHost::new("node.example.com", "root", policy.clone()).port(2222)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().starts_with(&format!("{}:2 revokes", file.path().display())), "{error}");
+
     // Other hosts are not affected.
     HostCheck::load(&SshHost::new("other.example.com", "root", policy)).unwrap();
 }

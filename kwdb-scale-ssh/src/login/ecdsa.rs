@@ -80,7 +80,9 @@ mod tests {
             russh::keys::decode_secret_key(SHORT, None).is_err(),
             "the library takes it now: delete this file"
         );
+
         let key = parse_short_scalar_key(SHORT, None).unwrap();
+
         assert_eq!(key.key_data().ecdsa().unwrap().private_key_bytes()[0], 0);
         assert_eq!(key.comment().to_string(), "only for tests");
     }
@@ -89,11 +91,13 @@ mod tests {
     fn the_workaround_ignores_other_key_types_and_invalid_files() {
         let pem = |key: PrivateKey| key.to_openssh(Default::default()).unwrap().to_string();
         let rng = &mut russh::keys::key::safe_rng();
-        let other = PrivateKey::random(rng, russh::keys::Algorithm::Ed25519).unwrap();
-        assert!(parse_short_scalar_key(&pem(other), None).is_none());
-        for text in
-            ["", PEM_BEGIN, &format!("{PEM_BEGIN}\n{PEM_END}"), &SHORT.replace('A', "B"), &SHORT[..300]]
-        {
+        let ed25519 = PrivateKey::random(rng, russh::keys::Algorithm::Ed25519).unwrap();
+        assert!(parse_short_scalar_key(&pem(ed25519), None).is_none());
+
+        let without_body = format!("{PEM_BEGIN}\n{PEM_END}");
+        let corrupted = SHORT.replace('A', "B");
+        let truncated = &SHORT[..300];
+        for text in ["", PEM_BEGIN, &without_body, &corrupted, truncated] {
             assert!(parse_short_scalar_key(text, None).is_none(), "{text}");
         }
     }

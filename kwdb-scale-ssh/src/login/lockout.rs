@@ -202,14 +202,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hosts_that_accept_a_password_keep_getting_it() {
-        assert_eq!(count_attempts("local", &[1, 4]).await, 3 + 2 * 2);
-        assert_eq!(count_attempts("local", &[1, 4]).await, 2 * 2);
+        let accepting = [1, 4];
+        let accepted_attempts = 2 * accepting.len();
+        let rejecting_hosts = 3;
+
+        // Each of the other hosts rejects the password once, and is not asked again.
+        assert_eq!(count_attempts("local", &accepting).await, rejecting_hosts + accepted_attempts);
+        assert_eq!(count_attempts("local", &accepting).await, accepted_attempts);
     }
 
     #[tokio::test(start_paused = true)]
     async fn password_that_is_changed_later_fails_only_twice() {
-        count_attempts("rotated", &[0, 1, 2, 3, 4]).await;
+        let all_hosts = [0, 1, 2, 3, 4];
+        count_attempts("rotated", &all_hosts).await;
         sleep(TRUSTED_FOR).await;
+
+        // Now no host accepts it.
         assert_eq!(count_attempts("rotated", &[]).await, 2);
     }
 }

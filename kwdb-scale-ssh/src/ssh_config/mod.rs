@@ -558,12 +558,14 @@ mod tests {
         let parse = |text| Target::parse(text).map(|t| (t.user, t.host, t.port)).ok();
         let some =
             |user: Option<&str>, host: &str, port| Some((user.map(str::to_owned), host.to_owned(), port));
+
         assert_eq!(parse("h"), some(None, "h", None));
         assert_eq!(parse("u@h:22"), some(Some("u"), "h", Some(22)));
         assert_eq!(parse("ssh://u@e.x@h"), some(Some("u@e.x"), "h", None));
         assert_eq!(parse("[::1]:22"), some(None, "::1", Some(22)));
         assert_eq!(parse("[::1]"), some(None, "::1", None));
         assert_eq!(parse("fe80::1"), some(None, "fe80::1", None));
+
         for bad in ["", "-oProxyCommand=x", "u@", "@h", "-l@h", "h:x", "h:99999", "a\nb", "[::1]22"] {
             assert_eq!(parse(bad), None, "{bad}");
         }
@@ -571,17 +573,20 @@ mod tests {
 
     #[test]
     fn tilde_tokens_and_variables_in_paths_are_expanded() {
+        // `ssh -G` reports the values of the tokens in `controlpath`. This one does not know `%l`.
         let printed = "hostname h\ncontrolpath /\u{1f}c0\u{1f}1000\u{1f}box\u{1f}%l\u{1f}N\u{1f}22\u{1f}me";
         let expand = |path: &str, alias| {
             let tokens = Settings::parse(printed).tokens("h", "r", alias);
             expand(path, Some(Path::new("/home/u%")), &tokens).map(|p| p.display().to_string())
         };
-        let good = |path| expand(path, None).unwrap();
-        assert_eq!(good("~/.ssh/id"), "/home/u%/.ssh/id");
-        assert_eq!(good("%d/%h-%r%%"), "/home/u%/h-r%");
-        assert_eq!(good("/%C %i %L %n %p %u %k"), "/c0 1000 box N 22 me N");
+        let expanded = |path| expand(path, None).unwrap();
+
+        assert_eq!(expanded("~/.ssh/id"), "/home/u%/.ssh/id");
+        assert_eq!(expanded("%d/%h-%r%%"), "/home/u%/h-r%");
+        assert_eq!(expanded("/%C %i %L %n %p %u %k"), "/c0 1000 box N 22 me N");
         assert_eq!(expand("%k", Some("alias")).unwrap(), "alias");
-        assert_eq!(good("/$x ${CARGO_PKG_NAME}}"), "/$x kwdb-scale-ssh}");
+        assert_eq!(expanded("/$x ${CARGO_PKG_NAME}}"), "/$x kwdb-scale-ssh}");
+
         for bad in ["~other/x", "%T", "%l", "${NO_SUCH_VARIABLE}/id", "${}", "${=}", "${X", "%", "%ä"] {
             let error = expand(bad, None).unwrap_err().to_string();
             assert!(error.contains(&format!("'{bad}'")), "{error}");
@@ -598,37 +603,45 @@ mod tests {
             let text = default_settings_text(&Target::parse(text).unwrap(), current_user);
             Settings::parse(&text).host("h", Some(home.path()))
         };
+
         let found = host("ops@db:2222", Some("me")).unwrap();
         assert_eq!((found.address.as_str(), found.user.as_str(), found.port), ("db", "ops", 2222));
         let known = home.path().join(".ssh/known_hosts");
         let files = vec![known, "/etc/ssh/ssh_known_hosts".into()];
         assert_eq!(found.host_keys, HostKeyPolicy::Strict { files });
         assert_eq!(found.logins.last(), Some(&KeyFile::new(&id).into()));
+
         assert_eq!(host("db", Some("me")).unwrap().user, "me");
         let error = host("db", None).unwrap_err().to_string();
         assert!(error.contains("write USER@h"), "{error}");
 
-        let of = |system: PathBuf| SshConfig { system, ..SshConfig::of_user() };
-        assert!(!of(id.clone()).is_absent(), "there is something that only ssh reads");
-        let absent = of(home.path().join("absent"));
+        // The defaults apply only if there is no configuration file, and no `ssh` was named.
+        let with_system_file = |system: PathBuf| SshConfig { system, ..SshConfig::of_user() };
+        assert!(!with_system_file(id.clone()).is_absent(), "there is something that only ssh reads");
+        let absent = with_system_file(home.path().join("absent"));
         assert!(!absent.clone().program("/usr/bin/ssh").is_absent(), "it was asked for");
         assert!(!SshConfig { file: Some(id), ..absent }.is_absent());
     }
 
     #[test]
     fn ssh_config_cannot_turn_off_host_key_checking() {
-        for (word, new) in
+        for (word, accepts_new_keys) in
             [("yes", false), ("ask", false), ("no", false), ("false", false), ("accept-new", true)]
         {
             let files = "userknownhostsfile /a /b\nglobalknownhostsfile /c";
             let text = format!("stricthostkeychecking {word}\nhashknownhosts no\n{files}\n");
+
             let policy = Settings::parse(&text).host_key_policy(None).unwrap();
-            let a = "/a".into();
+
+            let first = "/a".into();
             let rest = ["/b", "/c"].map(PathBuf::from);
-            if new {
-                assert_eq!(policy, HostKeyPolicy::AcceptNew { file: a, also: rest.into(), hashed: false });
+            if accepts_new_keys {
+                assert_eq!(
+                    policy,
+                    HostKeyPolicy::AcceptNew { file: first, also: rest.into(), hashed: false }
+                );
             } else {
-                assert_eq!(policy, HostKeyPolicy::Strict { files: [vec![a], rest.into()].concat() });
+                assert_eq!(policy, HostKeyPolicy::Strict { files: [vec![first], rest.into()].concat() });
             }
         }
     }
@@ -648,9 +661,12 @@ mod tests {
         for (keyword, name) in [("proxycommand", "ProxyCommand"), ("knownhostscommand", "KnownHostsCommand")]
         {
             let host = |value: &str| Settings::parse(&format!("user u\n{keyword} {value}\n")).host("h", None);
+
             let error = host("nc secret %h").unwrap_err();
             assert_eq!(error.kind(), PortErrorKind::Unsupported);
             assert!(error.to_string().contains(name) && !error.to_string().contains("secret"), "{error}");
+
+            // The value `none` turns the option off.
             let _host = host("none").unwrap();
         }
     }

@@ -110,6 +110,7 @@ mod tests {
 
     #[test]
     fn a_line_is_split_into_paths_that_may_contain_spaces() {
+        // Each case has the line, the files that exist, and the expected paths.
         let cases: [(&str, &[&str], &[&str]); 9] = [
             ("/a /b", &[], &["/a", "/b"]),
             ("/a b/c ~/d", &[], &["/a b/c", "~/d"]),
@@ -121,8 +122,9 @@ mod tests {
             ("one two", &["one two", "two"], &["one two"]),
             ("none", &[], &["none"]),
         ];
-        for (line, there, expected) in cases {
-            assert_eq!(split_paths(line, &|path| there.contains(&path)), expected, "{line}");
+
+        for (line, existing, expected) in cases {
+            assert_eq!(split_paths(line, &|path| existing.contains(&path)), expected, "{line}");
         }
     }
 }

@@ -109,9 +109,11 @@ async fn a_host_whose_sshd_has_stopped_is_unreachable() {
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
     sh(&ssh, "true").await;
+
     sshd.cut();
     drop(sshd);
     let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "nothing was done: {}", error.chain());
 }
 
@@ -121,12 +123,14 @@ async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let bye = sshd.path("bye");
-    let text = format!("trap 'echo bye >\"{}\"; exit 0' TERM; while :; do sleep 0.05; done", bye.display());
+    let script = format!("trap 'echo bye >\"{}\"; exit 0' TERM; while :; do sleep 0.05; done", bye.display());
+
     let error =
-        sshd.transport().run(&n1(), &command(&text).deadline(Duration::from_secs(2))).await.unwrap_err();
+        sshd.transport().run(&n1(), &command(&script).deadline(Duration::from_secs(2))).await.unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
     assert!(error.to_string().contains("process group was terminated"), "{error}");
-    assert!(bye.exists());
+    assert!(bye.exists(), "the handler of SIGTERM writes this file");
 }
 
 /// Runs a shell script, cancels the call once a process id appears in `file`, and returns that id.
@@ -143,13 +147,15 @@ async fn run_and_cancel(ssh: &SshTransport, text: &str, file: &std::path::Path) 
 #[ignore = "needs sshd"]
 async fn a_command_cancelled_during_the_login_script_is_terminated() {
     let Some(program) = installed() else { return };
-    let slow =
+    let login_waits_for_go =
         "ForceCommand echo $$ >~/pid; until [ -e ~/go ]; do sleep 0.1; done; eval \"$SSH_ORIGINAL_COMMAND\"";
-    let sshd = Sshd::start(&program, slow);
+    let sshd = Sshd::start(&program, login_waits_for_go);
     let ssh = sshd.transport();
+
     let pid = run_and_cancel(&ssh, "exec sleep 300", &sshd.path("pid")).await;
     std::fs::write(sshd.path("go"), "").unwrap();
     ssh.wait_idle().await.unwrap();
+
     assert!(!is_alive(pid));
 }
 
@@ -157,17 +163,22 @@ async fn a_command_cancelled_during_the_login_script_is_terminated() {
 #[ignore = "needs sshd"]
 async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
     let Some(program) = installed() else { return };
+    // Once `~/pid` exists, the host ignores every command, including the one that would kill the first.
     let sshd = Sshd::start(&program, "ForceCommand [ -e ~/pid ] || eval \"$SSH_ORIGINAL_COMMAND\"");
     let ssh = sshd.transport();
+
     let pid =
         run_and_cancel(&ssh, "echo $$ >~/pid; while [ -e ~/pid ]; do sleep 0.1; done", &sshd.path("pid"))
             .await;
+
     let error = ssh.wait_idle().await.unwrap_err().to_string();
     assert!(
         error.contains("may still run") && error.contains(&format!("127.0.0.1:{}", sshd.port)),
         "{error}"
     );
     assert!(is_alive(pid));
+
+    // The failure is not reported again.
     ssh.wait_idle().await.unwrap();
 }
 
@@ -176,7 +187,10 @@ async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
 async fn a_finished_command_leaves_no_process_behind() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
+
+    // The command leads its process group, so its pid is also the group's id.
     let group = sh(&sshd.transport(), "echo $$").await;
+
     until("its watcher is gone", async || {
         let output = std::process::Command::new("ps").args(["-eo", "pgid="]).output().unwrap();
         let groups = String::from_utf8(output.stdout).unwrap();
@@ -192,7 +206,9 @@ async fn login_script_output_is_left_out_of_the_command_output() {
     // ForceCommand simulates a login script that prints text.
     let sshd =
         Sshd::start(&program, "ForceCommand echo hello; echo hello >&2; eval \"$SSH_ORIGINAL_COMMAND\"");
+
     let output = sshd.transport().run(&n1(), &command("echo out; echo err >&2")).await.unwrap();
+
     assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("out\n", "err\n"));
     assert!(!output.truncated);
 }
@@ -202,7 +218,9 @@ async fn login_script_output_is_left_out_of_the_command_output() {
 async fn a_login_that_may_not_run_commands_is_reported_as_denied() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "ForceCommand echo 'This account is not available.'; exit 1");
+
     let error = sshd.transport().run(&n1(), &command("true; : hunter2")).await.unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("exit code 1"), "{error}");
     assert!(error.to_string().ends_with("it printed 'This account is not available.'"), "{error}");
@@ -254,12 +272,19 @@ async fn detached_commands_do_not_exhaust_the_session_limit() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxSessions 2");
     let ssh = sshd.transport();
-    let text = format!("while [ -d '{}' ]; do sleep 0.1; done", sshd.dir.path().display());
+    let runs_until_test_ends = format!("while [ -d '{}' ]; do sleep 0.1; done", sshd.dir.path().display());
+
+    // Start twice as many commands as the server allows sessions.
     for i in 0..4 {
         let log = sshd.path(&format!("log{i}"));
-        let spawned = ssh.spawn(&n1(), &detached(&text, &log, Duration::from_millis(10))).await.unwrap();
+        let spawned = ssh
+            .spawn(&n1(), &detached(&runs_until_test_ends, &log, Duration::from_millis(10)))
+            .await
+            .unwrap();
         assert!(matches!(spawned, Spawned::Running(_)), "{spawned:?}");
     }
+
+    // A session is still free.
     sh(&ssh, "true").await;
 }
 

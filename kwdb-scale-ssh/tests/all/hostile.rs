@@ -432,8 +432,10 @@ async fn a_command_succeeds_on_a_well_behaved_server() {
 async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
     for play in [Play::CutAfterOutput, Play::NoEnd, Play::CutAtOnce, Play::Cut] {
         let server = Server::start(Host::new(play.clone())).await;
+
         let text = expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
         assert!(text.contains("'prog'"), "{play:?}: {text}");
+
         let detached = Detached {
             command: Command::new(["prog", "hunter2"]),
             output_file: "/tmp/log".into(),
@@ -447,10 +449,12 @@ async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
 #[tokio::test]
 async fn a_command_is_not_resent_after_a_lost_connection() {
     let host = Host::new(Play::CutAtOnce);
-    let lines = Arc::clone(&host.lines);
+    let received_commands = Arc::clone(&host.lines);
     let server = Server::start(host).await;
+
     expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
-    assert_eq!(lines.lock().unwrap().len(), 1, "what may have been done is not done again");
+
+    assert_eq!(received_commands.lock().unwrap().len(), 1, "what may have been done is not done again");
 }
 
 #[tokio::test]
@@ -574,6 +578,7 @@ async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
         let server = Server::start(Host::new(play)).await;
         expect_failure(&server.transport(), PortErrorKind::Denied).await;
     }
+
     let server = Server::start(Host::new(Play::Everybody)).await;
     expect_failure(&server.transport(), PortErrorKind::Malformed).await;
 }
@@ -581,8 +586,12 @@ async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
 #[tokio::test]
 async fn channels_that_the_server_opens_are_refused() {
     let server = Server::start(Host::new(Play::OpenChannels)).await;
+
     let said = run(&server.transport()).await.unwrap();
-    assert_eq!(said, format!("output{}", " ChannelOpenFailure(AdministrativelyProhibited)".repeat(5)));
+
+    let channel_types = 5;
+    let refusals = " ChannelOpenFailure(AdministrativelyProhibited)".repeat(channel_types);
+    assert_eq!(said, format!("output{refusals}"));
 }
 
 #[tokio::test]
@@ -591,7 +600,10 @@ async fn a_changed_host_key_is_rejected_on_reconnect() {
     let new = private();
     let server = Server::with_keys(Host::new(Play::CutAfterOutput), vec![old, new.clone()]).await;
     let ssh = server.transport();
+
+    // The first connection gets the old key and is cut. The second gets the new key.
     expect_failure(&ssh, PortErrorKind::ConnectionLost).await;
+
     let text = expect_failure(&ssh, PortErrorKind::Authentication).await;
     let place = format!("{}:1", server.path("known_hosts").display());
     assert!(text.contains(&place) && text.contains(&new.fingerprint(HashAlg::Sha256).to_string()), "{text}");
@@ -624,10 +636,13 @@ async fn a_server_without_the_private_host_key_is_rejected() {
 async fn a_valid_key_is_rejected_for_the_wrong_user() {
     let server = Server::start(Host::new(Play::Answer)).await;
     let policy = HostKeyPolicy::Strict { files: vec![server.path("known_hosts")] };
-    let other = SshHost::new("127.0.0.1", "you", policy).port(server.port);
-    let other = transport(other.login(KeyFile::new(server.path("id"))));
-    let text = expect_failure(&other, PortErrorKind::Authentication).await;
+    let wrong_user = SshHost::new("127.0.0.1", "you", policy).port(server.port);
+    let wrong_user = transport(wrong_user.login(KeyFile::new(server.path("id"))));
+
+    let text = expect_failure(&wrong_user, PortErrorKind::Authentication).await;
     assert!(text.contains("rejected the login of 'you'") && text.contains("give a user"), "{text}");
+
+    // The same key works for the right user.
     assert_eq!(run(&server.transport()).await.unwrap(), "output");
 }
 
@@ -880,6 +895,7 @@ async fn a_handshake_that_trickles_in_times_out() {
         }
     })
     .await;
+
     expect_failure(&slow, PortErrorKind::Unreachable).await;
     task.abort();
 }

@@ -400,13 +400,15 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
 
 #[tokio::test]
 async fn a_closed_port_is_reported_as_unreachable() {
-    let (_taken, free) = refusing_address().unwrap();
-    let free = free.port().unwrap();
+    let (_taken, address) = refusing_address().unwrap();
+    let closed_port = address.port().unwrap();
     let policy = HostKeyPolicy::Strict { files: vec!["/nonexistent".into()] };
-    let host = SshHost::new("127.0.0.1", "u", policy).port(free).login(KeyFile::new("/nonexistent"));
+    let host = SshHost::new("127.0.0.1", "u", policy).port(closed_port).login(KeyFile::new("/nonexistent"));
+
     let error = login_error(host).await;
+
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
-    assert!(error.to_string().contains(&format!("127.0.0.1:{free}")), "{error}");
+    assert!(error.to_string().contains(&format!("127.0.0.1:{closed_port}")), "{error}");
 }
 
 /// The server allows only two attempts.

@@ -61,14 +61,15 @@ fn said(output: &Output) -> (WrapperStatus, String, String) {
 #[test]
 fn the_command_becomes_the_process_of_the_login_shell() {
     for shell in shells() {
-        let output = login(
-            shell,
-            &format!("echo noise; echo noise >&2; {}", plain(&["sh", "-c", "echo $$; kill -9 $$"])),
-        );
+        let kills_itself = plain(&["sh", "-c", "echo $$; kill -9 $$"]);
+
+        let output = login(shell, &format!("echo noise; echo noise >&2; {kills_itself}"));
+
+        // The login shell dies of the signal only if it is the same process as the command.
         assert_eq!(output.status.signal(), Some(9), "{shell}: {output:?}");
-        let (said, out, err) = said(&output);
+        let (status, out, err) = said(&output);
         let pid = out.trim().parse().unwrap();
-        assert_eq!(said, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
+        assert_eq!(status, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
         assert_eq!(err, "", "{shell}");
     }
 }
@@ -146,28 +147,35 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
 
 #[test]
 fn the_wrapper_reports_no_process_group_unless_it_leads_its_own() {
+    // Unlike `login`, this leaves the shell in the process group of the test.
     let output = Command::new("sh").args(["-c", &format!("( {} )", plain(&["true"]))]).output().unwrap();
-    let (said, ..) = said(&output);
-    assert!(matches!(said, WrapperStatus::Start(Process { group: 0, .. })), "{said:?}");
+
+    let (status, ..) = said(&output);
+    assert!(matches!(status, WrapperStatus::Start(Process { group: 0, .. })), "{status:?}");
 }
 
 /// Under sudo with I/O logging, the command leads its own group, and that whole group must be terminated.
 #[test]
 fn a_process_group_created_by_sudo_is_reported() {
+    // This `sudo` drops its two options, and runs the command in a new session.
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
     kwdb_scale_sim::programs::write_program(&sudo, "#!/bin/sh\nshift 2\nexec setsid -w \"$@\"\n", 0o755)
         .unwrap();
+
     let privilege = Privilege::Sudo { user: None };
     let argv = words(&["sh", "-c", "echo $$"]);
     let line = run("MARK", &privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
         .unwrap()
         .0;
+
     on_each_sh(|shell, path| {
         let output = login("sh", &format!("{path}PATH={}:$PATH; {line}", dir.path().display()));
-        let (said, out, err) = said(&output);
+
+        let (status, out, err) = said(&output);
         let pid = out.trim().parse().unwrap();
-        assert_eq!((said, err.as_str()), (WrapperStatus::Start(Process { pid, group: pid }), ""), "{shell}");
+        assert_eq!(status, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
+        assert_eq!(err, "", "{shell}");
     });
 }
 
@@ -179,8 +187,10 @@ fn missing_programs_and_invalid_program_names_are_reported() {
             assert_eq!(said(&output).0, WrapperStatus::NoProgram, "{shell} {program}");
         }
     }
+
+    // These are rejected before any shell runs.
     for argv in [&[][..], &[""], &["-c"]] {
-        let error = run(
+        let line = run(
             "MARK",
             &Privilege::AsIs,
             &words(argv),
@@ -188,7 +198,7 @@ fn missing_programs_and_invalid_program_names_are_reported() {
             Input::Empty,
             Backstop::ExitsOnDisconnect,
         );
-        assert!(error.is_err(), "{argv:?}");
+        assert!(line.is_err(), "{argv:?}");
     }
 }
 
@@ -202,10 +212,14 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
                 .unwrap()
                 .0;
         let (_, out, _) = said(&login(shell, &line));
+
         let has = |line: &str| out.lines().any(|l| l == line);
         assert!(has("A=it's") && has("$x") && has("KWBASE_B=b") && has("LC_ALL=C"), "{shell}: {out}");
+        // `login` sets this variable. The command must not inherit it.
         assert!(!out.contains("KWBASE_LEFT_OVER"), "{shell}: {out}");
     }
+
+    // These names are invalid, or belong to the shell or the wrapper.
     for name in ["A B", "UID", "PPID", "OPTIND", "_", "BASH_VERSINFO", "_kwdb_g"] {
         let env = [(name.to_owned(), "5".to_owned())].into();
         let error =
@@ -219,19 +233,21 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
 /// The command's variables must not affect the wrapper, and the wrapper's must not leak into the command.
 #[test]
 fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
+    // A shell script might use such short names for variables of its own.
     let names = ["a", "c", "d", "g", "h", "l", "n", "o", "p", "t", "v", "w", "x", "z"];
     let watched = Backstop::Watcher(Duration::from_secs(30));
     on_each_sh(|shell, path| {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("out");
         let log = file.to_str().unwrap();
+
         let run_line = |argv: &[&str], env: &BTreeMap<String, String>| {
             run("MARK", &Privilege::AsIs, &words(argv), env, Input::Empty, watched).unwrap().0
         };
         let spawn_line = |argv: &[&str], env: &BTreeMap<String, String>| {
             spawn("MARK", &Privilege::AsIs, &words(argv), env, log).unwrap()
         };
-        let logged_in = |line: &str| {
+        let output_of = |line: &str| {
             let mut login = Command::new("bash");
             login.args(["-c", &format!("{path}{line}")]).envs(names.map(|name| (name, "the login's")));
             let output = login.stdin(Stdio::null()).process_group(0).output().unwrap();
@@ -246,40 +262,46 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
             let wanted = format!("{name}={value}");
             assert!(out.lines().any(|line| line == wanted), "{shell}: {wanted} in {out}");
         };
+
+        // The variables of the login arrive unchanged, and none of the wrapper's.
         let none = BTreeMap::new();
         let lines =
             [run_line(&["env"], &none), run_line(&["sh", "-c", "env"], &none), spawn_line(&["env"], &none)];
         for line in lines {
-            let out = logged_in(&line);
+            let out = output_of(&line);
             names.iter().for_each(|name| has(&out, name, "the login's"));
             assert!(!out.contains("_kwdb_"), "{shell}: {out}");
         }
 
+        // The caller's variables override them.
         let mut env: BTreeMap<_, _> = names.map(|name| (name.to_owned(), "5".to_owned())).into();
         for (name, value) in [("PS4", "$(exit 3)"), ("ENV", "/x"), ("LD_X", "/x"), ("BASH_ENV", "/x")] {
             env.insert(name.to_owned(), value.to_owned());
         }
+
         // `IFS`, `PWD` and `PATH` must affect only the command, not the wrapper.
         let mut special = env.clone();
         let empty = tempfile::tempdir().unwrap();
         special.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
         special.insert("PWD".to_owned(), "/nowhere".to_owned());
         special.insert("PATH".to_owned(), empty.path().display().to_string());
-        let env_of = "/usr/bin/env";
+
+        let env_program = "/usr/bin/env";
         let cases = [
             (&env, run_line(&["env"], &env)),
             (&env, run_line(&["sh", "-c", "env"], &env)),
             (&env, spawn_line(&["env"], &env)),
-            (&special, run_line(&[env_of], &special)),
-            (&special, spawn_line(&[env_of], &special)),
+            (&special, run_line(&[env_program], &special)),
+            (&special, spawn_line(&[env_program], &special)),
         ];
         for (env, line) in cases {
-            let out = logged_in(&line);
+            let out = output_of(&line);
             env.iter().for_each(|(name, value)| has(&out, name, value));
         }
+
         // The program is looked up on the command's `PATH`.
-        std::os::unix::fs::symlink(env_of, empty.path().join("only-there")).unwrap();
-        has(&logged_in(&run_line(&["only-there"], &special)), "n", "5");
+        std::os::unix::fs::symlink(env_program, empty.path().join("only-there")).unwrap();
+        has(&output_of(&run_line(&["only-there"], &special)), "n", "5");
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
             let output = login("sh", &format!("{path}{}", run_line(argv, &special)));
             assert_eq!(said(&output).0, WrapperStatus::NoProgram, "{shell}");
@@ -311,11 +333,13 @@ fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
     let line = |privilege: &Privilege| {
         run("MARK", privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0
     };
+
     assert!(line(&Privilege::Sudo { user: None }).starts_with("exec env 'LC_ALL=C' sudo -n -- sh -c "));
     assert!(
         line(&Privilege::Sudo { user: user.clone() })
             .starts_with("exec env 'LC_ALL=C' sudo -n -u kaiwudb -- sh -c ")
     );
+
     let password = kwdb_scale_core::secret::Secret::new("hunter2");
     let with_password = line(&Privilege::SudoPassword { user, password });
     assert!(
@@ -341,20 +365,35 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
         let cut = &start[..length];
         assert!(ends_in_partial_start_line(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
     }
-    let repeated = format!("unknown command: exec sh -c 'x' kwdb-scale {mark} \"$$\" 0 id");
-    let asked = prompt(&mark);
-    let other = format!("{}1", &mark[..mark.len() - 1]);
-    let before = format!("{start}\nx");
-    let tail = format!("{start}x");
-    let words = ["", "kwdb-scale", "kwdb-scale-host $", &repeated, &asked, &before, &tail];
-    for words in words {
-        assert!(!ends_in_partial_start_line(words.as_bytes(), &mark), "{words}");
+
+    let echoed_command = format!("unknown command: exec sh -c 'x' kwdb-scale {mark} \"$$\" 0 id");
+    let password_prompt = prompt(&mark);
+    let complete_line = format!("{start}\nx");
+    let trailing_text = format!("{start}x");
+    let other_outputs = [
+        "",
+        "kwdb-scale",
+        "kwdb-scale-host $",
+        &echoed_command,
+        &password_prompt,
+        &complete_line,
+        &trailing_text,
+    ];
+    for output in other_outputs {
+        assert!(!ends_in_partial_start_line(output.as_bytes(), &mark), "{output}");
     }
-    assert!(mark == other || !ends_in_partial_start_line(other.as_bytes(), &mark), "another command's");
+
+    // The mark is random, so it may already end in 1.
+    let other_mark = format!("{}1", &mark[..mark.len() - 1]);
+    assert!(
+        mark == other_mark || !ends_in_partial_start_line(other_mark.as_bytes(), &mark),
+        "another command's"
+    );
 }
 
 #[test]
 fn an_invalid_start_line_yields_no_process_id() {
+    // The numbers are the process and its group. Signalling process 0 or group 1 would hit other processes.
     for line in [
         "MARK start 1 1\n",
         "MARK start 0 0\n",
@@ -366,13 +405,21 @@ fn an_invalid_start_line_yields_no_process_id() {
         assert_eq!(find_status(line.as_bytes(), "MARK").unwrap().0, WrapperStatus::Invalid, "{line}");
     }
     assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None, "not complete");
-    let asked = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
-    let (said, at) = find_status(asked.as_bytes(), "MARK").unwrap();
-    assert_eq!((said, &asked[at..]), (WrapperStatus::Start(Process { pid: 5, group: 5 }), "rest"));
+
+    // The password prompt contains the mark too, but is not a status.
+    let after_prompt = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
+    let (status, rest_at) = find_status(after_prompt.as_bytes(), "MARK").unwrap();
+    assert_eq!(
+        (status, &after_prompt[rest_at..]),
+        (WrapperStatus::Start(Process { pid: 5, group: 5 }), "rest")
+    );
     assert_eq!(find_status(prompt("MARK").as_bytes(), "MARK"), None);
+
+    // Group 0 is valid: it means that the command has no group of its own.
+    let rest_at = "noise MARK start 5 0\n".len();
     assert_eq!(
         find_status(b"noise MARK start 5 0\nrest", "MARK"),
-        Some((WrapperStatus::Start(Process { pid: 5, group: 0 }), 21))
+        Some((WrapperStatus::Start(Process { pid: 5, group: 0 }), rest_at))
     );
 }
 
@@ -382,9 +429,11 @@ proptest! {
     /// Every argument passes unchanged through the login shell and the wrapper.
     #[test]
     fn arguments_reach_the_command_unchanged(args in prop::collection::vec("[^\0]{0,40}|[ -~\n\t'\"\\\\$`!*?~]{0,40}", 0..6)) {
+        // Without any argument, `printf` would print an empty one. "first" prevents that.
         let mut argv = words(&["printf", "%s\\0", "first"]);
         argv.extend(args.iter().cloned());
         let line = run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0;
+
         for shell in shells() {
             let (_, out, err) = said(&login(shell, &line));
             let arrived: Vec<&str> = out.split_terminator('\0').skip(1).collect();

@@ -58,8 +58,11 @@ fn a_revoked_key_is_rejected_even_if_also_listed_as_trusted() {
 
 #[test]
 fn revoking_a_certificate_also_revokes_its_key() {
+    // `ED_CERT` certifies `ED`, and has nothing to do with `ED2`.
     assert_eq!(judged(&format!("h {ED}\n@revoked h {ED_CERT} x\n"), "h", ED), KeyStatus::Revoked(at(2)));
     assert_eq!(judged(&format!("h {ED2}\n@revoked h {ED_CERT}\n"), "h", ED2), KeyStatus::Trusted);
+
+    // The same holds for a separate file of revoked keys.
     let mut listed = KnownKeys::default();
     listed.revoke(Path::new("kh"), &format!("{ED_CERT} x\n")).unwrap();
     assert_eq!(listed.verdict_on(&key(ED)), KeyStatus::Revoked(at(1)));
@@ -72,6 +75,7 @@ fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
     let text = format!("@cert-authority h {ED_CERT}\n");
     assert!(known(&text, "h").is_authority(&key(ED)));
     assert_eq!(judged(&text, "h", ED), KeyStatus::Unknown);
+
     let text = format!("h {ED_CERT}\n");
     assert_eq!(judged(&text, "h", ED), KeyStatus::Changed(at(1)));
     assert_eq!(known(&text, "h").algorithms().count(), 0);
@@ -81,9 +85,13 @@ fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
 fn a_revoked_line_with_an_invalid_key_is_flagged() {
     let base64 = ED.split_once(' ').unwrap().1;
     let cases = ["", "ssh-ed25519", "ssh-ed25519 AAAA", "ssh-ed25519 !", "1024 65537 1"].map(str::to_owned);
-    for rest in cases.into_iter().chain([format!("ssh-rsa {base64}"), ED_CERT.replace("AAAA", "AAAB")]) {
-        let text = format!("h {ED}\n@revoked h {rest}\n");
+
+    for invalid_key in cases.into_iter().chain([format!("ssh-rsa {base64}"), ED_CERT.replace("AAAA", "AAAB")])
+    {
+        let text = format!("h {ED}\n@revoked h {invalid_key}\n");
         assert_eq!(known(&text, "h").unreadable, Some(at(2)), "{text}");
+
+        // The line matters only for its own host, and only because it is a revocation.
         assert_eq!(known(&text, "other").unreadable, None, "{text}");
         assert_eq!(known(&text.replace("revoked", "cert-authority"), "h").unreadable, None, "{text}");
     }
@@ -105,8 +113,10 @@ fn a_tab_may_follow_the_revoked_marker() {
 #[test]
 fn unusable_lines_are_skipped() {
     let text = format!("h\nh ssh-ed25519\nh ssh-new AAAA\nh ssh-ed25519 !!!\n@new h {ED}\n@revoked\nh {ED}");
+
     let known = known(&text, "h");
-    assert_eq!(known.entries.iter().map(|e| e.place.line).collect::<Vec<_>>(), [7]);
+    let usable_lines: Vec<_> = known.entries.iter().map(|entry| entry.place.line).collect();
+    assert_eq!(usable_lines, [7], "only the last line is valid");
 }
 
 #[test]
@@ -127,8 +137,9 @@ fn host_patterns_support_wildcards_negation_and_ports() {
         ("**a*?b*", "xaybz", true),
         ("", "h", false),
     ];
-    for (hosts, name, expected) in cases {
-        assert_eq!(matches(hosts, name), expected, "{hosts} {name}");
+
+    for (hosts, name, should_match) in cases {
+        assert_eq!(matches(hosts, name), should_match, "{hosts} {name}");
     }
 }
 
@@ -142,13 +153,16 @@ fn lookup_names_are_lower_case_and_include_a_non_default_port() {
 
 #[test]
 fn a_written_line_is_found_again() {
-    let text = format_line("[h]:2222", false, &key(ED)).unwrap();
+    let hashed = false;
+    let text = format_line("[h]:2222", hashed, &key(ED)).unwrap();
+
     assert_eq!(text, format!("[h]:2222 {ED}\n"));
     assert_eq!(judged(&text, "[h]:2222", ED), KeyStatus::Trusted);
 }
 
 #[test]
 fn a_pattern_with_many_wildcards_is_matched_quickly() {
+    // A matcher that tried every split would never finish.
     let pattern = "*a".repeat(500);
     assert!(!matches_glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
 }
@@ -227,10 +241,12 @@ fn lookup_finds_the_same_lines_as_ssh_keygen() {
     if !has_ssh_keygen() {
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let lines = prop::collection::vec(file_line(), 1..12);
     let case = (lines, prop::sample::select(NAMES.to_vec()));
+
     let mut runner = TestRunner::new(property::config(400));
     runner
         .run(&case, |(lines, name)| {
@@ -248,15 +264,19 @@ fn names_hashed_by_ssh_keygen_are_found() {
     if !has_ssh_keygen() {
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let plain: String = NAMES.iter().map(|name| format!("{name} {ED}\n")).collect();
     std::fs::write(&file, plain).unwrap();
+
     let hashed = Command::new("ssh-keygen").arg("-H").arg("-f").arg(&file).output().unwrap();
     assert!(hashed.status.success(), "{hashed:?}");
     let text = std::fs::read_to_string(&file).unwrap();
     assert_eq!(text.matches("|1|").count(), NAMES.len(), "{text}");
-    for name in NAMES.iter().chain(&["n3", "[n1]:22"]) {
+
+    let unlisted = ["n3", "[n1]:22"];
+    for name in NAMES.iter().chain(&unlisted) {
         let ours: Vec<_> = known(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
         assert_eq!(ours, oracle(&file, name), "{name}");
     }
