@@ -149,16 +149,16 @@ async fn kwbase_decommission_control_meets_its_contract() {
 #[tokio::test]
 async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
-    let more = add_fresh_and_broken_hosts(&world);
-    check_lifecycle_contract(&world, &*world.ports().lifecycle, None, more).await;
+    let added_hosts = add_fresh_and_broken_hosts(&world);
+    check_lifecycle_contract(&world, &*world.ports().lifecycle, None, added_hosts).await;
 }
 
 #[tokio::test]
 async fn kwbase_lifecycle_meets_its_contract() {
     let world = World::started(4);
-    let more = add_fresh_and_broken_hosts(&world);
+    let added_hosts = add_fresh_and_broken_hosts(&world);
     let kwbase = kwbase(&world);
-    check_lifecycle_contract(&world, &kwbase, Some(&kwbase), more).await;
+    check_lifecycle_contract(&world, &kwbase, Some(&kwbase), added_hosts).await;
 }
 
 #[tokio::test]

@@ -281,9 +281,12 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     let theirs = tmp.path().join("theirs");
     certs::create(&ours, &["127.0.0.1"], &["root"]).unwrap();
     certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
+
     let security = Security::Ca(std::fs::read_to_string(ours.join("ca.crt")).unwrap());
     let nodes = three_nodes(security, Pace::Manual, Some(&ours)).await;
-    nodes.listeners.set_user("alice", "Alice_12345", true);
+    let is_admin = true;
+    nodes.listeners.set_user("alice", "Alice_12345", is_admin);
+
     let port = nodes.addresses[0].port().unwrap();
     let as_user = |user: &str, password: &str| {
         format!("host=127.0.0.1 port={port} sslmode=require user={user} {password}")
@@ -296,7 +299,7 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     client.simple_query("SELECT 1").await.unwrap();
     let Err(error) = tokio_postgres::connect(&as_user("alice", ""), connector(&ours, Some(&ours))).await
     else {
-        panic!()
+        panic!("root's certificate authenticated alice")
     };
     assert_eq!(code_and_message(&error).0, "XXUUU");
 
@@ -305,7 +308,7 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     assert!(tokio_postgres::connect(&alice, connector(&ours, None)).await.is_ok());
     let Err(error) = tokio_postgres::connect(&as_user("alice", "password=no"), connector(&ours, None)).await
     else {
-        panic!()
+        panic!("a wrong password was accepted")
     };
     assert_eq!(code_and_message(&error).1, "password authentication failed for user alice");
 

@@ -147,7 +147,10 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
-    for (nodes, leaving, ranges, pace, took) in [
+    let system_ranges = 57;
+    let bytes_per_range = 1000;
+
+    for (nodes, leaving, ranges, pace, recorded_seconds) in [
         (4, &[4][..], 657, Pace::Server, 1074.5),
         (4, &[4], 657, Pace::Full, 102.2),
         (4, &[3], 457, Pace::Server, 781.5),
@@ -158,12 +161,14 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
         (5, &[5], 357, Pace::Tail, 43.9),
         (4, &[4], 357, Pace::Tail, 86.5),
     ] {
-        let world = settled_world(Config::default(), nodes, ranges - 57, 1000);
+        let world = settled_world(Config::default(), nodes, ranges - system_ranges, bytes_per_range);
         let (observation, plan) = plan_scale_in(&world, leaving, pace).await;
+
         let forecast = forecast(&observation, &plan, None);
+
         assert_within_factor_of_two(
             forecast_seconds(&forecast),
-            took,
+            recorded_seconds,
             &format!("{leaving:?} of {nodes} nodes, {ranges} ranges, {pace:?}"),
         );
     }

@@ -160,7 +160,9 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
 #[tokio::test]
 async fn removes_two_of_six_nodes_together() {
     let world = settled_cluster(6);
+
     let proof = run_to_done(&world, scale_in(&[5, 6])).await;
+
     assert!(!proof.is_empty());
     for node in [5, 6] {
         assert_eq!(world.cluster().replica_count(NodeId(node)), 0);

@@ -107,16 +107,18 @@ fn recommissioned_node_keeps_its_replicas() {
 fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     let mut cluster = settled_cluster(4);
     cluster.kill_node(&address(4));
-    cluster.advance(seconds(1500));
+    let dead_for = 25 * 60;
+    cluster.advance(seconds(dead_for));
     assert!(replicas_on(&cluster, 4) > 0);
     let mut unmarked = cluster.clone();
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     assert!(empties_within(&mut cluster, NodeId(4), 300));
 
-    let took = advance_until(&mut unmarked, 1200, |cluster| replicas_on(cluster, 4) == 0).unwrap() + 1500;
+    let took = advance_until(&mut unmarked, 1200, |cluster| replicas_on(cluster, 4) == 0).unwrap() + dead_for;
     assert!((1800..2400).contains(&took), "{took}");
 
+    // The 30 minutes are a setting.
     let mut quick = settled_cluster(4);
     quick.set_setting("server.time_until_store_dead", "75s").unwrap();
     quick.kill_node(&address(4));
@@ -263,8 +265,10 @@ fn node_with_unreachable_join_addresses_waits_forever() {
 
     assert_eq!(cluster.process(&address(4)).unwrap().phase, Phase::Waiting);
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::Hang));
-    assert_eq!(cluster.health(&address(4), false), Some(Health::Ok));
-    assert!(matches!(cluster.health(&address(4), true), Some(Health::NotReady(_))));
+    let liveness_probe = cluster.health(&address(4), false);
+    assert_eq!(liveness_probe, Some(Health::Ok));
+    let readiness_probe = cluster.health(&address(4), true);
+    assert!(matches!(readiness_probe, Some(Health::NotReady(_))));
     assert_eq!(cluster.decommission_status(&address(4), &[]), Err(RpcError::WaitingForInit));
     assert_eq!(nodes_via(&cluster, 1).len(), 3);
 }
@@ -391,7 +395,8 @@ fn drained_nodes_refuse_clients_and_stay_members() {
     assert!(cluster.drain(&address(4)).unwrap() > 0);
     assert_eq!(cluster.drain(&address(4)), Ok(0));
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::NotAccepting));
-    assert_eq!(cluster.health(&address(4), true), Some(Health::NotReady("node is shutting down")));
+    let readiness_probe = cluster.health(&address(4), true);
+    assert_eq!(readiness_probe, Some(Health::NotReady("node is shutting down")));
 
     cluster.advance(seconds(300));
     let row = liveness_of(&cluster, 4);

@@ -52,7 +52,8 @@ async fn operations_finish_despite_one_fault_in_any_action() {
         fail_each_action_once(&scene, &calls).await;
         untried.retain(|call| calls[call] == 0);
     }
-    assert_eq!(untried, []);
+
+    assert_eq!(untried, [], "each kind of call must occur in some scene");
 }
 
 /// Returns scenes that make every call between them.

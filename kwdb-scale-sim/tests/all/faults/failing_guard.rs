@@ -188,14 +188,16 @@ async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
 #[tokio::test]
 async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
     let scene = Scene::replace_with_setting_and_drain().await;
-    for (call, words) in [
+    // The mark follows the change of the setting, so that change is certain when the mark fails.
+    for (call, expected_evidence) in [
         (Call::SetSetting, "may have been changed from"),
         (Call::Mark, "was changed from"),
         (Call::Stop, "but may still run"),
     ] {
         let fault = (call, Which::All, Fault::Fail(Denied));
+
         let (stopped, _) = run_to_stop(&mut scene.new_trial(), &TestJournal::default(), &[fault]).await;
-        assert!(evidence_mentions(&stopped, words), "{stopped:?}");
+        assert!(evidence_mentions(&stopped, expected_evidence), "{stopped:?}");
     }
 }
 
