@@ -304,14 +304,18 @@ mod tests {
         let ca = read("ca.crt");
         let node = read("node.crt");
         let root = read("client.root.crt");
+
         assert!(ca.is_ca && !node.is_ca && ca.names.is_empty());
         assert_eq!(ca.common_name.as_deref(), Some("KWDB CA"));
         assert_eq!((node.common_name.as_deref(), root.common_name.as_deref()), (Some("node"), Some("root")));
         assert_eq!(node.names, ["n5.example.com", "localhost", "10.0.0.5", "127.0.0.1", "::1"]);
         assert!(node.not_after > node.not_before && ca.not_after > node.not_after);
-        assert_eq!(node.fingerprint.len(), 64);
-        let may = |c: &Certificate| (c.may_serve(), c.may_log_in());
-        assert_eq!((may(&node), may(&root), may(&ca)), ((true, true), (false, true), (true, true)));
+        assert_eq!(node.fingerprint.len(), 64, "32 bytes in hexadecimal");
+
+        assert!(node.may_serve() && node.may_log_in());
+        assert!(!root.may_serve() && root.may_log_in());
+        assert!(ca.may_serve() && ca.may_log_in());
+
         assert_eq!(node, serde_json::from_str(&serde_json::to_string(&node).unwrap()).unwrap());
     }
 
@@ -332,6 +336,7 @@ mod tests {
         let ours = read("ca.crt");
         let other = read("other-ca.crt");
         assert_eq!(ours.subject, other.subject);
+
         assert!(node.names_as_issuer(&ours), "{node:?} {ours:?}");
         assert!(!node.names_as_issuer(&other));
         assert!(!node.names_as_issuer(&node));
@@ -343,9 +348,12 @@ mod tests {
             std::fs::read_to_string(format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR")))
                 .unwrap()
         };
-        let rotated = Certificate::from_pem(&format!("{}{}", pem("other-ca.crt"), pem("ca.crt"))).unwrap();
         let ours = read("ca.crt");
         let other = read("other-ca.crt");
+
+        let rotated = Certificate::from_pem(&format!("{}{}", pem("other-ca.crt"), pem("ca.crt"))).unwrap();
+
+        // The file has the fingerprint of its first certificate, but the second one issued node.crt.
         assert_eq!(rotated.fingerprint, other.fingerprint);
         assert!(rotated.is_or_has(&ours.fingerprint) && !ours.is_or_has(&other.fingerprint));
         assert!(read("node.crt").names_as_issuer(&rotated));
@@ -357,9 +365,11 @@ mod tests {
         let pem = std::fs::read_to_string(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR")))
             .unwrap();
         let half = pem.get(..pem.len() / 2).unwrap();
+
         for text in ["", "x", half, "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----", "\u{fffd}"] {
             assert!(Certificate::from_pem(text).is_err(), "{text}");
         }
+
         // Surrounding text and Windows line endings are ignored.
         let padded = format!("Bag Attributes\n{pem}{pem}").replace('\n', "\r\n");
         assert_eq!(Certificate::from_pem(&padded).unwrap(), read("ca.crt"));

@@ -174,14 +174,25 @@ mod tests {
 
     #[test]
     fn defaults_are_compared_by_value_and_release() {
-        let old = Some(Version::new(3, 1, 0));
-        let new = Some(Version::new(3, 2, 0));
-        for (name, before, since) in
+        let old_release = Some(Version::new(3, 1, 0));
+        let new_release = Some(Version::new(3, 2, 0));
+
+        for (name, old_default, new_default) in
             [(RECOVERY_RATE, "8.0 MiB", "16 MiB"), (TIME_BUDGET, "1m0s", "5m0s"), (SYNC_PERIOD, "10s", "0s")]
         {
-            assert!(is_default(name, before, old) && is_default(name, since, new), "{name}");
-            assert!(!is_default(name, since, old) && !is_default(name, before, new), "{name}");
+            assert!(
+                is_default(name, old_default, old_release) && is_default(name, new_default, new_release),
+                "{name}"
+            );
+            assert!(
+                !is_default(name, new_default, old_release) && !is_default(name, old_default, new_release),
+                "{name}"
+            );
         }
-        assert!(is_default(TIME_UNTIL_DEAD, "30m0s", old) && !is_default(TIME_UNTIL_DEAD, "soon", old));
+
+        assert!(
+            is_default(TIME_UNTIL_DEAD, "30m0s", old_release)
+                && !is_default(TIME_UNTIL_DEAD, "soon", old_release)
+        );
     }
 }

@@ -487,9 +487,10 @@ mod tests {
         let same = |a: &str, b: &str| {
             let a = Address::new(a);
             let b = Address::new(b);
-            assert_eq!(a == b, a.cmp(&b).is_eq());
+            assert_eq!(a == b, a.cmp(&b).is_eq(), "`Eq` and `Ord` must agree");
             a == b
         };
+
         for (a, b) in [
             ("LocalHost:26257", "localhost:26257"),
             ("db1", "DB1:26257"),
@@ -498,11 +499,13 @@ mod tests {
         ] {
             assert!(same(a, b), "{a} {b}");
         }
+
         for (a, b) in
             [("10.0.0.1:1", "10.0.0.1:2"), ("10.0.0.1:1", "10.0.0.10:1"), ("localhost:1", "127.0.0.1:1")]
         {
             assert!(!same(a, b), "{a} {b}");
         }
+
         assert_eq!(Address::new("LocalHost:1").to_string(), "LocalHost:1", "as it was given");
     }
 

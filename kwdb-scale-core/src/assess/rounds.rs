@@ -68,14 +68,21 @@ mod tests {
 
     #[test]
     fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
+        // Both return, for each round, how many hosts join and how many nodes leave.
+        let replace = |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| of(false, batch, hosts, nodes);
+        let one_by_one = |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| of(true, batch, hosts, nodes);
         let hosts = ["a", "b", "c"];
-        assert_eq!(of(false, None, &hosts, &[1, 2, 3]), [(3, 3)]);
-        assert_eq!(of(false, Some(1), &hosts, &[1, 2, 3]), [(3, 1), (0, 1), (0, 1)]);
-        assert_eq!(of(true, None, &hosts, &[1, 2, 3]), [(1, 1), (1, 1), (1, 1)]);
-        assert_eq!(of(true, Some(2), &hosts, &[1, 2, 3]), [(2, 2), (1, 1)]);
-        assert_eq!(of(true, None, &hosts, &[1]), [(1, 1), (1, 0), (1, 0)]);
-        assert_eq!(of(true, None, &["a"], &[1, 2, 3]), [(1, 1), (0, 1), (0, 1)]);
-        assert_eq!(of(true, None, &hosts, &[]), [(1, 0), (1, 0), (1, 0)]);
-        assert_eq!(of(true, None, &[], &[]), []);
+
+        assert_eq!(replace(None, &hosts, &[1, 2, 3]), [(3, 3)]);
+        assert_eq!(replace(Some(1), &hosts, &[1, 2, 3]), [(3, 1), (0, 1), (0, 1)]);
+
+        assert_eq!(one_by_one(None, &hosts, &[1, 2, 3]), [(1, 1), (1, 1), (1, 1)]);
+        assert_eq!(one_by_one(Some(2), &hosts, &[1, 2, 3]), [(2, 2), (1, 1)]);
+
+        // If the hosts or the nodes run out, the others still get a round each.
+        assert_eq!(one_by_one(None, &hosts, &[1]), [(1, 1), (1, 0), (1, 0)]);
+        assert_eq!(one_by_one(None, &["a"], &[1, 2, 3]), [(1, 1), (0, 1), (0, 1)]);
+        assert_eq!(one_by_one(None, &hosts, &[]), [(1, 0), (1, 0), (1, 0)]);
+        assert_eq!(one_by_one(None, &[], &[]), []);
     }
 }

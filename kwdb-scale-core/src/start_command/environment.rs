@@ -229,10 +229,14 @@ mod tests {
     fn a_shell_expands_everywhere_unless_it_runs_other_commands_first() {
         let file = "A=-x -y\nB=1";
         let flags = "kwbase ${A} -b=$B,$$B ${A:-z} $(id)";
+
+        // `|` separates the resulting words. Default values and command substitutions are not evaluated.
         assert_eq!(
             expanded(file, &format!("sh -c exec {flags}")),
             "sh|-c|exec|kwbase|-x|-y|-b=1,1|${A:-z}|$(id)"
         );
+
+        // The first command may change the variable, so its value is unknown.
         assert_eq!(expanded(file, "sh -c . /etc/db; kwbase $A"), "sh|-c|.|/etc/db|kwbase|$A");
     }
 }

@@ -140,13 +140,22 @@ mod tests {
         let found = command(
             "kwbase start --insecure --store /a -s=/b -s/c -j x:1 --cache=25% --use-raft-store -- --not",
         );
+
         let flags = found.flags();
         let flags: Vec<(&str, &str)> =
             flags.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let stores = [("store", "/a"), ("store", "/b"), ("store", "/c")];
-        assert_eq!(flags[..4], [&[("insecure", "true")][..], &stores].concat());
-        assert_eq!(flags[4..], [("join", "x:1"), ("cache", "25%"), ("use-raft-store", "true")]);
+        let expected = [
+            ("insecure", "true"),
+            ("store", "/a"),
+            ("store", "/b"),
+            ("store", "/c"),
+            ("join", "x:1"),
+            ("cache", "25%"),
+            ("use-raft-store", "true"),
+        ];
+        assert_eq!(flags, expected);
         assert_eq!((found.mode(), found.program()), (Some(StartMode::MultiReplica), Some("kwbase")));
+
         assert_eq!(command("kwbase").mode(), None);
     }
 
@@ -157,6 +166,8 @@ mod tests {
             command("kwbase start"),
         ];
         assert_eq!(parse(&COLUMNS, &encode(&all)).unwrap(), all);
+
+        // NULL means no arguments. Arguments that are no list, and missing columns, are errors.
         let row = |args: Option<&str>| vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]];
         assert_eq!(parse(&COLUMNS, &row(None)).unwrap()[0].args, [""; 0]);
         assert!(parse(&COLUMNS, &row(Some("{}"))).is_err());

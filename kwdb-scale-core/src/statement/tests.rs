@@ -189,10 +189,11 @@ proptest! {
         let (columns, mut cells) = encode(&query, &rows, now);
         let column = at.index(columns.len());
         cells[0][column] = Some(junk);
+
         if let Err(error) = parse(&query, &gateway(), columns, &cells) {
-            let named = error.to_string().contains(columns[column]);
+            let names_the_column = error.to_string().contains(columns[column]);
             let elsewhere = matches!(error, StatementError::NotAdmin { .. } | StatementError::Null { .. });
-            prop_assert!(named || elsewhere, "{error}");
+            prop_assert!(names_the_column || elsewhere, "{error}");
         }
     }
 }
@@ -302,6 +303,7 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
     };
     assert_eq!((rows[0].ranges_unavailable, rows[0].store_id), (None, StoreId(2)));
 
+    // An empty table still yields one row with the server's time, so no row at all is an error.
     let nothing = vec![Some(now.into()), None, None, None, None];
     let answer = parse(&Query::Stores, &gateway(), &columns, &[nothing]).unwrap();
     assert_eq!(answer.rows, Rows::Stores(vec![]));
@@ -309,6 +311,7 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
         parse(&Query::Stores, &gateway(), &columns, &[]),
         Err(StatementError::NoRows { query: "stores" })
     );
+
     // A replica count is not optional, so NULL is an error.
     let columns = ["server_time", "store_id", "replicas"];
     let row = vec![Some(now.into()), Some("2".into()), None];
@@ -328,7 +331,7 @@ fn zones_query_fails_without_the_admin_role() {
 #[test]
 fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     let columns = columns(&Query::Ranges);
-    let read = |table_id: &str, start: &str| {
+    let parsed_table_id = |table_id: &str, start: &str| {
         let now = "2026-11-23 13:44:29+00:00";
         let row = some(&[now, "true", "7", "DEFAULT_RANGE", start, table_id, "", "", "", "{1,2,7}", "{}"]);
         let Rows::Ranges(rows) = parse(&Query::Ranges, &gateway(), columns, &[row]).unwrap().rows else {
@@ -336,10 +339,14 @@ fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
         };
         rows[0].table_id
     };
-    assert_eq!(read("0", "/Table/53/1/1000"), Some(53));
-    assert_eq!(read("78", "/Table/53/1/1000"), Some(78));
-    assert_eq!(read("0", "/System/NodeLiveness"), None);
-    assert_eq!(read("0", "/Table/SystemConfigSpan/Start"), None);
+
+    // The start key is used only if the column `table_id` is 0.
+    assert_eq!(parsed_table_id("0", "/Table/53/1/1000"), Some(53));
+    assert_eq!(parsed_table_id("78", "/Table/53/1/1000"), Some(78));
+
+    // These keys belong to no table.
+    assert_eq!(parsed_table_id("0", "/System/NodeLiveness"), None);
+    assert_eq!(parsed_table_id("0", "/Table/SystemConfigSpan/Start"), None);
 }
 
 /// Parses table number `pick` of recorded `kwbase sql --format=table` output, and prepends a `server_time`
@@ -365,7 +372,9 @@ fn recorded(text: &str, pick: usize) -> (Vec<String>, Vec<Vec<Option<String>>>) 
 #[test]
 fn parses_recorded_node_rows() {
     let (columns, rows) = recorded(include_str!("../../tests/data/observed/11-gossip_nodes.txt"), 1);
+
     let Rows::Nodes(rows) = parse(&Query::Nodes, &gateway(), &columns, &rows).unwrap().rows else { panic!() };
+
     assert_eq!(rows.len(), 3);
     assert_eq!(
         rows[2],
@@ -387,9 +396,11 @@ fn parses_recorded_node_rows() {
 #[test]
 fn parses_recorded_liveness_rows() {
     let (columns, rows) = recorded(include_str!("../../tests/data/observed/12-gossip_liveness.txt"), 1);
+
     let Rows::Liveness(rows) = parse(&Query::Liveness, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
     };
+
     assert_eq!(rows.len(), 3);
     assert_eq!(
         rows[0],
@@ -408,9 +419,11 @@ fn parses_recorded_liveness_rows() {
 #[test]
 fn parses_recorded_store_rows() {
     let (columns, rows) = recorded(include_str!("../../tests/data/observed/14-kv_store_status.txt"), 1);
+
     let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
     };
+
     assert_eq!(rows.len(), 3);
     assert_eq!((rows[0].capacity, rows[0].range_count), (Some(270_553_174_016), Some(57)));
     assert_eq!((rows[2].node_id, rows[2].store_id, rows[2].used), (NodeId(3), StoreId(3), Some(0)));
@@ -421,9 +434,11 @@ fn parses_recorded_store_rows() {
 fn parses_recorded_liveness_of_a_decommissioning_node() {
     let text = include_str!("../../tests/data/observed/40-decommission-none/03-gossip_liveness.txt");
     let (columns, rows) = recorded(text, 0);
+
     let Rows::Liveness(rows) = parse(&Query::Liveness, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
     };
-    let of_4 = rows.iter().find(|r| r.node_id == NodeId(4)).unwrap();
-    assert_eq!((of_4.decommissioning, of_4.draining), (Some(true), Some(false)));
+
+    let node_4 = rows.iter().find(|r| r.node_id == NodeId(4)).unwrap();
+    assert_eq!((node_4.decommissioning, node_4.draining), (Some(true), Some(false)));
 }

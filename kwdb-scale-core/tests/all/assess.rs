@@ -161,9 +161,11 @@ fn accepts_every_kind_of_change_on_a_healthy_cluster() {
         (reach(&[1, 2, 3, 4]), OperationKind::In),
         (reach(&[1, 2, 3, 4, 6]), OperationKind::Replace),
     ] {
-        for per_node in [1, 2] {
-            let cluster = Cluster::with_stores(5, per_node);
+        for stores_per_node in [1, 2] {
+            let cluster = Cluster::with_stores(5, stores_per_node);
+
             let assessment = cluster.assess(operation.clone());
+
             assert_eq!(assessment.change.kind, kind);
             assert!(!assessment.refused(), "{operation:?}: {:#?}", assessment.findings);
             assert_eq!(checks(&assessment, Severity::Warn), Vec::<String>::new());
@@ -1437,12 +1439,16 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
         let findings = cluster.assess(operation).findings;
         findings.into_iter().find(|f| f.check == "means").map(|f| f.message)
     };
+
     assert_eq!(means_message(&cluster, scale_in(&[4])), None);
+
     cluster.means = Some(admin_rpc_with_marks_on_hosts());
     let text = "nodes are marked and counted by the admin RPC (node 1 takes it; marks by commands on hosts)";
     assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
     let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
+
+    // The evidence names a node that is marked or stopped in its own way.
     cluster.host_mut(4).script = script(&[], &address(4));
     cluster.owned = [host(4)].into();
     let evidence: Vec<String> = cluster

@@ -130,6 +130,8 @@ fn detects_an_import_cycle() {
         module("c", "fn f() { crate::a::g() }"),
         module("d", "use std::fmt;"),
     ];
+
     assert_eq!(cycle(&imports(&all, &[])), ["a", "b", "c"]);
-    assert!(cycle(&imports(&all[1..], &[])).is_empty());
+    let without_a = &all[1..];
+    assert!(cycle(&imports(without_a, &[])).is_empty());
 }

@@ -153,7 +153,9 @@ async fn classifies_recorded_failures() {
     ] {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(recorded_output(file)));
+
         let error = kwbase(mock).mark(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+
         assert_eq!(error.kind(), kind, "{}", error.chain());
     }
 }

@@ -31,6 +31,7 @@ fn snapshot(lines: &[CommandLine]) -> String {
 fn builds_the_commands_of_the_scaling_page() {
     let gateway = Address::new("10.0.0.1:26257");
     let leaving = Address::new("10.0.0.4:26257");
+
     let mut lines = Vec::new();
     for host in [secure(), insecure()] {
         for mode in [StartMode::MultiReplica, StartMode::SingleReplica] {
@@ -38,10 +39,11 @@ fn builds_the_commands_of_the_scaling_page() {
         }
         lines.push(host.node_status(&gateway, StatusOptions::default()).unwrap());
         lines.push(host.node_decommission(&gateway, &[NodeId(4)], Wait::None).unwrap());
-        let with_bits = StatusOptions { decommission: true, ..StatusOptions::default() };
-        lines.push(host.node_status(&gateway, with_bits).unwrap());
+        let with_decommission = StatusOptions { decommission: true, ..StatusOptions::default() };
+        lines.push(host.node_status(&gateway, with_decommission).unwrap());
         lines.push(host.quit(&leaving, None).unwrap());
     }
+
     insta::assert_snapshot!(snapshot(&lines));
 }
 
@@ -51,6 +53,7 @@ fn builds_the_commands_that_the_scaling_page_omits() {
     let gateway = Address::new("10.0.0.1:26257");
     let all =
         StatusOptions { ranges: true, stats: true, decommission: true, all: true, node: Some(NodeId(2)) };
+
     let lines = [
         host.version(),
         host.node_status(&gateway, all).unwrap(),
@@ -61,6 +64,7 @@ fn builds_the_commands_that_the_scaling_page_omits() {
         host.quit(&gateway, Some(Duration::ZERO)).unwrap(),
         host.init(&gateway).unwrap(),
     ];
+
     insta::assert_snapshot!(snapshot(&lines));
 }
 
@@ -107,12 +111,14 @@ fn builds_a_start_command_with_every_option() {
 #[test]
 fn host_defaults_match_kwdbs_manual() {
     let host: KwbaseHost = serde_json::from_str(r#"{"name": "n1", "security": "insecure"}"#).unwrap();
+
     assert_eq!(host, KwbaseHost::new("n1", Security::Insecure));
     host.validate().unwrap();
     assert_eq!(host.program, "/usr/local/kaiwudb/bin/kwbase");
     assert_eq!(host.stores, [StoreSpec::new("/var/lib/kaiwudb")]);
     assert_eq!(host.start_output(), "/var/lib/kaiwudb.start.log");
     assert!(host.background && !host.secure());
+
     let listening = host.listening_addresses();
     assert_eq!(listening, ["127.0.0.1:26257", "127.0.0.1:8080", "127.0.0.1:27257"].map(Address::from));
     assert_eq!((host.rpc_address(), host.sql_address()), (None, None));

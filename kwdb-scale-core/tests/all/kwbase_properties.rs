@@ -92,6 +92,7 @@ proptest! {
             writer.write_record([id.to_string().as_str(), &locality, "true"]).unwrap();
         }
         let text = String::from_utf8(writer.into_inner().unwrap()).unwrap();
+
         let rows = parse::node_status(&text).unwrap();
         prop_assert_eq!(rows.iter().map(|r| r.node_id.0).collect::<Vec<_>>(), ids);
     }
@@ -105,10 +106,12 @@ proptest! {
         host.listen_addr = listen.map(Address::new);
         prop_assume!(host.validate().is_ok());
         let join: Vec<Address> = join.into_iter().map(Address::new).collect();
+
         if let Ok(line) = host.start(&StartMode::MultiReplica, &join, None) {
             let flag = line.argv().iter().find_map(|a| a.strip_prefix("--join="));
             prop_assert!(flag.is_some_and(|seeds| !seeds.is_empty()));
         } else if host.listen_addr.is_none() {
+            // With the default address, only an empty list is a reason to refuse.
             prop_assert!(join.is_empty());
         }
     }
@@ -117,7 +120,9 @@ proptest! {
     fn node_ids_in_a_command_are_sorted_and_deduplicated(nodes in proptest::collection::vec(1u32..9, 1..8)) {
         let host = KwbaseHost::new("h", Security::Insecure);
         let given: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
+
         let line = host.node_recommission(&Address::new("a:1"), &given).unwrap();
+
         let ids: Vec<u32> = line.argv().iter().filter_map(|a| a.parse().ok()).collect();
         let mut expected = nodes;
         expected.sort_unstable();

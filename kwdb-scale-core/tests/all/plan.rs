@@ -24,16 +24,19 @@ fn text(plan: &Plan) -> String {
 
 #[test]
 fn plan_texts_match_the_snapshots() {
-    let five = Cluster::new(5);
-    let during = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
-    insta::assert_snapshot!("scale_out_by_two", text(&plan_for(&five, scale_out(&[6, 7]), during)));
+    let five_nodes = Cluster::new(5);
+    let off_during = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
+    insta::assert_snapshot!("scale_out_by_two", text(&plan_for(&five_nodes, scale_out(&[6, 7]), off_during)));
+
     insta::assert_snapshot!(
         "scale_in_of_two",
         text(&plan_for(&Cluster::new(6), scale_in(&[5, 6]), Options::default()))
     );
+
     let drained = Options { drain: true, finish: Finish::LeaveDrained, ..Options::default() };
-    insta::assert_snapshot!("scale_in_left_drained", text(&plan_for(&five, scale_in(&[5]), drained)));
-    insta::assert_snapshot!("replace", text(&plan_for(&five, replace(&[2], &[6]), Options::default())));
+    insta::assert_snapshot!("scale_in_left_drained", text(&plan_for(&five_nodes, scale_in(&[5]), drained)));
+
+    insta::assert_snapshot!("replace", text(&plan_for(&five_nodes, replace(&[2], &[6]), Options::default())));
 }
 
 #[test]

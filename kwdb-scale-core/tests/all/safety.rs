@@ -40,13 +40,11 @@ fn assert_refused(answer: &Answer, objection: &str) {
 #[test]
 fn a_removed_node_is_safe_to_wipe_with_evidence() {
     let answer = safe_to_wipe_after(|_| {});
+
     assert!(answer.is_yes(), "{answer}");
     assert!(has_evidence(&answer, EMPTY) && has_evidence(&answer, MARKED), "{answer}");
-    assert_eq!(
-        answer.evidence.iter().filter(|l| l.contains("confirms that for node 5")).count(),
-        2,
-        "{answer}"
-    );
+    let confirmations = answer.evidence.iter().filter(|line| line.contains("confirms that for node 5"));
+    assert_eq!(confirmations.count(), 2, "two members must confirm it: {answer}");
 }
 
 #[test]

@@ -791,9 +791,9 @@ fn another_major_version_is_refused() {
         Plan::from_json(&samples["plan"].to_string()),
         Err(PlanError::Read(ReadError::Schema { .. }))
     ));
-    let newer = |e| matches!(e, ReadError::Schema { .. });
-    assert!(newer(Observation::from_json(&samples["observation"].to_string()).unwrap_err()));
-    assert!(newer(Progress::from_json(&samples["event"].to_string()).unwrap_err()));
+    let is_schema_error = |e| matches!(e, ReadError::Schema { .. });
+    assert!(is_schema_error(Observation::from_json(&samples["observation"].to_string()).unwrap_err()));
+    assert!(is_schema_error(Progress::from_json(&samples["event"].to_string()).unwrap_err()));
     assert!(matches!(Observation::from_json("{}").unwrap_err(), ReadError::Shape { .. }));
     let line = format!("{}\n", samples["journal"]);
     assert!(matches!(journal::decode(&line), Err(journal::CodecError::Schema { .. })));

@@ -31,6 +31,7 @@ impl DecommissionControl for Wrapper {
 
 #[test]
 fn wrapper_of_the_control_port_forwards_every_provided_method() {
+    // When it is dropped, the mock fails the test unless each method was called once.
     let mut inner = MockDecommissionControl::new();
     inner.expect_means().once().return_const(None);
     inner.expect_mark_gone().once().returning(|_, _, _| Ok(Vec::new()));

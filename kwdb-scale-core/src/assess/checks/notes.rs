@@ -181,14 +181,20 @@ mod tests {
 
     #[test]
     fn smaller_batches_need_more_replica_moves() {
+        let members = 6;
+        let together = |replicas: &[u64]| expected_moves(replicas, replicas.len(), members);
+        let in_batches_of = |size: usize, replicas: &[u64]| expected_moves(replicas, size, members);
+
         // Measured on KWDB V3.2.1 with 657 ranges: removing two of six nodes took 616 moves together and 717
         // one at a time. Three of six took 957 and 1205.
-        assert_eq!(expected_moves(&[320, 320], 2, 6), 640);
-        assert_eq!(expected_moves(&[320, 320], 1, 6), 704);
-        assert_eq!(expected_moves(&[320, 320, 320], 3, 6), 960);
-        assert_eq!(expected_moves(&[320, 320, 320], 1, 6), 1184);
+        assert_eq!(together(&[320, 320]), 640);
+        assert_eq!(in_batches_of(1, &[320, 320]), 704);
+        assert_eq!(together(&[320, 320, 320]), 960);
+        assert_eq!(in_batches_of(1, &[320, 320, 320]), 1184);
+
         // The first batch spreads 600 replicas over four nodes, so the last node has to move 150 more.
-        assert_eq!(expected_moves(&[300, 300, 300], 2, 6), 900 + 150);
+        assert_eq!(in_batches_of(2, &[300, 300, 300]), 900 + 150);
+
         assert_eq!(expected_moves(&[], 1, 3), 0);
     }
 }

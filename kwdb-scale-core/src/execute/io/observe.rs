@@ -672,23 +672,29 @@ mod tests {
 
     #[test]
     fn error_summarizes_the_failure_of_each_gateway() {
-        let error = |said: &[(&str, PortErrorKind, &str)]| {
+        let error = |failures: &[(&str, PortErrorKind, &str)]| {
             let tried =
-                said.iter().map(|(at, kind, text)| (Address::new(*at), *kind, format!("{at}: {text}")));
-            let last = said.last().map_or("", |(_, _, text)| text);
+                failures.iter().map(|(at, kind, text)| (Address::new(*at), *kind, format!("{at}: {text}")));
+            let last = failures.last().map_or("", |(_, _, text)| text);
             ObserveError { tried: tried.collect(), last: PortError::new(PortErrorKind::Unreachable, last) }
         };
-        let refused = (PortErrorKind::Unreachable, "cannot connect: refused (is the node up?)");
-        let silent = (PortErrorKind::Deadline, "said nothing for 8 s (it hangs)");
-        let all = [("a:1", silent.0, silent.1), ("b:1", refused.0, refused.1), ("c:1", refused.0, refused.1)];
+        let silent = |at: &'static str| (at, PortErrorKind::Deadline, "said nothing for 8 s (it hangs)");
+        let refused =
+            |at: &'static str| (at, PortErrorKind::Unreachable, "cannot connect: refused (is the node up?)");
+        let all = [silent("a:1"), refused("b:1"), refused("c:1")];
+
         assert_eq!(
             error(&all).chain(),
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
              most of its members see each other, and not for up to a minute after a death or a split: retry, then check \
              the network between the members, their processes and their disks; if the members run, this machine may be cut off from them"
         );
-        assert!(!error(&all[1..]).chain().contains("split"), "none of them runs");
-        let alone = error(&all[..1]).chain();
+
+        let all_refused = error(&[refused("b:1"), refused("c:1")]).chain();
+        assert!(!all_refused.contains("split"), "none of them runs");
+
+        // The error of a single gateway keeps its hint.
+        let alone = error(&[silent("a:1")]).chain();
         assert!(alone.contains("it hangs"), "{alone}");
     }
 }

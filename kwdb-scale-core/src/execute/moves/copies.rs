@@ -169,18 +169,21 @@ mod tests {
 
     #[test]
     fn repeatedly_replaced_learners_count_as_failed_copies() {
-        // Retries on the same store after a pause, and immediate retries on alternating stores.
-        for stores in
-            [[Some(3), None, Some(3), None, Some(3), None], [Some(3), Some(4), Some(3), Some(4), None, None]]
-        {
+        // The store that has the learner, second by second.
+        let retries_after_a_pause = [Some(3), None, Some(3), None, Some(3), None];
+        let alternating_stores = [Some(3), Some(4), Some(3), Some(4), None, None];
+
+        for stores in [retries_after_a_pause, alternating_stores] {
             let mut copies = Copies::default();
             for (at, learner) in (0..).zip(stores) {
                 copies.update(t(at), [&range(&[1, 2, 5], learner)]);
             }
+
             assert_eq!(copies.last_good(), None, "{copies:?}");
-            assert!(
-                copies.failing().next().is_some_and(|(range, times, _)| range == RangeId(7) && times >= 3)
-            );
+            let (failing_range, failures, _) = copies.failing().next().unwrap();
+            assert_eq!(failing_range, RangeId(7));
+            assert!(failures >= 3, "{copies:?}");
+
             // A further attempt does not count as progress either.
             copies.update(t(10), [&range(&[1, 2, 5], Some(3))]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
@@ -191,31 +194,42 @@ mod tests {
     #[test]
     fn failed_copies_of_different_ranges_add_up() {
         let mut copies = Copies::default();
-        let all = |copied: u64| -> Vec<RangeRow> {
-            let of =
+        let no_range = 0;
+        let ranges_while_copying = |copied: u64| -> Vec<RangeRow> {
+            let row =
                 |id| RangeRow { range_id: RangeId(id), ..range(&[1, 2, 5], (id == copied).then_some(3)) };
-            (1..=10).map(of).collect()
+            (1..=10).map(row).collect()
         };
-        for (at, copied) in (0..).zip([1, 0, 2, 0]) {
-            copies.update(t(at), &all(copied));
+
+        // The copies of ranges 1 and 2 end without a new replica. Two failures are tolerated.
+        for (at, copied) in (0..).zip([1, no_range, 2, no_range]) {
+            copies.update(t(at), &ranges_while_copying(copied));
         }
         assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(2)), 0));
-        for (at, copied) in (4..).zip([3, 0]) {
-            copies.update(t(at), &all(copied));
+
+        // With the third failure, all three ranges count as failing.
+        for (at, copied) in (4..).zip([3, no_range]) {
+            copies.update(t(at), &ranges_while_copying(copied));
         }
         assert_eq!((copies.last_good(), copies.failing().count()), (None, 3));
-        copies.update(t(6), &all(4));
+
+        // The first copy of another range still counts as progress.
+        copies.update(t(6), &ranges_while_copying(4));
         assert_eq!(copies.last_good(), Some(t(6)), "it may be a large one that comes to its end");
     }
 
     #[test]
     fn a_learner_that_became_a_replica_has_not_failed() {
         let mut copies = Copies::default();
+
+        // Stores 3 and 4 each get a learner, which is a replica one second later.
         copies.update(t(0), [&range(&[1, 2, 5], Some(3))]);
         copies.update(t(1), [&range(&[1, 2, 5, 3], Some(4))]);
         copies.update(t(2), [&range(&[1, 2, 5, 3, 4], None)]);
         assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(1)), 0));
         assert!(copies.wait_for_scanner());
+
+        // No range is left to watch.
         copies.update(t(3), []);
         assert!(copies.last_good().is_none() && !copies.wait_for_scanner());
     }

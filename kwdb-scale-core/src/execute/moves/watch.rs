@@ -265,64 +265,81 @@ mod tests {
 
     #[test]
     fn next_in_returns_the_time_until_the_next_sample() {
-        let mut s = Samples::default();
+        let mut samples = Samples::default();
         let spacing = SignedDuration::from_secs(5);
-        assert_eq!(s.next_in(t(0), spacing), SignedDuration::ZERO);
-        s.add(t(0), spacing);
-        assert_eq!(s.next_in(t(2), spacing), SignedDuration::from_secs(3));
+        assert_eq!(samples.next_in(t(0), spacing), SignedDuration::ZERO);
+
+        samples.add(t(0), spacing);
+        assert_eq!(samples.next_in(t(2), spacing), SignedDuration::from_secs(3));
     }
 
     #[test]
     fn only_a_new_lowest_count_is_progress() {
-        let mut d = DrainWatch::default();
-        d.record_count(t(0), 10);
-        d.record_count(t(20), 12);
-        d.record_count(t(40), 10);
-        assert_eq!(d.idle(t(40)), SignedDuration::from_secs(40));
-        d.record_count(t(60), 5);
-        assert_eq!(d.idle(t(60)), SignedDuration::ZERO);
-        let (rate, eta) = d.rate_and_eta();
-        assert!((rate - 5.0).abs() < 0.01, "{rate}");
+        let mut watch = DrainWatch::default();
+
+        // The count rises and falls back, which is no progress.
+        watch.record_count(t(0), 10);
+        watch.record_count(t(20), 12);
+        watch.record_count(t(40), 10);
+        assert_eq!(watch.idle(t(40)), SignedDuration::from_secs(40));
+
+        watch.record_count(t(60), 5);
+        assert_eq!(watch.idle(t(60)), SignedDuration::ZERO);
+
+        // Five replicas moved in a minute, and five are left.
+        let (per_minute, eta) = watch.rate_and_eta();
+        assert!((per_minute - 5.0).abs() < 0.01, "{per_minute}");
         assert_eq!(eta.unwrap().as_secs(), 60);
     }
 
     #[test]
     fn detects_when_the_rate_of_moves_halves_or_nothing_moves() {
-        let mut d = DrainWatch::default();
+        let mut watch = DrainWatch::default();
         let mut left = 100;
+
+        // Two replicas move each second.
         for second in 0..30 {
-            d.record_count(t(second), left);
-            assert!(!d.is_fading(t(second)), "at {second} s");
+            watch.record_count(t(second), left);
+            assert!(!watch.is_fading(t(second)), "at {second} s");
             left -= 2;
         }
-        let last = (30..45).find(|second| {
-            d.record_count(t(*second), left);
-            d.is_fading(t(*second))
+
+        // Then they stop. Six seconds later, the rate over `FADING_WINDOW` is below half of its peak.
+        let fading_since = (30..45).find(|second| {
+            watch.record_count(t(*second), left);
+            watch.is_fading(t(*second))
         });
-        assert_eq!(last, Some(36));
+        assert_eq!(fading_since, Some(36));
+
+        // If nothing ever moves, the mark gets two such windows to reach the stores.
         let mut stuck = DrainWatch::default();
-        let first = (0..60).find(|second| {
+        let stuck_since = (0..60).find(|second| {
             stuck.record_count(t(*second), 5);
             stuck.is_fading(t(*second))
         });
-        assert_eq!(first, Some(20));
+        assert_eq!(stuck_since, Some(20));
     }
 
     #[test]
     fn ends_soon_when_few_replicas_are_left_or_they_move_fast() {
         let pause = SignedDuration::from_secs(2);
-        let mut d = DrainWatch::default();
-        assert!(!d.ends_soon(pause), "nothing was counted");
-        d.record_count(t(0), 300);
-        assert!(!d.ends_soon(pause));
-        d.record_count(t(2), 260);
-        assert!(!d.ends_soon(pause), "twenty a second: thirteen seconds");
-        d.record_count(t(4), 80);
-        assert!(d.ends_soon(pause), "ninety a second");
-        d.record_count(t(6), 80);
-        assert!(!d.ends_soon(pause), "it came to a halt");
-        d.record_count(t(8), LAST_REPLICAS);
-        assert!(d.ends_soon(pause), "the last ones");
+        let mut watch = DrainWatch::default();
+        assert!(!watch.ends_soon(pause), "nothing was counted");
+
+        watch.record_count(t(0), 300);
+        assert!(!watch.ends_soon(pause));
+
+        watch.record_count(t(2), 260);
+        assert!(!watch.ends_soon(pause), "twenty a second: thirteen seconds");
+
+        watch.record_count(t(4), 80);
+        assert!(watch.ends_soon(pause), "ninety a second");
+
+        watch.record_count(t(6), 80);
+        assert!(!watch.ends_soon(pause), "it came to a halt");
+
+        watch.record_count(t(8), LAST_REPLICAS);
+        assert!(watch.ends_soon(pause), "the last ones");
     }
 
     #[test]

@@ -272,7 +272,9 @@ mod tests {
         let stdout = "Kcompose-environment TOKEN=secret\0".to_owned();
         let stderr = "Killed".to_owned();
         let output = CommandOutput { end: CommandEnd::Exit(137), stdout, stderr, truncated: false };
+
         let text = classify(&HostName::new("n1"), "inspect", &output).chain();
+
         assert!(text.contains("Killed") && !text.contains("secret"), "{text}");
     }
 

@@ -181,13 +181,21 @@ services:
     #[test]
     fn start_flags_come_from_the_environment_file_only_if_the_dollar_is_doubled() {
         let file = Some("KAIWUDB_START_ARG=\"--max-offset=1s\"");
-        let offset =
+        let offset_millis =
             |text: &str, file| shared_flags(text, file).known().map(|flags| flags.max_offset.as_millis());
-        assert_eq!(offset(FILE, file), Some(500));
-        assert_eq!(offset(&FILE.replace(" $KAI", " $$KAI"), file), Some(1000));
-        assert_eq!(offset(&FILE.replace(" $KAI", " $$KAI"), None), None);
-        assert_eq!(offset(&FILE.replace(" $KAI", " $OTHER_"), file), None);
-        assert_eq!(offset(&FILE.replace("  --join", " --max-offset 2s --join"), file), Some(2000));
+
+        // With a single dollar, the file is not read, and KWDB's default applies.
+        assert_eq!(offset_millis(FILE, file), Some(500));
+
+        let doubled = FILE.replace(" $KAI", " $$KAI");
+        assert_eq!(offset_millis(&doubled, file), Some(1000));
+
+        // The offset is unknown without the file, or with an unknown variable.
+        assert_eq!(offset_millis(&doubled, None), None);
+        assert_eq!(offset_millis(&FILE.replace(" $KAI", " $OTHER_"), file), None);
+
+        // A flag in the command itself needs no variable.
+        assert_eq!(offset_millis(&FILE.replace("  --join", " --max-offset 2s --join"), file), Some(2000));
     }
 
     #[test]

@@ -345,14 +345,21 @@ mod tests {
     #[test]
     fn the_join_script_reports_why_it_failed() {
         // The last line has no line break, as after a prompt on a terminal.
-        let words = run_join("printf 'out of luck'; exit 3", |_| {});
-        assert!(words.contains("out of luck") && words.contains("exit code 3"), "{words}");
-        let words = run_join("", |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());
-        assert!(words.contains("was not run, because") && words.contains("No such file"), "{words}");
-        let words = run_join("", |dir| {
+        let report = run_join("printf 'out of luck'; exit 3", |_| {});
+        assert!(report.contains("out of luck") && report.contains("exit code 3"), "{report}");
+
+        // The installation has no MODE file.
+        let report = run_join("", |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());
+        assert!(report.contains("was not run, because") && report.contains("No such file"), "{report}");
+
+        // The backup of an earlier join is marked as complete, but has no files.
+        let report = run_join("", |dir| {
             std::fs::create_dir(dir.join("etc/kaiwudb/before-join")).unwrap();
             std::fs::write(dir.join("etc/kaiwudb/before-join/complete"), "").unwrap();
         });
-        assert!(words.contains("what an earlier join kept in") && words.contains("No such file"), "{words}");
+        assert!(
+            report.contains("what an earlier join kept in") && report.contains("No such file"),
+            "{report}"
+        );
     }
 }

@@ -314,12 +314,14 @@ mod tests {
             "\u{1b}[1;32m[JOIN COMPLETED]:\u{1b}[0mNode has been joined to the cluster successfully.\n";
         let words = "Node has been joined to the cluster successfully.";
         assert_eq!(judge(ScriptCommand::Join, OK, text), Ok(words.to_owned()));
+
         // Neither the marker nor the exit code is enough alone.
         assert!(matches!(
             judge(ScriptCommand::Join, CommandEnd::Exit(1), text),
             Err(DeployError::NoMarker { .. })
         ));
         assert!(matches!(judge(ScriptCommand::Join, OK, "all is well\n"), Err(DeployError::NoMarker { .. })));
+
         // The marker of another command does not count.
         assert!(judge(ScriptCommand::Decommission, OK, text).is_err());
     }
@@ -373,30 +375,33 @@ mod tests {
         for why in ["Permission denied", "No such file or directory"] {
             let text =
                 format!("{BLANKS}/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: {why}\n");
-            let e = judge(ScriptCommand::Join, CommandEnd::Exit(1), &text).unwrap_err();
-            assert_eq!(e, DeployError::Unlogged("/opt/k/log/2026-11-27".into()));
+            let failure = judge(ScriptCommand::Join, CommandEnd::Exit(1), &text).unwrap_err();
+            assert_eq!(failure, DeployError::Unlogged("/opt/k/log/2026-11-27".into()));
         }
+
+        // The same complaint from kwbase is not about the script's log.
         let text = "kwbase: /var/log/kaiwudb.log: Permission denied\n";
-        let e = judge(ScriptCommand::Join, CommandEnd::Exit(1), text).unwrap_err();
-        assert!(matches!(e, DeployError::NoMarker { .. }), "{e}");
+        let failure = judge(ScriptCommand::Join, CommandEnd::Exit(1), text).unwrap_err();
+        assert!(matches!(failure, DeployError::NoMarker { .. }), "{failure}");
     }
 
     #[test]
     fn an_error_of_kwbase_inside_the_script_keeps_its_kind() {
-        let e = error(
+        let failure = error(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: rpc error: code = Unknown desc = node cannot be decommissioned \
              in mpp mode Failed running \"node decommission\"",
         );
-        let e = e.on(&HostName::new("n4"), ScriptCommand::Decommission);
-        assert_eq!(e.kind(), PortErrorKind::SingleReplica, "{}", e.chain());
-        let e = error(
+        let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
+        assert_eq!(failure.kind(), PortErrorKind::SingleReplica, "{}", failure.chain());
+
+        let failure = error(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: requires at least 1 arg(s), only received 0 Failed running \
              \"node decommission\"",
         );
-        let e = e.on(&HostName::new("n4"), ScriptCommand::Decommission);
-        assert_eq!(e.kind(), PortErrorKind::Config, "{}", e.chain());
+        let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
+        assert_eq!(failure.kind(), PortErrorKind::Config, "{}", failure.chain());
     }
 
     #[test]
@@ -404,10 +409,12 @@ mod tests {
         let text = "Decommission from cluster failed: ERROR: unable to parse ERROR:: strconv.ParseInt: parsing \"ERROR:\": \
                     invalid syntax Failed running \"node decommission\" bash: line 2: Is: command not found bash: line 6: \
                     Failed: command not found";
-        let e = error(ScriptCommand::Decommission, text);
-        assert_eq!(e, DeployError::NumberUntold);
-        let e = e.on(&HostName::new("n4"), ScriptCommand::Decommission);
-        assert!(!e.kind().may_have_been_done() && e.kind().is_transient(), "{e}");
+
+        let failure = error(ScriptCommand::Decommission, text);
+        assert_eq!(failure, DeployError::NumberUntold);
+
+        let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
+        assert!(!failure.kind().may_have_been_done() && failure.kind().is_transient(), "{failure}");
     }
 
     #[test]

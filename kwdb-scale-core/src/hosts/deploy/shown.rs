@@ -107,12 +107,15 @@ mod tests {
 
     #[test]
     fn status_tables_are_parsed_with_and_without_a_terminal() {
+        // On a terminal, the table is drawn, lines end with CRLF, and control characters may precede it.
         let drawn = answer(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
         assert_eq!((drawn.running, drawn.kw_status.len(), drawn.progress), (Some(true), 1, Some(17)));
-        let told: Vec<_> =
+        let nodes: Vec<_> =
             drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();
-        assert_eq!(told, [(1, Some(true), true), (2, Some(false), false)]);
+        assert_eq!(nodes, [(1, Some(true), true), (2, Some(false), false)]);
         assert!(drawn.cluster[0].started_at.is_some());
+
+        // Without one, the rows are tab-separated.
         assert_eq!(answer(&format!("warning: x\n{TSV}")).cluster.len(), 1);
         assert_eq!(answer("ERROR: cannot dial server.\n").cluster, []);
     }

@@ -81,22 +81,22 @@ fn file<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
 #[test]
 fn a_copied_unit_differs_only_in_the_new_hosts_values() {
     let recipe = copy(&[INSTALLERS], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &files(), &host()).unwrap();
+
     let expected = INSTALLERS
         .replace("/usr/bin/sudo /usr/sbin/sysctl", "-+/bin/sysctl")
         .replace("advertise-addr=10.0.0.1", "advertise-addr=10.0.0.4")
         .replace("--join 10.0.0.1:26257", "--join=10.0.0.1:26257,10.0.0.2:26257");
     assert_eq!(file(&recipe, UNIT), expected);
     assert_eq!(file(&recipe, ENVIRONMENT), "KAIWUDB_START_ARG=\"--cache=1GiB\"\n");
-    assert_eq!(
-        file(&copy_of(&recipe.service, &files(), &host()).unwrap(), UNIT),
-        expected,
-        "a copy of the copy"
-    );
+
+    let second_copy = copy_of(&recipe.service, &files(), &host()).unwrap();
+    assert_eq!(file(&second_copy, UNIT), expected, "a copy of the copy");
+
     assert_eq!(recipe.texts.last().unwrap().path, UNIT);
     assert_eq!(recipe.paths[PROGRAM], PathKind::Program { bytes: 9, mode: 0o750 });
-    let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
+    let data_directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
     assert_eq!(
-        Vec::from_iter(owned.map(|(path, _)| path)),
+        Vec::from_iter(data_directories.map(|(path, _)| path)),
         ["/etc/kaiwudb/certs", "/home/kaiwudb", "/var/lib/kaiwudb"]
     );
 }
@@ -111,11 +111,16 @@ fn flags_are_adapted_where_they_are_written() {
     );
     let environment =
         "IP=10.0.0.1\nOTHER=10.0.0.11\nMORE='--locality \"rack=1\" --advertise-addr=10.0.0.1:26257'\n";
+
     let recipe = copy(&[INSTALLERS, &drop_in], environment, &files(), &host).unwrap();
+
+    // 10.0.0.11 only begins like the model's address, so it stays.
     assert_eq!(
         file(&recipe, ENVIRONMENT),
         "IP=10.0.0.4\nOTHER=10.0.0.11\nMORE='--locality=rack=4 --advertise-addr=10.0.0.4:26257'\n"
     );
+
+    // systemd needs the percent sign doubled. The comment stays, and missing flags are appended.
     let adapted = file(&recipe, &format!("{UNIT}.d/1.conf"));
     assert!(adapted.contains("  --store=path=/a,size=20%% --store=/b \\\n# --store=/older\n"), "{adapted}");
     assert!(
@@ -162,7 +167,9 @@ fn helper_scripts_and_the_installers_records_name_the_new_host() {
         text("/etc/kaiwudb/info/NODE", "10.0.0.2 10.0.0.3\n22\nops\n"),
         text("/usr/local/kaiwudb/bin/kw-sql.sh", "sudo -u kaiwudb ./kwbase sql --host=127.0.0.1:26257\n"),
     ];
+
     let recipe = copy(&[INSTALLERS], "", &Files { texts, ..files() }, &host).unwrap();
+
     let mode = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26300\n8081\nkaiwudb\ntls\nfalse\n10.0.0.4\n";
     assert_eq!(file(&recipe, "/etc/kaiwudb/info/MODE"), mode);
     assert_eq!(file(&recipe, "/etc/kaiwudb/info/NODE"), "10.0.0.1 10.0.0.2\n22\nops\n");
@@ -171,13 +178,15 @@ fn helper_scripts_and_the_installers_records_name_the_new_host() {
 
 #[test]
 fn a_link_may_not_leave_the_copied_tree() {
-    let with = |target: &str| {
+    let is_link_copied = |target: &str| {
         let links = vec![("/usr/local/kaiwudb/bin/link".to_owned(), target.to_owned())];
         copy(&[INSTALLERS], "", &Files { links, ..files() }, &host())
             .map(|recipe| recipe.paths.contains_key("/usr/local/kaiwudb/bin/link"))
     };
-    assert_eq!((with(PROGRAM), with("/usr/local/kaiwudb/logs/x")), (Ok(true), Ok(false)));
-    assert!(with("/var/lib/kaiwudb/x").unwrap_err().contains("outside"));
+
+    assert_eq!(is_link_copied(PROGRAM), Ok(true));
+    assert_eq!(is_link_copied("/usr/local/kaiwudb/logs/x"), Ok(false));
+    assert!(is_link_copied("/var/lib/kaiwudb/x").unwrap_err().contains("outside"));
 }
 
 #[test]
@@ -223,12 +232,17 @@ fn data_logs_and_keys_are_not_listed() {
 #[test]
 fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
     let unit = INSTALLERS.replace("ExecStartPre=", "#");
-    let with = |count| {
+    let copied_unit = |count| {
         let model = Service { max_map_count: Some(count), ..service(&[&unit], "") };
         file(&copy_of(&model, &files(), &host()).unwrap(), UNIT).to_owned()
     };
-    assert!(with(262_144).contains("\nExecStartPre=-+/bin/sysctl -w vm.max_map_count=262144\nExecStart="));
-    assert!(!with(65_530).contains("ExecStartPre"));
+
+    assert!(
+        copied_unit(262_144).contains("\nExecStartPre=-+/bin/sysctl -w vm.max_map_count=262144\nExecStart=")
+    );
+
+    let linux_default = 65_530;
+    assert!(!copied_unit(linux_default).contains("ExecStartPre"));
 }
 
 #[test]
@@ -240,11 +254,14 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
         ["--log-dir=/logs", "--temp-dir=/var/lib/kaiwudb/tmp", "--no-color"].map(String::from).into();
     let environment = "KAIWUDB_START_ARG=\"--cache=1GiB --vmodule=hidden\"\n";
     let unit = INSTALLERS.replace("  --join", " --import-password=hidden --join");
+
     let recipe = copy(&[&unit], environment, &files(), &host).unwrap();
+
     assert_eq!(file(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
     let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
     assert!(file(&recipe, UNIT).contains(&format!("{added}\n")));
     assert!(recipe.paths.contains_key("/logs") && !recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
+
     let command = &recipe.command;
     assert!(
         command.starts_with(&format!("{PROGRAM} start --cache=25% --vmodule=[redacted] --certs-dir=/etc/")),
@@ -255,6 +272,7 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
     assert!(file(&copy(&[INSTALLERS], "", &files(), &host).unwrap(), UNIT).contains(" --vmodule=raft*=1\n"));
 
+    // These flags are refused, and the refusal shows no value either.
     for (flag, named) in [
         ("--tlcp", "have --tlcp"),
         ("--cluster-name=b", "another --max-offset or"),
@@ -353,7 +371,9 @@ proptest::proptest! {
 fn a_container_on_the_hosts_network_listens_at_the_hosts_port() {
     let ports = "ports:\n      - 8081:8080\n      - 26258:26257\n      - 27257:27257";
     let model = compose::tests::INSTALLERS.replace(ports, "network_mode: host");
+
     let recipe = copy_container(&model, |host| host.advertise_addr = Some("10.0.0.4:26300".into())).unwrap();
+
     assert!(
         file(&recipe, compose::FILE).contains("--listen-addr=0.0.0.0:26300 --advertise-addr=10.0.0.4:26300 ")
     );
@@ -384,45 +404,50 @@ fn a_host_with_only_the_compose_plugin_is_told_to_link_it() {
     let mut recipe = copy_container(compose::tests::INSTALLERS, |_| {}).unwrap();
     recipe.missing = ["docker-compose"].into();
     recipe.compose_plugin = Some("/plugin".to_owned());
-    assert!(
-        super::obstacles::missing_programs(&recipe)[0]
-            .cure
-            .ends_with("ln -s /plugin /usr/bin/docker-compose")
-    );
+
+    let obstacles = super::obstacles::missing_programs(&recipe);
+
+    assert!(obstacles[0].cure.ends_with("ln -s /plugin /usr/bin/docker-compose"));
 }
 
 #[test]
 fn progress_counts_the_bytes_before_each_part() {
+    const MIB: u64 = 1 << 20;
     let installation: Installation = serde_json::from_value(serde_json::json!({
         "model": "db1", "user": "root", "group": "root", "home": null,
-        "paths": [{"path": "/a", "kind": {"program": {"bytes": 65 << 20, "mode": 493}}}],
-        "container": {"tag": "a", "image": "b", "bytes": 100 << 20, "privileged": false, "mounts": []},
+        "paths": [{"path": "/a", "kind": {"program": {"bytes": 65 * MIB, "mode": 0o755}}}],
+        "container": {"tag": "a", "image": "b", "bytes": 100 * MIB, "privileged": false, "mounts": []},
     }))
     .unwrap();
+
     let left = installation.actions().filter_map(|action| installation.bytes_left_at(action));
-    assert_eq!(
-        Vec::from_iter(left.map(|(left, of)| (left >> 20, of >> 20))),
-        [(65, 65), (1, 65), (100, 100), (50, 100)]
-    );
+    let mib_left_of_total = Vec::from_iter(left.map(|(left, total)| (left / MIB, total / MIB)));
+
+    // The program is copied in parts of 64 and 1 MiB, and then the image in two halves.
+    assert_eq!(mib_left_of_total, [(65, 65), (1, 65), (100, 100), (50, 100)]);
     assert_eq!(installation.actions().last(), Some(InstallAction::Service));
 }
 
 #[test]
 fn environment_files_are_found_by_both_names_of_the_property() {
     let dir = tempfile::tempdir().unwrap();
-    let at = |name: &str| dir.path().join(name).display().to_string();
-    std::fs::write(at("unit"), INSTALLERS).unwrap();
-    std::fs::write(at("env"), "A=1\n").unwrap();
+    let path_of = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path_of("unit"), INSTALLERS).unwrap();
+    std::fs::write(path_of("env"), "A=1\n").unwrap();
+
     for property in ["EnvironmentFiles", "EnvironmentFile"] {
+        // A shell function stands in for systemctl.
         let systemctl = format!(
             "systemctl() {{ case $3 in FragmentPath) echo $3={} ;; EnvironmentFiles) echo '{property}={} (ignore_errors=no)' ;; esac; }}\n",
-            at("unit"),
-            at("env")
+            path_of("unit"),
+            path_of("env")
         );
+
         let [shell, words @ ..] = sh(&[&systemctl, &MODEL.concat()]);
         let output =
             std::process::Command::new(shell).args(words).args(["service", "kaiwudb"]).output().unwrap();
         let service = Service::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
+
         assert_eq!(
             Vec::from_iter(service.environments.iter().map(|file| &file.text)),
             ["A=1\n"],

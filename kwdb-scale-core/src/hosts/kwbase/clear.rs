@@ -199,13 +199,15 @@ mod tests {
         let b = store(&dir, "b");
         let other = store(&dir, "other");
         std::os::unix::fs::symlink(&other, a.join("link")).unwrap();
+
         run(&host(&[&a, &b]), &[directory(&a, None), directory(&b, None)]).unwrap();
+
         assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
         assert!(other.join("kwbase.start_mode").is_file(), "a link is deleted, not what it leads to");
-        assert_eq!(
-            run(&host(&[&a]), &[directory(&a, None)]).unwrap(),
-            "what was in {} is deleted".replace("{}", &a.display().to_string())
-        );
+
+        // Deleting may be repeated.
+        let summary = run(&host(&[&a]), &[directory(&a, None)]).unwrap();
+        assert_eq!(summary, format!("what was in {} is deleted", a.display()));
     }
 
     #[test]
@@ -217,7 +219,10 @@ mod tests {
         let job = [directory(&a, None)];
         fs::create_dir_all(a.join("lost+found/#12")).unwrap();
         fs::write(a.join("lost+found/#13"), "recovered").unwrap();
+
         run(&host(&[&a]), &job).unwrap();
+
+        // Only the lost+found at the top stays, with its content. The one in logs is deleted.
         assert_eq!(fs::read_dir(&a).unwrap().count(), 1);
         assert_eq!(fs::read_dir(a.join("lost+found")).unwrap().count(), 2);
     }
@@ -303,12 +308,16 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
         let a = store(&dir, "a");
         let b = store(&dir, "b");
-        for job in [[directory(&a, None)], [directory(&a, Some(&dir.join("a.aside")))]] {
+        let delete = [directory(&a, None)];
+        let move_aside = [directory(&a, Some(&dir.join("a.aside")))];
+
+        for job in [delete, move_aside] {
             fs::write(a.join("precious.doc"), "x").unwrap();
             let error = run(&host(&[&a]), &job).unwrap_err();
             assert!(error.contains("does not hold what the consent was given for"), "{error}");
             assert!(a.join("precious.doc").is_file() && a.join("kwbase.start_mode").is_file());
             fs::remove_file(a.join("precious.doc")).unwrap();
+
             // A mismatch in the second directory is found before the first is changed.
             fs::write(b.join("new"), "x").unwrap();
             let both = [job[0].clone(), OldDirectory { path: b.display().to_string(), ..job[0].clone() }];
@@ -316,6 +325,8 @@ mod tests {
             assert!(a.join("kwbase.start_mode").is_file() && b.join("new").is_file());
             fs::remove_file(b.join("new")).unwrap();
         }
+
+        // The order of the entries does not matter.
         let mut job = [directory(&a, None)];
         job[0].entries.reverse();
         run(&host(&[&a]), &job).unwrap();
@@ -360,9 +371,11 @@ mod tests {
     fn a_store_that_a_hidden_process_may_use_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let a = store(&dir.path().canonicalize().unwrap(), "a");
+
         // Simulates the mount option `hidepid`.
         let hide = "mount -t tmpfs none /proc/1";
         let Some(done) = run_mounted(hide, &host(&[&a]), &[directory(&a, None)]) else { return };
+
         let error = done.unwrap_err();
         assert!(error.contains("cannot determine if a process uses the old data: /proc hides"), "{error}");
         assert!(a.join("kwbase.start_mode").is_file());
@@ -377,9 +390,13 @@ mod tests {
             stderr: "no space\n".into(),
             truncated: false,
         };
+
+        // Each item ends with NUL. `C` reports a change, `F` a failure, and `E` the end of the reply.
         for (stdout, code) in [("", 0), ("C/d/a was moved", 0), ("C/d/a\0", 0), ("E", 1)] {
             assert!(read_summary(&host, &output(stdout, code)).is_err(), "{stdout}");
         }
+
+        // A failure also names what was changed before it.
         let error = read_summary(&host, &output("Cone\0Ftwo\0", 1)).unwrap_err().to_string();
         assert_eq!(error, "host n5: two: no space (before that one)");
     }

@@ -80,6 +80,8 @@ mod tests {
         let stats = "I261226 08:00:10.000000 9 server/status/runtime.go:498  [n?] runtime stats: 121 MiB RSS";
         let config = "I261226 08:00:00.000000 1 util/log/clog.go:1200  [config] arguments: [kwbase start --key=secret]";
         let log = [cause, stats, stats, stats, stats, config].join("\n");
+
+        // The excerpt has the warning and the last three lines, but not the arguments, which may be secret.
         assert_eq!(excerpt(&log), [cause, stats, stats, stats]);
     }
 

@@ -172,18 +172,28 @@ mod tests {
     #[test]
     fn a_running_node_is_recognised_by_its_store_or_its_port() {
         let host = host();
+
+        // `T` says that the host has a table of listening sockets.
         assert_eq!(told(&host, &[]), None, "a machine without such a table");
         assert_eq!(told(&host, &["T"]), Some(false));
+
+        // A process counts only if it has the node's store.
         assert_eq!(told(&host, &[NODE]), Some(true));
         assert_eq!(told(&host, &[&NODE.replace("/d/5/", "/d/6"), "T"]), Some(false));
-        assert_eq!(told(&host, &["T", "L0500000A:6691"]), Some(true));
-        assert_eq!(told(&host, &["T", "L0600000A:6691", "L0500000A:1F90"]), Some(false));
+
+        // `L` is a listening socket, in the hexadecimal form of /proc/net/tcp.
+        let own_socket = "L0500000A:6691"; // 10.0.0.5:26257
+        let other_address = "L0600000A:6691"; // 10.0.0.6:26257
+        let other_port = "L0500000A:1F90"; // 10.0.0.5:8080
+        assert_eq!(told(&host, &["T", own_socket]), Some(true));
+        assert_eq!(told(&host, &["T", other_address, other_port]), Some(false));
     }
 
     #[cfg(target_os = "linux")]
     #[test]
     fn a_node_that_runs_is_found() {
         use std::process::{Command, Stdio};
+
         let dir = tempfile::tempdir().unwrap();
         let store = format!("--store={}", dir.path().display());
         // A shell that runs a file called `start` looks like a node.
@@ -191,10 +201,12 @@ mod tests {
         let mut node = Command::new("sh");
         let mut child =
             node.args(["start", &store]).current_dir(dir.path()).stdin(Stdio::piped()).spawn().unwrap();
+
         let argv = check_argv(&host());
         let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
+
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let items: Vec<&str> = text.split('\0').collect();
         assert_eq!(command_lines(&items)[&child.id()], ["sh", "start", &store], "{text}");
@@ -206,29 +218,35 @@ mod tests {
         let mut host = host();
         let hidden =
             |host: &KwbaseHost, items: &[&str]| asked(host, &[&["T", "Kproc-looked hidden"], items].concat());
-        let cannot = |host: &KwbaseHost| hidden(host, &[]).unwrap_err().to_string().contains("(sudo)");
-        assert!(cannot(&host));
+        let asks_for_sudo = |host: &KwbaseHost| hidden(host, &[]).unwrap_err().to_string().contains("(sudo)");
+        assert!(asks_for_sudo(&host));
+
+        // The node's process, or its socket at 10.0.0.5:26257, proves that it runs.
         assert_eq!(hidden(&host, &[NODE]).unwrap(), Some(true));
         assert_eq!(hidden(&host, &["L0500000A:6691"]).unwrap(), Some(true));
+
+        // A node in a container needs evidence too.
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
-        assert!(cannot(&host));
+        assert!(asks_for_sudo(&host));
+
         // systemd knows the state of its unit even if `/proc` hides processes.
         host.exec_prefix.clear();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        let down = "Okwdb-scale pid 0\nkwdb-scale command x\nkwdb-scale end";
-        assert_eq!(hidden(&host, &[down]).unwrap(), Some(false));
-        assert!(cannot(&host));
+        let unit_is_down = "Okwdb-scale pid 0\nkwdb-scale command x\nkwdb-scale end";
+        assert_eq!(hidden(&host, &[unit_is_down]).unwrap(), Some(false));
+        assert!(asks_for_sudo(&host));
     }
 
     #[test]
     fn the_pid_of_the_unit_shows_if_the_node_runs() {
         let mut host = host();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        let said = |pid| format!("Okwdb-scale pid {pid}\nkwdb-scale command x\nkwdb-scale end");
-        assert_eq!(told(&host, &["T", &said(17)]), Some(true));
-        assert_eq!(told(&host, &["T", &said(0)]), Some(false));
+        let unit_with_pid = |pid| format!("Okwdb-scale pid {pid}\nkwdb-scale command x\nkwdb-scale end");
+
+        assert_eq!(told(&host, &["T", &unit_with_pid(17)]), Some(true));
+        assert_eq!(told(&host, &["T", &unit_with_pid(0)]), Some(false));
         assert_eq!(told(&host, &["T", "Okwdb-scale absent x\nkwdb-scale end"]), Some(false));
-        assert_eq!(told(&host, &["T", "O"]), None, "it was not told");
+        assert_eq!(told(&host, &["T", "O"]), None, "systemd gave no answer");
     }
 
     #[test]
@@ -236,10 +254,11 @@ mod tests {
         let mut host = host();
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert_eq!(told(&host, &[NODE]), Some(true));
-        let at = |flag: &str| told(&host, &[&format!("{NODE}\n{flag}"), "T"]);
-        assert_eq!(at("--advertise-addr=10.0.0.5"), Some(true));
-        assert_eq!(at("--listen-addr=0.0.0.0:26257"), Some(true));
-        assert_eq!(at("--advertise-addr=10.0.0.6:26257"), None, "the port decides");
+
+        let runs_with_flag = |flag: &str| told(&host, &[&format!("{NODE}\n{flag}"), "T"]);
+        assert_eq!(runs_with_flag("--advertise-addr=10.0.0.5"), Some(true));
+        assert_eq!(runs_with_flag("--listen-addr=0.0.0.0:26257"), Some(true));
+        assert_eq!(runs_with_flag("--advertise-addr=10.0.0.6:26257"), None, "the port decides");
     }
 
     #[test]

@@ -187,11 +187,15 @@ mod tests {
             stderr: String::new(),
             truncated: false,
         };
+
+        // Each item ends with NUL. `P` is a process, `U` an unusable /proc, and `E` the end of the reply.
         for (stdout, code) in [("", 0), ("P17\0", 0), ("E\0", 1), ("U\0E\0", 0)] {
             assert!(read_pids(&host, &output(stdout, code), |_| true).is_err(), "{stdout:?}");
         }
-        assert_eq!(read_pids(&host, &output("P17\0P4\nsh\0E\0", 0), |_| true).unwrap(), [17, 4]);
-        assert_eq!(read_pids(&host, &output("P17\0P4\nsh\0E\0", 0), |words| words == ["sh"]).unwrap(), [4]);
+
+        let two_processes = output("P17\0P4\nsh\0E\0", 0);
+        assert_eq!(read_pids(&host, &two_processes, |_| true).unwrap(), [17, 4]);
+        assert_eq!(read_pids(&host, &two_processes, |words| words == ["sh"]).unwrap(), [4]);
     }
 
     #[test]

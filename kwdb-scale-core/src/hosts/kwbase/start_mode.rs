@@ -33,16 +33,20 @@ mod tests {
         fs::create_dir_all(&dir).unwrap();
         let mut host = KwbaseHost::new(HostName::new("n5"), Security::Insecure);
         host.stores = vec![StoreSpec::new(dir.display().to_string())];
-        let run = |mode: &StartMode| {
+        let write_succeeds = |mode: &StartMode| {
             let line = command(&host, mode);
             Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap().status.success()
         };
-        assert!(run(&StartMode::MultiReplica));
+
+        assert!(write_succeeds(&StartMode::MultiReplica));
         assert_eq!(fs::read_to_string(dir.join(START_MODE)).unwrap(), "start");
-        assert!(run(&StartMode::SingleReplica));
+
+        // Another mode does not overwrite the file.
+        assert!(write_succeeds(&StartMode::SingleReplica));
         assert_eq!(fs::read_to_string(dir.join(START_MODE)).unwrap(), "start");
+
         fs::remove_dir_all(&dir).unwrap();
-        assert!(!run(&StartMode::MultiReplica), "there is no store");
+        assert!(!write_succeeds(&StartMode::MultiReplica), "there is no store");
     }
 
     #[test]

@@ -328,7 +328,10 @@ mod tests {
             let error = read_stop(&host(), &unit(), text).unwrap_err();
             assert!(error.kind().may_have_been_done(), "{text:?}");
         }
+
+        // With their last line, replies are accepted.
         assert!(!read_stop(&host(), &unit(), "kwdb-scale stopped\nkwdb-scale end\n").unwrap().was_down);
+
         let text = "kwdb-scale kept always\nkwdb-scale down\nkwdb-scale end\n";
         let report = read_stop(&host(), &unit(), text).unwrap();
         assert_eq!((report.was_down, report.kept.as_deref()), (true, Some("always")));

@@ -190,11 +190,11 @@ mod tests {
     #[test]
     fn the_mode_file_of_a_secure_container_installation_is_parsed() {
         let text = MODE.replace("bare", "container").replace("multi", "single").replace("insecure", "tlcp");
+
         let installed = Installed::from(mode(&text).unwrap());
-        assert_eq!(
-            (installed.method, installed.start_mode.clone()),
-            (InstallMethod::Container, StartMode::SingleReplica)
-        );
+
+        assert_eq!(installed.method, InstallMethod::Container);
+        assert_eq!(installed.start_mode, StartMode::SingleReplica);
         assert!(installed.secure());
     }
 
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn an_invalid_mode_file_is_rejected_with_its_line_number() {
-        for (from, to, line) in [
+        for (valid, invalid, line) in [
             ("bare", "vm", 1),
             ("multi-replication", "multi", 2),
             ("26257", "0", 5),
@@ -214,9 +214,10 @@ mod tests {
             ("insecure", "", 8),
             ("false", "perhaps", 9),
         ] {
-            let error = mode(&MODE.replacen(from, to, 1)).unwrap_err();
+            let error = mode(&MODE.replacen(valid, invalid, 1)).unwrap_err();
             assert_eq!(error.line, line, "{error}");
         }
+
         assert!(mode("").unwrap_err().to_string().contains("nine lines"));
         assert!(mode("bare\nmulti-replication\n").is_err());
     }

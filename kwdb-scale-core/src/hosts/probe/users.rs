@@ -198,9 +198,12 @@ mod tests {
         fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
         assert_eq!(users_of(&nobody, &[scratch.path()]).unwrap(), Fact::Known(Vec::new()), "it is empty");
+
         let _rows = open(&scratch.path().join("rows"));
         let found = users_of(&nobody, &[scratch.path()]).unwrap();
         assert!(found.why_unknown().unwrap().contains("sudo = true"), "{found:?}");
+
+        // Root itself sees the open file.
         assert_eq!(mine(&users_of(&[], &[scratch.path()]).unwrap()), DirectoryHold::File);
     }
 
@@ -211,15 +214,19 @@ mod tests {
         fs::create_dir(dir.join("d")).unwrap();
         fs::write(dir.join("d/data"), "").unwrap();
         fs::write(dir.join("start"), "read -r line\n").unwrap();
+
         for flag in ["--store=d", "--store d/", "-s d", "-sd", "-s=d", "--store=size=1GiB,path=d,attrs=a"] {
             let words: Vec<&str> = ["kwbase", "start"].into_iter().chain(flag.split(' ')).collect();
             assert_eq!(Arguments::parse(&words).stores().collect::<Vec<_>>(), ["d"]);
+
+            // A shell called kwbase stands in for the node, and runs until its input is closed.
             let mut node = Command::new("sh");
             node.arg0("kwbase").args(&words[1..]).current_dir(&dir).stdin(Stdio::piped());
             let mut node = node.spawn().unwrap();
             let found = users_of(&[], &[&dir.join("d")]).unwrap();
             drop(node.stdin.take());
             node.wait().unwrap();
+
             assert_eq!(
                 found.known().and_then(|users| users.first()).map(|u| u.pid),
                 Some(node.id()),

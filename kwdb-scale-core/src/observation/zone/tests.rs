@@ -59,13 +59,15 @@ fn zone<'a>(set: &'a ZoneSet, target: &str) -> &'a Zone {
 #[test]
 fn parses_every_recorded_zone() {
     let set = ZoneSet::build(&observed_zones());
+
     assert_eq!(set.iter().count(), 13);
-    for z in set.iter() {
-        assert!(z.num_replicas.known().is_some(), "{z:?}");
-        assert!(z.constraints.known().is_some(), "{z:?}");
-        assert!(z.lease_preferences.known().is_some(), "{z:?}");
-        assert_ne!(z.object, ZoneObject::Unknown);
+    for parsed in set.iter() {
+        assert!(parsed.num_replicas.known().is_some(), "{parsed:?}");
+        assert!(parsed.constraints.known().is_some(), "{parsed:?}");
+        assert!(parsed.lease_preferences.known().is_some(), "{parsed:?}");
+        assert_ne!(parsed.object, ZoneObject::Unknown);
     }
+
     // The table's own configuration has no factor, so it inherits that of DATABASE system.
     assert_eq!(zone(&set, "TABLE system.public.replication_stats").num_replicas, Fact::Known(5));
     assert_eq!(zone(&set, "TABLE \"My DB\".public.\"T 1\"").num_replicas, Fact::Known(5));
@@ -98,27 +100,32 @@ fn parses_and_evaluates_recorded_constraints() {
 #[test]
 fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let set = ZoneSet::build(&observed_zones());
+    let only_matching = false;
+    let all_constraints = true;
     let n1 = Locality::from("region=NODE1");
     let n3 = Locality::from("region=NODE3");
-    let z = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
-    let cure = z.constraint_cure(&[&n3], false).unwrap();
+
+    let partition = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
+    let cure = partition.constraint_cure(&[&n3], only_matching).unwrap();
     let alter =
         "ALTER PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary CONFIGURE ZONE USING constraints = ";
     assert_eq!(cure.exclude, format!("{alter}'[-zone=x]';"));
     assert_eq!(cure.restore, format!("{alter}'[-zone=x, -region=NODE3]';"));
-    assert_eq!(z.constraint_cure(&[&n3], true).unwrap().exclude, format!("{alter}'[]';"));
+    assert_eq!(partition.constraint_cure(&[&n3], all_constraints).unwrap().exclude, format!("{alter}'[]';"));
 
-    let z = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
-    let cure = z.constraint_cure(&[&n1], false).unwrap();
+    let partition = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
+    let cure = partition.constraint_cure(&[&n1], only_matching).unwrap();
     let alter = "ALTER PARTITION a OF INDEX app.public.pt@primary CONFIGURE ZONE USING constraints = ";
     assert_eq!(cure.exclude, format!("{alter}'[]';"));
     assert_eq!(cure.restore, format!("{alter}e'{{\\'+region=NODE1,+zone=x\\': 1}}';"));
 
-    let z = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
-    let cure = z.lease_cure(&[&n1]).unwrap();
+    let partition = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
+    let cure = partition.lease_cure(&[&n1]).unwrap();
     assert!(cure.exclude.ends_with("lease_preferences = '[]';"), "{cure:?}");
     assert!(cure.restore.ends_with("lease_preferences = '[[+region=NODE1]]';"), "{cure:?}");
-    assert_eq!(zone(&set, "DATABASE app").constraint_cure(&[&n1], true), None);
+
+    // A zone without constraints of its own needs no cure.
+    assert_eq!(zone(&set, "DATABASE app").constraint_cure(&[&n1], all_constraints), None);
 }
 
 #[test]
@@ -135,22 +142,27 @@ fn removing_one_counted_constraint_keeps_the_others() {
         ),
         ..ZoneRow::default()
     };
-    let z = Zone::from_row(&row);
-    let cure = z.constraint_cure(&[&"region=NODE2".into()], false).unwrap();
+    let partition = Zone::from_row(&row);
+    let remove_all = false;
+
+    let cure = partition.constraint_cure(&[&"region=NODE2".into()], remove_all).unwrap();
+
     assert!(cure.exclude.ends_with("constraints = '{\"+region=NODE1\": 1}';"), "{cure:?}");
-    assert!(z.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
+    assert!(partition.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
 }
 
 #[test]
 fn maps_recorded_ranges_to_their_zones() {
     let zones = observed_zones();
     let set = ZoneSet::build(&zones);
+
     let mut by_target: std::collections::BTreeMap<String, usize> = std::collections::BTreeMap::new();
     for range in observed_ranges() {
         let found = set.candidates(&range);
         let candidates = found.known().unwrap();
         *by_target.entry(candidates.zones[0].target.clone()).or_default() += 1;
     }
+
     // The counts match `system.replication_stats` of such a cluster: 35 + 2 ranges in database system (the
     // two tables with their own configuration inherit its factor), 1 meta, 2 system, 1 liveness, and 18 in
     // the default zone.
@@ -178,7 +190,9 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
         replicas: vec![],
         learners: vec![],
     };
+
     let found = set.candidates(&range);
+
     let targets: Vec<_> = found.known().unwrap().zones.iter().map(|z| z.target.as_str()).collect();
     assert_eq!(
         targets,
@@ -188,6 +202,7 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
             "PARTITION b OF INDEX app.public.pt@primary"
         ]
     );
+
     let nowhere = RangeRow { start_key: "?".into(), ..range };
     assert!(set.candidates(&nowhere).why_unknown().is_some());
 }

@@ -369,9 +369,11 @@ mod tests {
 
     #[test]
     fn a_violation_displays_as_one_line() {
-        let v = Violation { rule: "stop-once", step: Some(4), message: "m".into(), source: "s" };
-        assert_eq!(v.to_string(), "stop-once, step 5: m (s)");
-        let v = Violation { step: None, ..v };
-        assert_eq!(v.to_string(), "stop-once: m (s)");
+        // Steps are counted from 0, but shown from 1.
+        let violation = Violation { rule: "stop-once", step: Some(4), message: "m".into(), source: "s" };
+        assert_eq!(violation.to_string(), "stop-once, step 5: m (s)");
+
+        let violation = Violation { step: None, ..violation };
+        assert_eq!(violation.to_string(), "stop-once: m (s)");
     }
 }

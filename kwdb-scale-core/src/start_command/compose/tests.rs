@@ -59,15 +59,19 @@ fn paths_and_ports_are_those_of_the_machine() {
 
 #[test]
 fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() {
-    let third = |text: &str, unit: &str, file| {
-        Compose::parse(text).command(&Environment::from_file(unit), file)[2].clone()
+    let first_flag = |text: &str, unit_environment: &str, container_file| {
+        Compose::parse(text).command(&Environment::from_file(unit_environment), container_file)[2].clone()
     };
-    let file = Some("KAIWUDB_START_ARG=\"--cache=1\"");
-    let escaped = INSTALLERS.replace(" $KAI", " $$KAI");
-    assert_eq!(third(INSTALLERS, "", file), "--certs-dir=/kaiwudb/certs");
-    assert_eq!(third(INSTALLERS, "KAIWUDB_START_ARG=--cache=2", file), "--cache=2");
-    assert_eq!(third(&escaped, "KAIWUDB_START_ARG=--cache=2", file), "--cache=1");
-    assert_eq!(third(&escaped, "", None), "$KAIWUDB_START_ARG");
+    let container_file = Some("KAIWUDB_START_ARG=\"--cache=1\"");
+    let doubled = INSTALLERS.replace(" $KAI", " $$KAI");
+
+    assert_eq!(first_flag(INSTALLERS, "", container_file), "--certs-dir=/kaiwudb/certs");
+    assert_eq!(first_flag(INSTALLERS, "KAIWUDB_START_ARG=--cache=2", container_file), "--cache=2");
+
+    assert_eq!(first_flag(&doubled, "KAIWUDB_START_ARG=--cache=2", container_file), "--cache=1");
+
+    // Without the container's file, the variable cannot be expanded.
+    assert_eq!(first_flag(&doubled, "", None), "$KAIWUDB_START_ARG");
 }
 
 fn on_machine(text: &str) -> Vec<String> {
@@ -280,14 +284,17 @@ fn one_refusal_names_every_unsupported_line_without_its_children() {
 #[test]
 fn settings_differ_in_everything_but_the_hosts_own_values() {
     let ours = Compose::parse(INSTALLERS).settings();
-    let differing = |text: &str| {
+    let differing_keys = |text: &str| {
         let theirs = Compose::parse(text).settings().into_iter();
         Vec::from_iter(theirs.filter(|(key, value)| ours.get(key) != Some(value)).map(|(key, _)| key))
             .join(" ")
     };
-    assert_eq!(differing(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
-    assert_eq!(differing(&extended()), "logging mem_limit volumes");
+
+    // The data directory and the port are the host's own.
+    assert_eq!(differing_keys(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
+
+    assert_eq!(differing_keys(&extended()), "logging mem_limit volumes");
     let other =
         INSTALLERS.replace("on-failure", "always").replace("/kaiwudb/lib", "/lib").replace("1.500", "2");
-    assert_eq!(differing(&other), "deploy environment restart");
+    assert_eq!(differing_keys(&other), "deploy environment restart");
 }

@@ -99,6 +99,8 @@ fn only_reports_that_no_members_ca_can_be_read_for_comparison() {
 fn a_node_may_have_a_separate_client_certificate() {
     let mut scene = Scene::secure();
     let dir = scene.certs_dir(NEW);
+
+    // With client.node.crt beside it, node.crt needs to be valid only for a server.
     for ending in ["crt", "key"] {
         let mut copy = dir.file(&format!("node.{ending}")).unwrap().clone();
         copy.name = format!("client.node.{ending}");
@@ -112,6 +114,7 @@ fn a_node_may_have_a_separate_client_certificate() {
     certificate_of(scene.certs_dir(NEW), "client.node.crt").common_name = Some("other".into());
     scene.assert_join_refused("host-certificates", &["client.node.crt has the common name 'other'"]);
 
+    // Remove client.node.key, which was added last.
     scene.certs_dir(NEW).files.pop();
     scene.assert_join_refused("host-certificates", &["there is no", "client.node.key"]);
 }

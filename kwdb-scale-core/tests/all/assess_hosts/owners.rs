@@ -201,6 +201,7 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     scene.machine(LEAVING).processes = Fact::Known(vec![other]);
     assert_eq!(owner_refusal(&scene), None);
 
+    // A unit owns the container, and would start it again.
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Container { engine: "docker".into(), name: "kw5".into() };
     let returns = Some("unit kw5.service owns it; name that unit".into());

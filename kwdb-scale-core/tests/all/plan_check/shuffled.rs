@@ -155,11 +155,12 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
 fn oracle_accepts_valid_plans_and_rejects_those_missing_a_step() {
     for (name, world) in WORLDS.iter() {
         assert_eq!(first_unsafe_step(&world.plan), None, "{name}");
-        for a in 0..world.plan.steps.len() {
+
+        for index in 0..world.plan.steps.len() {
             let mut shorter = world.plan.clone();
-            let gone = shorter.steps.remove(a);
-            if matches!(gone, Step::Mark { .. } | Step::AwaitEmpty { .. } | Step::Verify { .. }) {
-                assert!(first_unsafe_step(&shorter).is_some(), "{name} without {gone:?}");
+            let removed = shorter.steps.remove(index);
+            if matches!(removed, Step::Mark { .. } | Step::AwaitEmpty { .. } | Step::Verify { .. }) {
+                assert!(first_unsafe_step(&shorter).is_some(), "{name} without {removed:?}");
             }
         }
     }

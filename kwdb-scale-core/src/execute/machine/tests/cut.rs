@@ -19,14 +19,17 @@ fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
 
 #[test]
 fn a_partitioned_node_is_not_reported_as_removed() {
-    let (world, end, _) = cut_when_empty(None);
+    let never_heals = None;
+    let (world, end, _) = cut_when_empty(never_heals);
+
     assert!(world.nodes[&4].up);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed);
     assert!(stopped.message.contains("proof that the process of h4 (node 4) has ended"), "{stopped:?}");
     assert!(stopped.evidence[0].contains("may only be disconnected"), "{stopped:?}");
-    let next = stopped.next.join("\n");
-    assert!(next.contains("make host h4 reachable") && !next.contains("do nothing"), "{next}");
+
+    let advice = stopped.next.join("\n");
+    assert!(advice.contains("make host h4 reachable") && !advice.contains("do nothing"), "{advice}");
 }
 
 #[test]

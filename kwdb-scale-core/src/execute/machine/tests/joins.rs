@@ -62,17 +62,27 @@ fn undo(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64)
 
 #[test]
 fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
+    let leftovers = ["/etc/kaiwudb/before-join on host h8"];
+    let a_few_polls = 8;
+    let for_ever = 9999;
     let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
+
     // The model panics if certificates are restored while the script still runs.
-    let (end, times, _) = undo(joining(), 8, &["/etc/kaiwudb/before-join on host h8"]);
+    let (end, restore_count, _) = undo(joining(), a_few_polls, &leftovers);
     assert!(matches!(end, End::Undone(_)), "{end:?}");
-    assert_eq!(times, 1);
+    assert_eq!(restore_count, 1);
+
     // The script cleaned up after itself, so nothing has to be restored.
-    let (end, times, seconds) = undo(joining(), 8, &[]);
-    assert!(matches!(end, End::Undone(_)) && times == 0 && seconds > 0, "{times} {seconds} {end:?}");
-    let (end, times, _) = undo(joining(), 9999, &["/etc/kaiwudb/before-join on host h8"]);
+    let (end, restore_count, seconds) = undo(joining(), a_few_polls, &[]);
+    assert!(
+        matches!(end, End::Undone(_)) && restore_count == 0 && seconds > 0,
+        "{restore_count} {seconds} {end:?}"
+    );
+
+    // The script never ends, so the undo stops without restoring anything.
+    let (end, restore_count, _) = undo(joining(), for_ever, &leftovers);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
-    assert_eq!((stopped.reason, times), (StopReason::Deadline, 0), "{stopped:?}");
+    assert_eq!((stopped.reason, restore_count), (StopReason::Deadline, 0), "{stopped:?}");
     assert!(stopped.message.contains("deploy.sh join on host h8 (process 17) to end"), "{stopped:?}");
 }
 
@@ -133,11 +143,15 @@ fn executes_alternating_joins_and_removals() {
     let nodes = [4, 5].map(|n| NodeRef::Id(NodeId(n))).to_vec();
     let options = Options { batch: NonZeroU32::new(1), ..Options::default() };
     let mut plan = make_plan_with(options, &world, Goal::Replace { nodes, hosts: vec![host(8), host(9)] });
-    let second = plan.steps.iter().rposition(|step| matches!(step, Step::Join { .. })).unwrap();
-    let join = plan.steps.remove(second);
-    let stopped = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
-    plan.steps.insert(stopped + 1, join);
+
+    // Move the second join behind the first stop.
+    let second_join = plan.steps.iter().rposition(|step| matches!(step, Step::Join { .. })).unwrap();
+    let join = plan.steps.remove(second_join);
+    let first_stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
+    plan.steps.insert(first_stop + 1, join);
+
     let (world, end, records) = Run::new(world, plan).run(&[]);
+
     assert!(matches!(end, End::Done(_)), "{end:?}");
     prove_end(&world, &[4, 5], &[8, 9], &end);
     let acts = records.iter().filter_map(|record| match record {

@@ -95,16 +95,19 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         |act| matches!(act, Act::Stop { .. }),
     ];
     let scale_in = || Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
+
     for act in acts {
         let world = World::new(5);
         let plan = make_plan(&world, scale_in());
         let mut run = Run::new(world, plan);
         run.away = Some((act, 60));
+
         let (world, end, records) = run.run(&[]);
+
         assert!(matches!(end, End::Done(_)), "{end:?}");
         prove_end(&world, &[4], &[], &end);
-        let failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
-        let tries = records.iter().filter(failed).count();
+        let has_failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
+        let tries = records.iter().filter(has_failed).count();
         assert!((4..=10).contains(&tries), "tried again {tries} times in a minute");
 
         // If the host stays unreachable, the operation stops within minutes and reports the number of
@@ -113,8 +116,11 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let plan = make_plan(&world, scale_in());
         let begun = world.now;
         let mut run = Run::new(world, plan);
-        run.away = Some((act, 86_400));
+        let one_day = 86_400;
+        run.away = Some((act, one_day));
+
         let (world, end, _) = run.run(&[]);
+
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
         assert!(stopped.message.contains("times in 2m: refused"), "{}", stopped.message);
@@ -124,6 +130,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
 
 #[test]
 fn scale_in_and_scale_out_succeed_without_faults() {
+    // Two nodes leave together.
     let world = World::new(5);
     let nodes = vec![NodeRef::Id(NodeId(4)), NodeRef::Host(host(5))];
     let plan = make_plan(&world, Goal::ScaleIn { nodes });
@@ -133,6 +140,7 @@ fn scale_in_and_scale_out_succeed_without_faults() {
     let marks = records.iter().filter(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. })).count();
     assert_eq!(marks, 1, "all targets are marked in one command");
 
+    // Three nodes leave in batches.
     let world = World::new(6);
     let nodes = [4, 5, 6].map(|n| NodeRef::Id(NodeId(n))).to_vec();
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
@@ -146,6 +154,7 @@ fn scale_in_and_scale_out_succeed_without_faults() {
     });
     assert_eq!(marked.collect::<Vec<_>>(), [2, 1], "in batches of two");
 
+    // Two hosts join.
     let plan = make_plan(&World::new(3), Goal::ScaleOut { hosts: vec![host(7), host(8)] });
     let (world, end, _) = Run::new(World::new(3), plan).run(&[]);
     assert!(matches!(end, End::Done(_)), "{end:?}");
@@ -157,12 +166,14 @@ fn a_stalled_decommission_lists_the_remaining_ranges() {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     world.moving = false;
-    let left = world.replicas(4);
+    let replicas_left = world.replicas(4);
+
     let (_, end, _) = Run::new(world, plan).run(&[]);
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled);
     let ranges = stopped.evidence.iter().filter(|line| line.contains("of app.kv"));
-    assert_eq!(ranges.count() as u64, left, "{stopped:?}");
+    assert_eq!(ranges.count() as u64, replicas_left, "{stopped:?}");
     assert!(stopped.evidence.iter().any(|line| line.contains("(node 4) stays marked")), "{stopped:?}");
 }
 
@@ -212,26 +223,35 @@ fn join_waits_until_the_node_reports_ready() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.not_ready = 5;
+
     let (world, end, _) = Run::new(world, plan).run(&[]);
+
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert!(world.details.iter().any(|line| line.contains("it is ready")), "{:?}", world.details);
-    assert_eq!(world.not_ready, 0);
+    assert_eq!(world.not_ready, 0, "it was asked again after each answer 'not ready'");
 }
 
 #[test]
 fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
-    let seconds = |node: u32, copy_takes: i64| {
+    let scale_out_seconds = |copy_target: u32, copy_takes: i64| {
         let mut world = World::new(3);
         let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
         let began = world.now;
-        world.copying = Some((node, began + jiff::SignedDuration::from_secs(copy_takes)));
+        world.copying = Some((copy_target, began + jiff::SignedDuration::from_secs(copy_takes)));
+
         let (world, end, _) = Run::new(world, plan).run(&[]);
         assert!(matches!(end, End::Done(_)), "{end:?}");
         world.now.duration_since(began).as_secs()
     };
-    let without = seconds(4, 0);
-    assert!((300..300 + without).contains(&seconds(4, 300)), "{} s", seconds(4, 300));
-    assert_eq!(seconds(1, 100_000), without);
+
+    let new_node = 4;
+    let old_member = 1;
+    let without_copy = scale_out_seconds(new_node, 0);
+
+    let with_copy = scale_out_seconds(new_node, 300);
+    assert!((300..300 + without_copy).contains(&with_copy), "{with_copy} s");
+
+    assert_eq!(scale_out_seconds(old_member, 100_000), without_copy);
 }
 
 #[test]
@@ -239,7 +259,11 @@ fn an_outage_is_reported_at_once_with_each_error() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.moving = false;
-    let waiting_for = run_with_step(world, plan, |world| world.silent.extend(1..=4)).1.remove(0);
+
+    // Every node falls silent just as the new one is started.
+    let (_, waits) = run_with_step(world, plan, |world| world.silent.extend(1..=4));
+
+    let waiting_for = &waits[0];
     for words in [
         "none has since",
         "this machine may be cut off",
@@ -252,40 +276,49 @@ fn an_outage_is_reported_at_once_with_each_error() {
 
 #[test]
 fn sends_fewer_requests_while_the_replicate_queues_grow() {
-    let asked = |filling: bool| {
+    let count_requests = |queues_grow: bool| {
         let mut world = World::new(4);
         // Use enough ranges for several rounds of requests, before polling speeds up near the end.
         world.ranges = vec![world.ranges; 40].concat();
         let nodes = vec![NodeRef::Id(NodeId(4))];
         let plan = make_plan_at(Pace::Full, &world, Goal::ScaleIn { nodes });
-        (world.queue, world.filling) = (Queue::Says(Enqueued::Processed), filling);
+        world.queue = Queue::Says(Enqueued::Processed);
+        world.filling = queues_grow;
+
         let (world, end, _) = Run::new(world, plan).run(&[]);
         assert!(matches!(end, End::Done(_)), "{end:?}");
         world.asked.len()
     };
-    let calm = asked(false);
-    let busy = asked(true);
-    assert!(busy > 0 && busy * 2 <= calm, "{busy} of {calm}");
+
+    let with_steady_queues = count_requests(false);
+    let with_growing_queues = count_requests(true);
+
+    assert!(
+        with_growing_queues > 0 && with_growing_queues * 2 <= with_steady_queues,
+        "{with_growing_queues} of {with_steady_queues}"
+    );
 }
 
 /// With a fifth node, ranges with a replication factor of five need two more replicas. Each gets them when
 /// the scanner reaches it, or immediately on request.
 #[test]
 fn requests_to_process_ranges_speed_up_a_scale_out() {
+    // Returns the seconds that the scale-out took, and the number of requests.
     let scale_out_at = |pace: Pace, queue: Queue| {
         let mut world = World::new(4);
         world.factor = 5;
         let plan = make_plan_at(pace, &world, Goal::ScaleOut { hosts: vec![host(7)] });
         world.queue = queue;
         let began = world.now;
+
         let (world, end, _) = Run::new(world, plan).run(&[]);
         prove_end(&world, &[], &[7], &end);
         assert!(matches!(end, End::Done(_)), "{end:?}");
         (world.now.duration_since(began).as_secs(), world.asked.len())
     };
 
-    let (unaided, none) = scale_out_at(Pace::Server, Queue::Works);
-    assert_eq!(none, 0);
+    let (unaided, unaided_requests) = scale_out_at(Pace::Server, Queue::Works);
+    assert_eq!(unaided_requests, 0);
 
     for pace in [Pace::Tail, Pace::Full] {
         let (quick, asked) = scale_out_at(pace, Queue::Works);
@@ -303,13 +336,17 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
 fn a_stalled_decommission_quotes_the_servers_error() {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
-    let words = "0 of 3 live stores are able to take a new replica for the range";
-    (world.moving, world.queue) = (false, Queue::Says(Enqueued::Failed(words.into())));
-    let left = world.replicas(4) as usize;
+    let server_error = "0 of 3 live stores are able to take a new replica for the range";
+    world.moving = false;
+    world.queue = Queue::Says(Enqueued::Failed(server_error.into()));
+    let replicas_left = world.replicas(4) as usize;
+
     let (_, end, _) = Run::new(world, plan).run(&[]);
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
-    let reported = stopped.evidence.iter().filter(|e| e.contains(words)).count();
-    assert!(stopped.reason == StopReason::Stalled && reported == left, "{left} left: {:?}", stopped.evidence);
+    let reported = stopped.evidence.iter().filter(|e| e.contains(server_error)).count();
+    assert_eq!(stopped.reason, StopReason::Stalled, "{stopped:?}");
+    assert_eq!(reported, replicas_left, "once for each replica: {:?}", stopped.evidence);
 }
 
 #[test]
@@ -318,12 +355,14 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
     let mut later = world;
     later.nodes.get_mut(&2).unwrap().up = false;
+
     let (after, end, records) = Run::new(later, plan).run(&[]);
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Refused);
     assert!(stopped.evidence.iter().any(|e| e.contains("node 2: class: was member, is dead")), "{stopped:?}");
     assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })));
-    assert!(!after.nodes[&5].bit);
+    assert!(!after.nodes[&5].bit, "node 5 must not be marked");
 }
 
 /// A member dies just after the preflight passed. That counts as drift from the plan and is refused, instead
@@ -332,12 +371,16 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
 fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
+
     let (after, end, records) = Run::new(world, plan).run(&[Mishap::Nothing, Mishap::KillStaying]);
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Refused, "{stopped:?}");
     assert!(stopped.evidence.iter().any(|e| e.contains("node 1: class: was member, is dead")), "{stopped:?}");
     assert!(records.contains(&Record::Admitted), "the preflight had passed");
-    assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })) && !after.nodes[&5].bit);
+    assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })));
+    assert!(!after.nodes[&5].bit, "node 5 must not be marked");
+
     // If the member returns in time, the operation succeeds.
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
@@ -351,26 +394,33 @@ fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
 fn undo_recommissions_the_node() {
     let world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
-    let mishaps: Vec<Mishap> =
-        [Mishap::Freeze].into_iter().chain(vec![Mishap::Nothing; 8]).chain([Mishap::CancelUndo]).collect();
+
+    // No replica moves, so the node is still decommissioning when the undo is requested.
+    let mut mishaps = vec![Mishap::Freeze];
+    mishaps.extend(vec![Mishap::Nothing; 8]);
+    mishaps.push(Mishap::CancelUndo);
+
     let (world, end, _) = Run::new(world, plan).run(&mishaps);
+
     assert!(matches!(end, End::Undone(_)), "{end:?}");
-    assert!(!world.nodes[&4].bit && world.nodes[&4].up);
+    assert!(!world.nodes[&4].bit && world.nodes[&4].up, "node 4 must be unmarked and running");
 }
 
 /// The executor was killed while a mark was in flight. The mark takes effect later, so the undo must wait for
 /// it.
 #[test]
 fn undo_waits_for_a_decommission_command_in_flight() {
-    for seconds in [1, 8, 29] {
+    for seconds_in_flight in [1, 8, 29] {
         let world = World::new(4);
         let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
-        let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds)]);
+
+        let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
+
         assert!(matches!(end, End::Undone(_)), "{end:?}");
         prove_end(&world, &[4], &[], &end);
         assert!(!world.nodes[&4].bit && world.nodes[&4].up, "the mark is left");
-        let back = |r: &&Record| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. });
-        assert_eq!(records.iter().filter(back).count(), 1);
+        let is_recommission = |r: &&Record| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. });
+        assert_eq!(records.iter().filter(is_recommission).count(), 1);
     }
 }
 
@@ -379,11 +429,14 @@ fn undo_waits_for_a_decommission_command_in_flight() {
 fn undo_times_out_if_the_decommission_command_keeps_running() {
     let world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
-    let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(200)]);
+    let seconds_in_flight = 200;
+
+    let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Deadline, "{stopped:?}");
     assert!(stopped.message.contains("the mark is still running after"), "{stopped:?}");
-    assert!(!world.orphans.is_empty());
+    assert!(!world.orphans.is_empty(), "the command is still in flight");
 }
 
 /// If it cannot be checked whether the mark still runs, the undo first waits for the mark's full deadline.
@@ -394,7 +447,10 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     let mut plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     plan.policy.join_deadline = plan.policy.act_deadline;
     world.blind = true;
-    let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(8)]);
+    let seconds_in_flight = 8;
+
+    let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
+
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert!(!world.nodes[&4].bit && world.nodes[&4].up, "the mark is left");
 }

@@ -20,16 +20,21 @@ fn overlaps(older: &Ledger, newer: &Ledger) -> Vec<String> {
 fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     let mark = |nodes: &[u32]| Act::Mark { nodes: nodes.iter().map(|n| NodeId(*n)).collect() };
     let intent = |act| Record::Intent { step: 0, act };
+    let no_conflict: [&str; 0] = [];
     let mut older = begun(leaving(&[4]));
     older.apply(&intent(mark(&[4]))).unwrap();
+
     let mut newer = begun(leaving(&[4]));
-    assert_eq!(overlaps(&older, &newer), [""; 0], "it has changed nothing yet");
+    assert_eq!(overlaps(&older, &newer), no_conflict, "it has changed nothing yet");
+
     newer.apply(&intent(mark(&[3]))).unwrap();
-    assert_eq!(overlaps(&older, &newer), [""; 0], "another node");
+    assert_eq!(overlaps(&older, &newer), no_conflict, "another node");
+
     newer.apply(&intent(mark(&[4]))).unwrap();
     assert_eq!(overlaps(&older, &newer), ["node 4"]);
+
     newer.apply(&Record::Ended { end: End::Undone(Vec::new()) }).unwrap();
-    assert_eq!(overlaps(&older, &newer), [""; 0], "what was undone is nobody's work");
+    assert_eq!(overlaps(&older, &newer), no_conflict, "what was undone is nobody's work");
 }
 
 #[test]

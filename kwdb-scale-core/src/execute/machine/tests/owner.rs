@@ -49,7 +49,9 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
         let mut world = World::new(4);
         world.process = Some(process);
         let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+
         let (world, end, _) = Run::new(world, plan).run(&[]);
+
         assert!(matches!(end, End::Done(_)), "{end:?}");
         prove_end(&world, &[4], &[], &end);
     }
@@ -62,7 +64,9 @@ fn reports_a_node_that_is_restarted_after_its_stop() {
         let mut world = World::new(4);
         world.restarts_after = Some(seconds);
         let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+
         let (world, end, _) = Run::new(world, plan).run(&[]);
+
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert!(stopped.message.contains("restarted by something else"), "{seconds}: {stopped:?}");
         assert!(world.nodes[&4].up);

@@ -218,15 +218,17 @@ proptest! {
     #[test]
     fn scale_in_breaks_no_safety_rule_under_random_faults(
         mishaps in prop::collection::vec(mishap(), 0..60),
-        leave in 1..4_u32,
+        leaving_count in 1..4_u32,
         batch in prop::option::of((1..3_u32).prop_map(|n| NonZeroU32::new(n).unwrap())),
     ) {
         let mut world = World::new(6);
+        // In about half of the cases, a service manager owns the processes.
         world.owned = mishaps.len() % 2 == 1;
-        let nodes = (0..leave).map(|n| NodeRef::Id(NodeId(6 - n))).collect();
+        let nodes = (0..leaving_count).map(|n| NodeRef::Id(NodeId(6 - n))).collect();
         let options = Options { batch, ..Options::default() };
         let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
         let leaving: Vec<u32> = plan.leaving.iter().map(|l| l.node.0).collect();
+
         let (world, end, _) = Run::new(world, plan).run(&mishaps);
         prove_end(&world, &leaving, &[], &end);
     }
@@ -248,9 +250,11 @@ proptest! {
     #[ignore = "slow"]
     fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {
         let mut world = World::new(4);
+        // In about half of the cases, a service manager owns the processes.
         world.owned = mishaps.len() % 2 == 1;
         let nodes = vec![NodeRef::Id(NodeId(4))];
         let plan = make_plan(&world, Goal::Replace { nodes, hosts: vec![host(8)] });
+
         let (world, end, _) = Run::new(world, plan).run(&mishaps);
         prove_end(&world, &[4], &[8], &end);
     }

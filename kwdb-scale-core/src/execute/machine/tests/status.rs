@@ -14,12 +14,16 @@ fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
 
 #[test]
 fn asks_two_members_before_a_node_counts_as_empty() {
-    for (status, through) in [(Some(BTreeMap::new()), "asked"), (None, "asked in vain")] {
+    let no_replicas = Some(BTreeMap::new());
+    let no_answer = None;
+
+    for (status, case) in [(no_replicas, "asked"), (no_answer, "asked in vain")] {
         let (world, end, records) = scale_in(status);
-        assert!(matches!(end, End::Done(_)), "{through}: {end:?}");
-        assert_eq!(world.status_through, BTreeSet::from([vec![1, 2]]), "{through}");
-        let marks = |r: &&Record| matches!(r, Record::Intent { act: Act::Mark { .. }, .. });
-        assert_eq!(records.iter().filter(marks).count(), 1, "{through}");
+
+        assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
+        assert_eq!(world.status_through, BTreeSet::from([vec![1, 2]]), "{case}");
+        let is_mark = |r: &&Record| matches!(r, Record::Intent { act: Act::Mark { .. }, .. });
+        assert_eq!(records.iter().filter(is_mark).count(), 1, "{case}");
     }
 }
 
@@ -27,11 +31,16 @@ fn asks_two_members_before_a_node_counts_as_empty() {
 #[test]
 fn node_is_not_stopped_while_one_member_still_counts_replicas_on_it() {
     for member in [1, 2] {
-        let (world, end, records) = scale_in(Some(BTreeMap::from([(member, 3)])));
+        let replicas_by_member = BTreeMap::from([(member, 3)]);
+
+        let (world, end, records) = scale_in(Some(replicas_by_member));
+
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
         let words = format!("h4 (node 4) to show no replicas (h{member}:26257 reports 3)");
         assert!(stopped.message.contains(&words), "{stopped:?}");
+
+        // The node is empty, but it stays marked and running.
         assert!(world.nodes[&4].up && world.nodes[&4].bit && world.replicas(4) == 0);
         assert!(!records.iter().any(|r| matches!(r, Record::Intent { act: Act::Stop { .. }, .. })));
     }

@@ -135,8 +135,11 @@ mod tests {
             facts.setup.mapping = published.map(|ports| Mapping { ports, mounts: Vec::new() });
             node_listens(&facts, &Address::new("10.0.0.4:27257"))
         };
-        assert!(listens(None));
+
+        assert!(listens(None), "no container");
         assert!(listens(Some(Vec::new())), "network_mode: host");
+
+        // Docker itself listens on a published port.
         assert!(!listens(Some(vec![(27257, 27257)])));
     }
 }

@@ -62,14 +62,22 @@ async fn a_custom_issuer_provides_the_certificates_of_a_host() {
     machine.with_old();
     let kwbase = Kwbase::new(Arc::new(Here::default()), [machine.host.clone()]).unwrap();
     let kwbase = kwbase.with_authority(Authority::new(Arc::new(Vault)));
-    let error = kwbase.install(&job(Certificates::Archive, false)).await.unwrap_err();
+
+    // This issuer cannot provide an archive, so the old certificates stay.
+    let error = kwbase.install(&job(Certificates::Archive, HAS_OLD_SET)).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unsupported);
     assert!(error.to_string().contains("the vault does not export its private key"), "{error}");
     machine.is_old();
-    kwbase.install(&job(Certificates::Issue, false)).await.unwrap();
+
+    // It can issue certificates.
+    kwbase.install(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap();
     machine.is_new();
-    assert_eq!(kwbase.look(&job(Certificates::Issue, false)).await.unwrap().faults, Vec::<String>::new());
-    kwbase.restore(&job(Certificates::Issue, false)).await.unwrap();
+    assert_eq!(
+        kwbase.look(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap().faults,
+        Vec::<String>::new()
+    );
+
+    kwbase.restore(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap();
     machine.is_old();
 }
 
@@ -83,25 +91,30 @@ async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
         println!("not run: there is no openssl");
         return;
     }
+
     for (method, what) in [(Certificates::Issue, "issue"), (Certificates::Archive, "archive")] {
-        for (text, words) in
+        for (bad_key, words) in
             [(data("client.root.key"), "is not the key of"), (KEY.to_owned(), "not a PEM private key")]
         {
             let machine = Machine::new(&format!("key {what} {words}"));
             let kwbase = kwbase(&machine, Here::default());
-            let told = |lines: &[String]| lines.iter().any(|l| l.contains("node.key") && l.contains(words));
+            let names_the_fault =
+                |lines: &[String]| lines.iter().any(|l| l.contains("node.key") && l.contains(words));
             machine.with_old();
-            fs::write(machine.root.join("node.key"), &text).unwrap();
-            let error = kwbase.install(&job(method, false)).await.unwrap_err();
-            assert!(told(&[error.to_string()]), "{error}");
+
+            // A bad key from the issuer is not installed.
+            fs::write(machine.root.join("node.key"), &bad_key).unwrap();
+            let error = kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap_err();
+            assert!(names_the_fault(&[error.to_string()]), "{error}");
             machine.is_old();
 
+            // A key that goes bad after the installation is found on the host.
             fs::write(machine.root.join("node.key"), data("node.key")).unwrap();
-            kwbase.install(&job(method, false)).await.unwrap();
-            assert_eq!(kwbase.look(&job(method, false)).await.unwrap().faults, Vec::<String>::new());
-            fs::write(machine.dir().join("node.key"), &text).unwrap();
-            let look = kwbase.look(&job(method, false)).await.unwrap();
-            assert!(told(&look.faults), "{:?}", look.faults);
+            kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap();
+            assert_eq!(kwbase.look(&job(method, HAS_OLD_SET)).await.unwrap().faults, Vec::<String>::new());
+            fs::write(machine.dir().join("node.key"), &bad_key).unwrap();
+            let look = kwbase.look(&job(method, HAS_OLD_SET)).await.unwrap();
+            assert!(names_the_fault(&look.faults), "{:?}", look.faults);
         }
     }
 }
@@ -121,7 +134,7 @@ async fn a_failed_installation_removes_the_staged_files() {
 
     let install = async |machine: &Machine, fails: Here| {
         let kwbase = kwbase(machine, fails);
-        let job = job(Certificates::Issue, true);
+        let job = job(Certificates::Issue, NO_OLD_SET);
         let error = kwbase.install(&job).await.unwrap_err();
         (error, kwbase.look(&job).await.unwrap())
     };

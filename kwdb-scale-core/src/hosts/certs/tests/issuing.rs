@@ -9,6 +9,7 @@ async fn issuing_certificates_leaves_no_temporary_files() {
     let found = issuer.authority(Duration::from_secs(20)).await.unwrap();
     assert_eq!((found.certificate.fingerprint, found.can_sign), (authority(), Fact::Known(true)));
     assert_eq!(found.build, Some(Fact::Known("V3.2.1".to_owned())));
+
     let set = issuer.issue(&order(&["10.0.0.5", "n5.example.com"])).await.unwrap();
     assert_eq!(set.faults(&order(&["10.0.0.5"])), Vec::<String>::new());
     assert!(set.faults(&order(&["10.0.0.6"]))[0].contains("10.0.0.6"));
@@ -17,32 +18,37 @@ async fn issuing_certificates_leaves_no_temporary_files() {
     let log = fs::read_to_string(machine.root.join("log")).unwrap();
     assert!(log.contains("-- 10.0.0.5 n5.example.com") && log.contains("-- root"), "{log}");
 
-    // A failure leaves nothing either. Files that an interruption left are found and removed by their tag.
+    // A failure leaves nothing either.
     fs::write(machine.root.join("broken"), "").unwrap();
     assert!(issuer.issue(&order(&["10.0.0.5"])).await.is_err());
     assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
+
+    // Files that an interruption left are found and removed by their tag.
     let left = machine.root.join(format!("tmp/kwdb-scale-{TAG}.aaaaaa"));
     fs::create_dir(&left).unwrap();
     fs::create_dir(machine.root.join("tmp/kwdb-scale-another")).unwrap();
     let found = issuer.leftovers(TAG, Duration::from_secs(20)).await.unwrap();
     assert!(found.len() == 1 && found[0].contains("aaaaaa"), "{found:?}");
     issuer.clean(TAG, Duration::from_secs(20)).await.unwrap();
-    assert_eq!(machine.temporary().len(), 1);
+    assert_eq!(machine.temporary().len(), 1, "the directory with another tag stays");
 }
 
 #[tokio::test]
 async fn issuing_fails_for_an_unexpected_ca_or_an_unsafe_name() {
     let machine = Machine::new("refuse");
-    let other = Certificate::from_pem(&data("../other-ca.crt")).unwrap().fingerprint;
-    let wrong = IssueOrder { authority: other, ..order(&["10.0.0.5"]) };
-    assert!(machine.issuer().issue(&wrong).await.unwrap_err().to_string().contains("different CA"));
+
+    let other_ca = Certificate::from_pem(&data("../other-ca.crt")).unwrap().fingerprint;
+    let for_other_ca = IssueOrder { authority: other_ca, ..order(&["10.0.0.5"]) };
+    assert!(machine.issuer().issue(&for_other_ca).await.unwrap_err().to_string().contains("different CA"));
+
     for name in ["", "-h", "--certs-dir=/x", "$(touch x)", "a b", "a\nb", "`x`", "é"] {
         let refused = machine.issuer().issue(&order(&[name])).await.unwrap_err();
         assert_eq!(refused.kind(), PortErrorKind::Config, "{name}");
     }
     assert!(machine.issuer().issue(&order(&[])).await.is_err());
     assert!(machine.issuer().clean("../x", Duration::from_secs(5)).await.is_err());
-    assert!(!machine.root.join("log").exists());
+
+    assert!(!machine.root.join("log").exists(), "kwbase must not have been asked to issue anything");
 }
 
 #[tokio::test]
@@ -54,33 +60,43 @@ async fn inspecting_the_ca_reports_a_bad_key_or_program() {
             std::process::Command::new("openssl").args(args).current_dir(machine.root.join("ca")).output();
         made.is_ok_and(|made| made.status.success())
     };
+
     // Without openssl, the result is unknown and names that reason.
-    let told = openssl(&["version"]);
-    let expect = |found: Option<Fact<KeyMatch>>, known: KeyMatch| {
-        if told {
+    let has_openssl = openssl(&["version"]);
+    let assert_key_match = |found: Option<Fact<KeyMatch>>, known: KeyMatch| {
+        if has_openssl {
             assert_eq!(found, Some(Fact::Known(known)));
         } else {
             assert!(found.unwrap().why_unknown().unwrap().contains("no openssl"));
         }
     };
+
+    // The file is readable by everyone, and holds no real key.
     let key = machine.root.join("ca/ca.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     assert_eq!(look().await.key_mode, Some(0o644));
-    expect(look().await.key, KeyMatch::NoKey);
+    assert_key_match(look().await.key, KeyMatch::NoKey);
+
+    // A real key, but not that of the certificate.
     openssl(&["genrsa", "-out", "ca.key", "2048"]);
-    expect(look().await.key, KeyMatch::Differs);
+    assert_key_match(look().await.key, KeyMatch::Differs);
+
+    // A certificate that is made from this key.
     openssl(&["req", "-x509", "-key", "ca.key", "-subj", "/CN=KWDB CA", "-out", "ca.crt"]);
-    expect(look().await.key, KeyMatch::Fits);
+    assert_key_match(look().await.key, KeyMatch::Fits);
+
+    // No key file.
     fs::remove_file(machine.root.join("ca/ca.key")).unwrap();
     let found = look().await;
     assert_eq!((found.can_sign, found.key, found.key_mode), (Fact::Known(false), None, None));
 
+    // The program fails, then is not executable, and then is missing.
     let program = machine.root.join("kwbase");
-    let build = async || look().await.build.unwrap().why_unknown().unwrap().to_owned();
+    let why_no_build = async || look().await.build.unwrap().why_unknown().unwrap().to_owned();
     fs::write(&program, "#!/bin/sh\necho no kwbase; exit 3\n").unwrap();
-    assert!(build().await.contains("exit code 3: no kwbase"));
+    assert!(why_no_build().await.contains("exit code 3: no kwbase"));
     fs::set_permissions(&program, fs::Permissions::from_mode(0o644)).unwrap();
-    assert!(build().await.contains("it is not an executable file"));
+    assert!(why_no_build().await.contains("it is not an executable file"));
     fs::remove_file(&program).unwrap();
-    assert!(build().await.contains("the program is not there"));
+    assert!(why_no_build().await.contains("the program is not there"));
 }

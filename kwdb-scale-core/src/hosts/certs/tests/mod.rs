@@ -20,6 +20,14 @@ use crate::ports::{
 };
 use crate::topology::{Address, HostName};
 
+// Values of `fresh`, which is `true` if the host had no certificates before.
+const NO_OLD_SET: bool = true;
+const HAS_OLD_SET: bool = false;
+/// A value of `drop_ca_key`: the host has no key of another CA.
+const SAME_CA: bool = false;
+/// A value of `keep_ca_key`: the installation did not leave the CA's key on the host.
+const WITHOUT_CA_KEY: bool = false;
+
 mod failing;
 mod issuing;
 
@@ -244,7 +252,7 @@ async fn certificates_are_installed_and_restored() {
 
         // Installing again is harmless, and keeps the backup of the oldest set.
         there.stage(&set, "").await.unwrap();
-        there.commit(false, !has_old_set).await.unwrap();
+        there.commit(SAME_CA, !has_old_set).await.unwrap();
         machine.is_new();
 
         // A restore may be repeated.
@@ -267,12 +275,16 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
     fs::create_dir(&bin).unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     machine.host.env.insert("PATH".to_owned(), path);
-    for (knows, expected) in [("true", "-f -f"), ("false", "-f all -f all")] {
-        let text = format!("#!/bin/sh\necho \"${{1:-all}}\" >>\"$0.log\"\n[ $# = 0 ] || {knows}\n");
-        crate::testing::programs::write_program(&bin.join("sync"), &text).unwrap();
+
+    // A fake `sync` logs its calls. Only if it rejects `-f` are all file systems flushed.
+    for (supports_f, expected) in [("true", "-f -f"), ("false", "-f all -f all")] {
+        let fake_sync = format!("#!/bin/sh\necho \"${{1:-all}}\" >>\"$0.log\"\n[ $# = 0 ] || {supports_f}\n");
+        crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
+
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
         machine.there().stage(&set, "").await.unwrap();
-        machine.there().commit(false, true).await.unwrap();
+        machine.there().commit(SAME_CA, NO_OLD_SET).await.unwrap();
+
         machine.is_new();
         let log = fs::read_to_string(bin.join("sync.log")).unwrap();
         assert_eq!(log.split_whitespace().collect::<Vec<_>>().join(" "), expected);
@@ -298,7 +310,7 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
         leave_staging_of_age(age);
 
         let begun = std::time::Instant::now();
-        there.restore(false, false, None).await.unwrap();
+        there.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
 
         // Only the wait for the recent run is asserted, because the script itself may be slow.
         assert!(
@@ -346,7 +358,7 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
             assert!(!look.leftovers.is_empty(), "{interrupted_at}");
 
             if restores {
-                there.restore(false, false, None).await.unwrap();
+                there.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
                 machine.is_old();
             } else {
                 there.clean().await.unwrap();
@@ -386,7 +398,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             let new = machine.beside("new");
             match interrupted_at {
                 "staged" => {}
-                "done" => there.commit(false, true).await.unwrap(),
+                "done" => there.commit(SAME_CA, NO_OLD_SET).await.unwrap(),
                 // Reproduces the state in which an interrupted `commit` leaves the directory.
                 _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
             }
@@ -396,7 +408,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             }
             if interrupted_at == "half undone" {
                 let _ = fs::create_dir(machine.dir());
-                there.restore(true, false, None).await.unwrap();
+                there.restore(NO_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
                 assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
                 if created.is_some() && before == "nothing" {
                     let _ = fs::remove_dir(machine.dir());
@@ -409,7 +421,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
 
             // A restore may be repeated.
             for _ in 0..2 {
-                there.restore(true, false, created).await.unwrap();
+                there.restore(NO_OLD_SET, WITHOUT_CA_KEY, created).await.unwrap();
                 assert_eq!(
                     (etc.exists(), machine.dir().exists()),
                     (before != "nothing", before == "directory"),
@@ -430,9 +442,9 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
     let created = there.inspect(None).await.unwrap().missing;
     let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
     there.stage(&set, "").await.unwrap();
-    there.commit(false, true).await.unwrap();
+    there.commit(SAME_CA, NO_OLD_SET).await.unwrap();
     fs::write(machine.dir().join("sm4.key"), "kept").unwrap();
-    there.restore(true, false, created.as_deref()).await.unwrap();
+    there.restore(NO_OLD_SET, WITHOUT_CA_KEY, created.as_deref()).await.unwrap();
     assert_eq!(machine.read("sm4.key"), "kept");
     let look = there.inspect(created.as_deref()).await.unwrap();
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
@@ -466,26 +478,28 @@ async fn a_second_staging_waits_for_the_first() {
     let subcommands: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(subcommands, ["create-node", "create-client", "create-node", "create-client"]);
 
-    machine.there().commit(false, true).await.unwrap();
+    machine.there().commit(SAME_CA, NO_OLD_SET).await.unwrap();
     assert!(machine.there().inspect(None).await.unwrap().leftovers.is_empty());
 }
 
 #[tokio::test]
 async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
-    for keep in [false, true] {
-        let machine = Machine::new(&format!("archive {keep}"));
+    for keep_ca_key in [false, true] {
+        let machine = Machine::new(&format!("archive {keep_ca_key}"));
         let order = order(&["10.0.0.5"]);
         let archive = machine.issuer().archive(&order).await.unwrap();
         assert_eq!(archive.names().collect::<Vec<_>>(), ["ca.crt", "ca.key"]);
         assert!(!format!("{archive:?}").contains("PRIVATE KEY"));
         assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
+
         let there = machine.there();
-        there.stage_archive(&archive, &order, "", keep).await.unwrap();
-        there.commit(false, true).await.unwrap();
-        assert_eq!(machine.dir().join("ca.key").exists(), keep);
+        there.stage_archive(&archive, &order, "", keep_ca_key).await.unwrap();
+        there.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+        assert_eq!(machine.dir().join("ca.key").exists(), keep_ca_key);
         assert!(!machine.dir().join(archive::NAME).exists());
         assert_eq!(there.inspect(None).await.unwrap().key_faults(), Vec::<String>::new());
-        there.restore(true, keep, None).await.unwrap();
+
+        there.restore(NO_OLD_SET, keep_ca_key, None).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
 
         // Upload the archive as the file that `deploy.sh join` reads.
@@ -497,20 +511,23 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         let file = machine.root.join("tmp").join(archive::NAME);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(Archive::open(&fs::read(&file).unwrap()).unwrap(), archive);
+
         // The archive is inspected on the host, and its files belong to the management user.
-        let of = async |dir: &str, authority: &str| {
+        let inspect_archive = async |dir: &str, authority: &str| {
             let found =
                 find_archive(&machine.transport, &machine.host, dir, (TAG, authority), deadline).await;
             let found = found.unwrap();
             assert_eq!(found.leftovers, Vec::<String>::new());
             (found.exists, found.faults.join("\n"))
         };
-        assert_eq!(of(&dir, &archive.authority().fingerprint).await, (true, String::new()));
-        let (there, faults) = of(&dir, &"cd".repeat(32)).await;
-        assert!(there && faults.contains("different CA"), "{faults}");
+        assert_eq!(inspect_archive(&dir, &archive.authority().fingerprint).await, (true, String::new()));
+        let (exists, faults) = inspect_archive(&dir, &"cd".repeat(32)).await;
+        assert!(exists && faults.contains("different CA"), "{faults}");
         let listed = std::process::Command::new("tar").arg("-tvzf").arg(&file).output().unwrap().stdout;
         let listed = String::from_utf8(listed).unwrap();
         assert_eq!(listed.matches("kaiwudb/kaiwudb").count(), 2, "{listed}");
+
+        // An archive with a link, one with a path that leaves the directory, and a file that is no archive.
         for bad in [
             packed(&[("ca.crt", tar::EntryType::Symlink, b""), ("ca.key", tar::EntryType::Regular, b"x")]),
             packed(&[
@@ -520,19 +537,30 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
             b"no archive".to_vec(),
         ] {
             fs::write(&file, bad).unwrap();
-            let (there, faults) = of(&dir, &archive.authority().fingerprint).await;
-            assert!(there && faults.contains("only ca.crt and ca.key"), "{faults}");
+            let (exists, faults) = inspect_archive(&dir, &archive.authority().fingerprint).await;
+            assert!(exists && faults.contains("only ca.crt and ca.key"), "{faults}");
         }
+
+        // The removal may be repeated.
         for _ in 0..2 {
             remove_archive(&machine.transport, &machine.host, &dir, TAG, deadline).await.unwrap();
         }
         assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
-        assert!(!of(&dir, &archive.authority().fingerprint).await.0);
-        let none = machine.root.join("none").display().to_string();
+        let (exists, _) = inspect_archive(&dir, &archive.authority().fingerprint).await;
+        assert!(!exists);
+
+        let missing_dir = machine.root.join("none").display().to_string();
         assert!(
-            put_archive(&machine.transport, &machine.host, &none, (&archive, "kaiwudb"), TAG, deadline)
-                .await
-                .is_err()
+            put_archive(
+                &machine.transport,
+                &machine.host,
+                &missing_dir,
+                (&archive, "kaiwudb"),
+                TAG,
+                deadline
+            )
+            .await
+            .is_err()
         );
     }
 }
@@ -630,20 +658,27 @@ fn the_installers_full_archive_is_read_and_repacked_with_only_the_ca() {
         ("./client.root.crt", Kind::Regular, b"x"),
         ("./sm4.key", Kind::Regular, &[0, 255, 1]),
     ]);
+
     let archive = Archive::open(&full).unwrap();
     assert_eq!(archive.authority().fingerprint, authority());
     assert_eq!(archive.file("sm4.key"), Some([0, 255, 1].as_slice()));
+
     // The repacked archive has only the two files that deploy.sh and create-node accept.
-    let made = Archive::open(&archive.pack().unwrap()).unwrap();
-    assert_eq!(made, Archive::of_authority(&ca, KEY).unwrap());
+    let repacked = Archive::open(&archive.pack().unwrap()).unwrap();
+    assert_eq!(repacked, Archive::of_authority(&ca, KEY).unwrap());
+
     assert!(Archive::of_authority(&node, "no key").is_err());
 }
 
 #[test]
 fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     let wanted = ["n5.example.com", "[::1]", "0.0.0.0", "::", "", "10.0.0.5"].map(str::to_owned);
-    let names = node_names(wanted, &["0.0.0.0".to_owned()]);
+    let extra = ["0.0.0.0".to_owned()];
+    let names = node_names(wanted, &extra);
+    // Wildcard addresses are dropped, unless they are given as extra names. Loopback names are added.
     assert_eq!(names, ["n5.example.com", "::1", "10.0.0.5", "127.0.0.1", "localhost", "0.0.0.0"]);
+
+    // The lifetime is shortened only near the end of the CA, to end an hour before it.
     let ca = Certificate::from_pem(&data("ca.crt")).unwrap();
     assert_eq!(shortened_lifetime(&ca, ca.not_before), None);
     let late = ca.not_after - jiff::SignedDuration::from_hours(100);

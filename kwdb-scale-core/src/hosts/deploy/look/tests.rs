@@ -231,13 +231,17 @@ fn reports_every_obstacle_to_running_deploy_sh() {
 fn the_key_of_an_encrypted_store_is_found_with_sudo() {
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
-    let text = "#!/bin/sh\n[ \"$*\" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]\n";
-    crate::testing::programs::write_program(&sudo, text).unwrap();
+
+    // This `sudo` succeeds only for the test of the key file, which does not exist without it.
+    let fake_sudo = "#!/bin/sh\n[ \"$*\" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]\n";
+    crate::testing::programs::write_program(&sudo, fake_sudo).unwrap();
     let host = DeployHost { root: "/nonexistent".to_owned(), ..DeployHost::new("n4", "/opt/k") };
+
     let argv = inspection_script(&host, &kwbase(Security::Insecure)).alone();
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
     let output = std::process::Command::new(&argv[0]).args(&argv[1..]).env("PATH", path).output().unwrap();
     let found = parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
+
     assert!(found.has_store_key && !found.has_certs_dir);
 }
 

@@ -72,19 +72,25 @@ fn space_that_is_neither_used_nor_available_is_reserved() {
 fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
     let trip = RoundTrip { sent: second(90), answered: second(92) };
+
     let machine = read(&question(), &INSTALLED.replace('|', "\0"), "", Some(trip)).machine;
+
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
     assert_eq!(machine.peers.known().unwrap().as_ref().unwrap().addresses.len(), 2);
     assert!(machine.unit.why_unknown().is_some());
+
     let ports: Vec<String> =
         machine.ports.known().unwrap().iter().map(|l| format!("{} {}", l.ip, l.port)).collect();
     assert_eq!(ports, ["10.0.0.4 27257", "127.0.0.1 26257", "::1 8080"]);
+
     let space = machine.file_systems[0].space.known().unwrap();
     assert_eq!((space.source.as_str(), space.mount.as_str()), ("/dev/a b", "/data x"));
     assert_eq!((space.size, space.free), (1_024_000, 512_000));
+
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
     assert!(machine.limits.locked_memory.known().is_none());
+
     // Two readings 0.5 s apart in a round trip of 2 s leave an uncertainty of 0.75 s.
     let clock = machine.clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(750));
@@ -95,6 +101,7 @@ fn a_complete_reply_is_parsed() {
     let coarse = INSTALLED.replace("100.25", "100.%N").replace("100.75", "100.").replace('|', "\0");
     let clock = *read(&question(), &coarse, "", Some(trip)).machine.clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(1_500));
+
     // If the clock jumped between the readings, the offset is unknown.
     let back = INSTALLED.replace("100.25", "50.0").replace('|', "\0");
     assert!(read(&question(), &back, "", Some(trip)).machine.clock.known().is_none());
@@ -102,8 +109,9 @@ fn a_complete_reply_is_parsed() {
 
 #[test]
 fn listen_addresses_that_the_machine_lacks_are_found() {
-    let own = ["127.0.0.0/8", "10.0.0.8/32", "x", "10.0.0.9/33"].map(|n| format!("Kaddress {n}|")).concat();
-    let six = "Kaddress6 00000000000000000000000000000001|Kaddress6 1|";
+    // The reply also has malformed addresses, which are ignored.
+    let ipv4 = ["127.0.0.0/8", "10.0.0.8/32", "x", "10.0.0.9/33"].map(|n| format!("Kaddress {n}|")).concat();
+    let ipv6 = "Kaddress6 00000000000000000000000000000001|Kaddress6 1|";
     let mut question = question();
     let binds = ["10.0.0.7:26257", "10.0.0.8:8080", "127.0.0.5:1", "[::1]:1", "[::ffff:10.0.0.8]:1", "[::2]"];
     question.binds = binds.map(Address::new).to_vec();
@@ -111,14 +119,17 @@ fn listen_addresses_that_the_machine_lacks_are_found() {
         let answer = INSTALLED.replace("T|L", &format!("{items}T|L")).replace('|', "\0");
         read(&question, &answer, "", None).machine
     };
-    let machine = read(&format!("{own}{six}"));
-    let told: Vec<String> = machine.addresses.known().unwrap().iter().map(ToString::to_string).collect();
-    assert_eq!(told, ["10.0.0.8", "127.0.0.0/8", "::1"]);
+
+    let machine = read(&format!("{ipv4}{ipv6}"));
+    let addresses: Vec<String> = machine.addresses.known().unwrap().iter().map(ToString::to_string).collect();
+    assert_eq!(addresses, ["10.0.0.8", "127.0.0.0/8", "::1"]);
     assert_eq!(machine.cannot_bind(), [&Address::new("10.0.0.7:26257"), &Address::new("[::2]")]);
+
     // Without an IPv4 address, the addresses are unknown.
-    let machine = read(six);
+    let machine = read(ipv6);
     assert!(machine.cannot_bind().is_empty());
     assert!(machine.unknowns().contains(&"addresses: the host has no /proc/net/fib_trie".to_owned()));
+
     // With `ip_nonlocal_bind`, every address can be bound.
     assert!(read("Kaddress 0.0.0.0/0|Kaddress ::/0|").cannot_bind().is_empty());
 }
@@ -126,6 +137,7 @@ fn listen_addresses_that_the_machine_lacks_are_found() {
 #[test]
 fn a_truncated_reply_leaves_every_fact_unknown() {
     let whole = INSTALLED.replace('|', "\0");
+
     for end in 0..whole.len() {
         let found = read(&question(), &whole[..end], "", None);
         assert!(found.build.known().is_none() && found.stores[0].content.known().is_none(), "{end}");
@@ -133,6 +145,7 @@ fn a_truncated_reply_leaves_every_fact_unknown() {
         assert_eq!(found.machine.processes.why_unknown(), Some("the answer of the host was cut off"));
         assert_eq!(found.also.why_unknown(), Some("the answer of the host was cut off"));
     }
+
     assert!(read(&question(), &whole, "", None).machine.user.known().is_some());
 }
 
@@ -162,6 +175,7 @@ proptest! {
         question.certs_dir = secure.then(|| "/certs".to_owned());
         let trip = RoundTrip { sent: jiff::Timestamp::MIN, answered: jiff::Timestamp::MAX };
         let end = if ends { "E\0Kclock 5.5\0Z0\0" } else { "Z1\0" };
+
         for text in [String::from_utf8_lossy(&bytes).into_owned(), items.clone(), format!("{items}{end}")] {
             let found = read(&question, &text, &text, Some(trip));
             // There is one result for each directory, whatever the input.

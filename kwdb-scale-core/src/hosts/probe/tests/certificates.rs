@@ -147,22 +147,26 @@ fn temporary_files_of_certificates_are_leftovers() {
     let mut question = scratch.question(&["store"]);
     question.certs_dir = Some(scratch.dir("etc/certs"));
     let tag = "20260102T030405Z-0a1b2c3d-1";
-    let told = |question: &Question, shell: &[&str]| {
+
+    // Returns the relative path and the mode of each leftover in the scratch directory.
+    let leftovers = |question: &Question, shell: &[&str]| {
         let temp = format!("TMPDIR={}", scratch.dir("temp"));
         let wrapped: Vec<&str> = ["env", &temp].into_iter().chain(shell.iter().copied()).collect();
         let machine = look(&wrapped, question, &scratch.0).machine;
-        let own = |l: &&Leftover| l.path.starts_with(scratch.0.to_str().unwrap());
-        let found = machine.leftovers.known().unwrap().iter().filter(own).cloned();
+        let is_in_scratch = |l: &&Leftover| l.path.starts_with(scratch.0.to_str().unwrap());
+        let found = machine.leftovers.known().unwrap().iter().filter(is_in_scratch).cloned();
         found
             .map(|l| (l.path[scratch.0.to_str().unwrap().len() + 1..].to_owned(), l.mode))
             .collect::<Vec<_>>()
     };
+
     // A backup that is kept on purpose, and unrelated files, are not leftovers.
     scratch.file(&format!("etc/certs.old-{tag}/node.key"), "x", 0o600);
     scratch.file("temp/kwdb-scale-notes.txt", "x", 0o644);
     scratch.dir("temp/kwdb-scale-shells-1");
-    assert_eq!(told(&question, &["sh"]), []);
+    assert_eq!(leftovers(&question, &["sh"]), []);
 
+    // The files of an installation that was interrupted.
     let new = format!("etc/certs.new-{tag}");
     scratch.file(&format!("{new}/ca.key"), "x", 0o644);
     scratch.file(&format!("{new}/node.crt"), "x", 0o644);
@@ -173,7 +177,8 @@ fn temporary_files_of_certificates_are_leftovers() {
     for dir in [&new, &issued, &format!("etc/certs.gone-{tag}")] {
         fs::set_permissions(scratch.path(dir), Permissions::from_mode(0o700)).unwrap();
     }
-    let want = [
+
+    let expected = [
         (new.clone(), 0o700),
         (format!("{new}/ca.key"), 0o644),
         (format!("{new}/old/node.key"), 0o600),
@@ -182,12 +187,13 @@ fn temporary_files_of_certificates_are_leftovers() {
         (format!("{issued}/kaiwudb_certs.tar.gz"), 0o600),
     ];
     for shell in shells() {
-        assert_eq!(told(&question, &shell), want, "{shell:?}");
+        assert_eq!(leftovers(&question, &shell), expected, "{shell:?}");
     }
+
     // If the certificate directory is a link, leftovers are beside its target.
     std::os::unix::fs::symlink(scratch.path("etc/certs"), scratch.path("link")).unwrap();
     question.certs_dir = Some(scratch.path("link"));
-    assert_eq!(told(&question, &["sh"]), want);
+    assert_eq!(leftovers(&question, &["sh"]), expected);
 
     // If the inner part is missing, the outer part's leftovers are reported, but an empty list is unknown.
     let (stdout, _) = answer(&["sh"], &question, &scratch.0);

@@ -303,15 +303,21 @@ fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
         scratch.file(name, "", 0o644);
     }
     let question = scratch.question(&["open/store", "closed/store", "closed/absent"]);
+
     // busybox reports every directory as writable for root, even on a read-only file system.
     for shell in shells().into_iter().filter(|shell| !shell.contains(&"busybox")) {
-        let closes =
+        let mount_read_only =
             "at=$1; shift; mount -t tmpfs none \"$at\"; mkdir \"$at/store\"; : >\"$at/store/CURRENT\"
             mount -o remount,ro \"$at\"; \"$@\"";
         let args = [scratch.path("closed")];
-        let Some(stores) = stores_among_mounts(&shell, &question, &scratch, closes, &args) else { return };
-        let found: Vec<bool> = stores.iter().map(|s| s.unmovable).collect();
-        assert_eq!(found, [false, true, false], "{shell:?}: {stores:?}");
+
+        let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount_read_only, &args) else {
+            return;
+        };
+        let unmovable: Vec<bool> = stores.iter().map(|s| s.unmovable).collect();
+
+        // Only closed/store is unmovable: closed/absent has nothing to move.
+        assert_eq!(unmovable, [false, true, false], "{shell:?}: {stores:?}");
     }
 }
 
@@ -320,18 +326,20 @@ fn a_directory_that_may_not_be_read_is_unknown() {
     let scratch = Scratch::new("denied");
     let locked = scratch.dir("locked");
     let question = scratch.question(&["locked", "locked/below"]);
+
     fs::set_permissions(&locked, Permissions::from_mode(0o000)).unwrap();
-    let may_all_the_same = fs::read_dir(&locked).is_ok();
+    let is_root = fs::read_dir(&locked).is_ok();
     let found = look(&["sh"], &question, &scratch.0);
     fs::set_permissions(&locked, Permissions::from_mode(0o700)).unwrap();
-    if may_all_the_same {
+
+    if is_root {
         // Root can read every directory.
         assert_eq!(found.stores[0].content, Fact::Known(StoreContent::Empty));
         assert_eq!(found.stores[1].content, Fact::Known(StoreContent::Absent));
     } else {
         assert!(found.stores.iter().all(|s| s.content.known().is_none()), "{:?}", found.stores);
-        let closed = |w: &&Writable| w.directory == locked;
-        assert_eq!(found.machine.writable.iter().find(closed).unwrap().writable, Fact::Known(false));
+        let is_locked = |w: &&Writable| w.directory == locked;
+        assert_eq!(found.machine.writable.iter().find(is_locked).unwrap().writable, Fact::Known(false));
     }
 }
 
@@ -339,7 +347,8 @@ fn a_directory_that_may_not_be_read_is_unknown() {
 fn a_missing_or_failing_program_has_an_unknown_build() {
     let scratch = Scratch::new("program");
     let mut question = scratch.question(&["store"]);
-    for (text, mode, words) in [
+
+    for (program, mode, reason) in [
         (VERSION, 0o644, "not an executable file"),
         (
             "#!/bin/sh\necho 'libkwdbts2.so: cannot open shared object file' >&2; exit 127\n",
@@ -348,10 +357,11 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
         ),
         ("#!/bin/sh\necho hello\n", 0o755, "KaiwuDB Version"),
     ] {
-        question.program = scratch.file("kwbase", text, mode);
+        question.program = scratch.file("kwbase", program, mode);
         let found = look(&["sh"], &question, &scratch.0);
-        assert!(found.build.why_unknown().unwrap().contains(words), "{:?}", found.build);
+        assert!(found.build.why_unknown().unwrap().contains(reason), "{:?}", found.build);
     }
+
     question.program = scratch.path("nowhere");
     let found = look(&["sh"], &question, &scratch.0);
     assert!(found.build.why_unknown().unwrap().contains("the program is not there"), "{:?}", found.build);
@@ -375,16 +385,18 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     scratch.file("home/kaiwudb_install/deploy.sh", "#!/bin/bash\n# KaiwuDB\n", 0o755);
     scratch.file("home/other/deploy.sh", "#!/bin/bash\n", 0o755);
     scratch.file("home/kaiwudb_install/kaiwudb_certs.tar.gz", "x", 0o640);
-    let unit = |text: &str| scratch.file("home/bin/systemctl", &format!("#!/bin/sh\n{text}\n"), 0o755);
-    let engine = |text: &str| scratch.file("home/bin/docker", &format!("#!/bin/sh\n{text}\n"), 0o755);
-    let see = || look(&["sh"], &question, Path::new(&home)).machine;
+    let fake_systemctl =
+        |text: &str| scratch.file("home/bin/systemctl", &format!("#!/bin/sh\n{text}\n"), 0o755);
+    let fake_docker = |text: &str| scratch.file("home/bin/docker", &format!("#!/bin/sh\n{text}\n"), 0o755);
+    let inspect = || look(&["sh"], &question, Path::new(&home)).machine;
 
-    unit(
+    // The unit and the container both run.
+    fake_systemctl(
         "printf 'MainPID=4711\\nLoadState=loaded\\nActiveState=active\\nUnitFileState=enabled\\nUser=kaiwudb\\n'\n\
          echo 'ExecStart={ path=/k ; argv[]=/k/kwbase start --join=a:1,b ; pid=0 }'",
     );
-    engine("echo 'running kwdb/kwdb:3.2.1 \"/k\" [\"start\",\"--join=c:2\"]'");
-    let machine = see();
+    fake_docker("echo 'running kwdb/kwdb:3.2.1 \"/k\" [\"start\",\"--join=c:2\"]'");
+    let machine = inspect();
     let starts = |join: &[&str]| {
         let join = join.iter().copied().map(Address::new).collect();
         Some(StartLine { start_mode: Some(StartMode::MultiReplica), join, ..StartLine::default() })
@@ -401,26 +413,31 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let container = machine.container.known().unwrap().clone().unwrap();
     assert_eq!((container.image.as_str(), container.is_up()), ("kwdb/kwdb:3.2.1", true));
     assert_eq!(container.starts, starts(&["c:2"]));
+
     assert_eq!(machine.deploy_scripts, Fact::Known(vec![format!("{home}/kaiwudb_install/deploy.sh")]));
     let left = machine.leftovers.known().unwrap();
     let archive = format!("{home}/kaiwudb_install/kaiwudb_certs.tar.gz");
     assert!(left.iter().any(|l| l.path == archive && l.mode == 0o640), "{left:?}");
 
-    unit("printf 'MainPID=0\\nLoadState=not-found\\nActiveState=inactive\\nUnitFileState=\\n'");
-    engine("echo 'Error: No such container: kaiwudb-container' >&2; exit 1");
-    let machine = see();
+    // Neither exists.
+    fake_systemctl("printf 'MainPID=0\\nLoadState=not-found\\nActiveState=inactive\\nUnitFileState=\\n'");
+    fake_docker("echo 'Error: No such container: kaiwudb-container' >&2; exit 1");
+    let machine = inspect();
     assert_eq!((machine.unit, machine.container), (Fact::Known(None), Fact::Known(None)));
 
-    unit("printf 'MainPID=0\\nLoadState=loaded\\nActiveState=inactive\\nUnitFileState=disabled\\n'");
-    engine("echo 'permission denied while trying to connect' >&2; exit 1");
-    let machine = see();
+    // The unit is stopped, and docker denies access.
+    fake_systemctl(
+        "printf 'MainPID=0\\nLoadState=loaded\\nActiveState=inactive\\nUnitFileState=disabled\\n'",
+    );
+    fake_docker("echo 'permission denied while trying to connect' >&2; exit 1");
+    let machine = inspect();
     assert!(!machine.unit.known().unwrap().as_ref().unwrap().is_up());
     // Even if this machine's podman reports no such container, docker's error leaves the state unknown.
     assert!(machine.container.why_unknown().unwrap().contains("permission denied"));
 
     // A container that owns the node is looked up by its name, and only in its engine.
     let owner = |engine: &str| Owner::Container { engine: engine.to_owned(), name: "kw7".to_owned() };
-    engine(
+    fake_docker(
         "case \"$*\" in *Status*' kw7') echo 'WARN[0000] words' >&2; echo 'exited kwdb:1' ;; *Labels*) echo kw.service ;; esac",
     );
     let mut question = scratch.question(&["store"]);
@@ -433,18 +450,21 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
         container.returns.as_ref().unwrap().starts_with("unit kw.service owns it; name"),
         "{container:?}"
     );
-    unit("printf 'LoadState=not-found\\n'");
+
+    fake_systemctl("printf 'LoadState=not-found\\n'");
     let machine = look(&["sh"], &question, Path::new(&home)).machine;
     assert_eq!(
         machine.container.known().unwrap().as_ref().unwrap().returns,
         None,
         "its unit is not installed"
     );
-    engine(
+
+    fake_docker(
         "echo 'Cannot connect to the Docker daemon at unix:///x. Is the docker daemon running?' >&2; exit 1",
     );
     let machine = look(&["sh"], &question, Path::new(&home)).machine;
     assert!(machine.container.why_unknown().unwrap().contains("Cannot connect"), "{:?}", machine.container);
+
     question.owner = owner("no-such-engine");
     let machine = look(&["sh"], &question, Path::new(&home)).machine;
     assert!(machine.container.why_unknown().unwrap().contains("there is no program no-such-engine"));
@@ -553,6 +573,7 @@ fn a_listening_port_is_reported() {
     let question = scratch.question(&["store"]);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
+
     for shell in shells() {
         let found = look(&shell, &question, &scratch.0);
         let ports = found.machine.ports.known().unwrap();
@@ -565,8 +586,10 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let scratch = Scratch::new("prefix");
     let mut question = scratch.question(&["store"]);
     question.prefix = vec!["env".into(), "THROUGH=it".into()];
+
     let found = look(&["sh"], &question, &scratch.0);
     assert!(found.machine.inside && found.build.known().is_some());
+
     // If the prefix fails, the facts about the machine itself are still known.
     question.prefix = vec!["sh".into(), "-c".into(), "echo 'no such container' >&2; exit 7".into()];
     let argv = question.argv();
@@ -574,6 +597,7 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let found = read(&question, &stdout, &stderr, None);
+
     let why = found.stores[0].content.why_unknown().unwrap();
     assert_eq!(why, "'sh' ended with exit code 7: no such container");
     assert!(found.machine.user.known().is_some() && found.machine.limits.open_files.known().is_none());
@@ -586,22 +610,24 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
     let here = scratch.dir("log");
     let missing = scratch.path("no/such");
     let file = scratch.file("file", "", 0o644);
+
     for shell in shells() {
-        for (dir, words) in [(&here, None), (&missing, Some(&missing)), (&file, Some(&file))] {
+        for (dir, faulty_dir) in [(&here, None), (&missing, Some(&missing)), (&file, Some(&file))] {
             question.output_dir = Some(dir.clone());
             let fault = look(&shell, &question, &scratch.0).machine.output_fault;
-            assert_eq!(fault, words.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
+            assert_eq!(fault, faulty_dir.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
         }
     }
 
+    // A missing directory is no fault if it will be created.
     question.creates_output_dir = true;
-    let told = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
-    assert_eq!(read(&question, &told, "", None).machine.output_fault, None);
+    let reply = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
+    assert_eq!(read(&question, &reply, "", None).machine.output_fault, None);
 
     // Root can write everywhere, so this case uses a prepared reply.
-    let told = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
+    let reply = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
     let output = Question { output_dir: Some("/var/log".into()), ..question };
-    let fault = read(&output, &told, "", None).machine.output_fault;
+    let fault = read(&output, &reply, "", None).machine.output_fault;
     assert_eq!(fault.as_deref(), Some("cannot create a file in /var/log"));
 }
 
@@ -653,16 +679,22 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
         String::from_utf8(Command::new(shell).args(arguments).args([&fstab, store]).output().unwrap().stdout)
             .unwrap()
     };
+
+    // The store is below the mount point, is the mount point, or is reached through a link.
     let store = format!("{data}/kwdb/store");
     for store in [&store, &data, &scratch.path("link/kwdb")] {
         let table = "/dev/a / ext4 defaults 0 1\nLABEL=data DATA/ xfs defaults,nofail 0 2";
         assert_eq!(unmounted(table, store), format!("Kunmounted {data}\0"));
     }
+
+    // A comment, mounts that are not made at boot, and another mount point do not count.
     for line in
         ["# a DATA xfs defaults", "a DATA xfs noauto", "a DATA xfs rw,x-systemd.automount", "a DATA2 xfs rw"]
     {
         assert_eq!(unmounted(line, &store), "", "{line}");
     }
+
+    // Nor does one that is mounted.
     assert_eq!(unmounted("proc /proc proc defaults", "/proc/store"), "");
 }
 
