@@ -6,54 +6,62 @@ use std::num::NonZeroU32;
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, OperationKind, Severity};
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::plan::{OldDirectory, OldEntry, Step, check, rules};
+use kwdb_scale_core::plan::{NodePrint, OldDirectory, OldEntry, Step, check, rules};
 use kwdb_scale_core::ports::{AuthorityFacts, StoreContent};
 use kwdb_scale_core::request::{Certificates, Finish, Goal, NodeRef, OldData, Redistribution};
 use kwdb_scale_core::topology::{Address, ClusterId, NodeClass, NodeId, StartMode, StoreId};
 
 use super::fixture::{
-    SETTING, World, address, all, authority, certified, come_back, gateway, host, join, leave_drained, nodes,
-    nothing, one_by_one, partition_row, range_row, reach, replace, replace_gone, scale_in, scale_in_gone,
-    scale_in_one_by_one, scale_out, single_replica_out, store, zone_row,
+    SETTING, World, address, all, authority, certified, come_back, gateway, host, install, join,
+    leave_drained, nodes, nothing, now, one_by_one, partition_row, range_row, reach, replace, replace_gone,
+    scale_in, scale_in_gone, scale_in_one_by_one, scale_out, single_replica_out, store, zone_row,
 };
 
 /// A mutation that makes a valid plan invalid.
-struct Break {
-    what: &'static str,
-    base: fn() -> World,
-    how: fn(&mut World),
+struct Mutation {
+    name: &'static str,
+    /// Returns the valid plan and its observation. Indices of steps refer to this function in `fixture.rs`.
+    valid: fn() -> World,
+    mutate: fn(&mut World),
     /// The exact set of rules that must be reported.
-    fires: &'static [&'static str],
+    violates: &'static [&'static str],
 }
 
-const fn breaks(
-    what: &'static str,
-    base: fn() -> World,
-    how: fn(&mut World),
-    fires: &'static [&'static str],
-) -> Break {
-    Break { what, base, how, fires }
+struct VerifyFields<'a> {
+    members: &'a mut Vec<NodeId>,
+    left: &'a mut Vec<NodeId>,
 }
 
-fn members_mut(world: &mut World) -> (&mut Vec<NodeId>, &mut Vec<NodeId>) {
+fn verify_mut(world: &mut World) -> VerifyFields<'_> {
     match world.plan.steps.last_mut() {
-        Some(Step::Verify { members, left, .. }) => (members, left),
+        Some(Step::Verify { members, left, .. }) => VerifyFields { members, left },
         other => panic!("the last step is {other:?}"),
     }
 }
 
+struct JoinFields<'a> {
+    join: &'a mut Vec<Address>,
+    address: &'a mut Address,
+}
+
 /// Returns the join list and the address of step `index`.
-fn join_mut(world: &mut World, index: usize) -> (&mut Vec<Address>, &mut Address) {
+fn join_mut(world: &mut World, index: usize) -> JoinFields<'_> {
     match &mut world.plan.steps[index] {
-        Step::Join { join, address, .. } => (join, address),
+        Step::Join { join, address, .. } => JoinFields { join, address },
         other => panic!("step {index} is {other:?}"),
     }
 }
 
+struct ClearDataFields<'a> {
+    directories: &'a mut Vec<OldDirectory>,
+    nodes: &'a mut Vec<NodeId>,
+    stores: &'a mut BTreeSet<StoreId>,
+}
+
 /// Returns the directories, nodes and stores of the first step, which must be `ClearData`.
-fn cleared_mut(world: &mut World) -> (&mut Vec<OldDirectory>, &mut Vec<NodeId>, &mut BTreeSet<StoreId>) {
+fn cleared_mut(world: &mut World) -> ClearDataFields<'_> {
     match &mut world.plan.steps[0] {
-        Step::ClearData { directories, nodes, stores, .. } => (directories, nodes, stores),
+        Step::ClearData { directories, nodes, stores, .. } => ClearDataFields { directories, nodes, stores },
         other => panic!("the first step is {other:?}"),
     }
 }
@@ -83,252 +91,1441 @@ fn constrain(world: &mut World, constraints: &str) {
     }
 }
 
+fn fingerprint_of(world: &mut World, id: u32) -> &mut NodePrint {
+    world.plan.fingerprint.nodes.get_mut(&NodeId(id)).unwrap()
+}
+
 fn node(world: &mut World, id: u32) -> &mut kwdb_scale_core::observation::Node {
     world.observation.nodes.get_mut(&NodeId(id)).unwrap()
 }
 
-#[rustfmt::skip]
-const DOCUMENT: &[Break] = &[
-    breaks("newer schema", scale_out, |w| w.plan.schema = "kwdb-scale.plan/v2".into(), &["schema"]),
-    breaks("id of other content", scale_in, |w| { w.plan.id = "0123456789abcdef".into(); w.seal = false; }, &["content-id"]),
-    breaks("content changed", scale_in, |w| { w.plan.policy.list_ranges += 1; w.seal = false; }, &["content-id"]),
-    breaks("a refusal", scale_in, |w| w.plan.findings.push(Finding::new("members-alive", Severity::Refuse, "dead")), &["no-refusal"]),
-    breaks("a refusal in the fingerprint", scale_in, |w| { w.plan.fingerprint.refused.insert("members-alive".into()); }, &["no-refusal"]),
-    breaks("one sample", scale_in, |w| w.plan.policy.samples = 1, &["policy-sane"]),
-    breaks("no spacing", scale_in, |w| w.plan.policy.sample_spacing = SignedDuration::ZERO, &["policy-sane"]),
-    breaks("negative deadline", scale_out, |w| w.plan.policy.join_deadline = SignedDuration::from_secs(-1), &["policy-sane"]),
-    breaks("no time to poll", scale_out, |w| w.plan.policy.poll = SignedDuration::ZERO, &["policy-sane"]),
-    breaks("stalled before the second poll", scale_in, |w| w.plan.policy.stall_after = SignedDuration::from_secs(1), &["policy-sane"]),
-    breaks("wrong kind", scale_out, |w| w.plan.change.kind = OperationKind::Replace, &["change-kind"]),
-    breaks("another host joins", scale_out, |w| w.plan.request.operation = Goal::ScaleOut { hosts: vec![host(5)] }, &["change-asked"]),
-    breaks("another node leaves", scale_in, |w| w.plan.request.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] }, &["change-asked"]),
-    breaks("a wanted member leaves", reach, |w| w.plan.request.operation = Goal::Reach { members: [1, 2, 3, 4, 5].map(host).to_vec() }, &["change-asked"]),
-    breaks("a host is forgotten", scale_out, |w| w.plan.request.operation = Goal::ScaleOut { hosts: [5, 6, 7].map(host).to_vec() }, &["request-covered"]),
-    breaks("a node is forgotten", scale_in, |w| w.plan.request.operation = Goal::ScaleIn { nodes: [4, 5, 6].map(|n| NodeRef::Id(NodeId(n))).to_vec() }, &["request-covered"]),
-    breaks("a node that never was", scale_in, |w| w.plan.request.operation = Goal::ScaleIn { nodes: [5, 6, 77].map(|n| NodeRef::Id(NodeId(n))).to_vec() }, &["request-covered"]),
-    breaks("an unwanted member stays", nothing, |w| w.plan.request.operation = Goal::Reach { members: vec![host(1), host(2)] }, &["request-covered"]),
-    breaks("a node leaves twice", scale_in, |w| { let l = w.plan.leaving[0].clone(); w.plan.leaving.push(l); }, &["leaving-as-changed", "leaving-stores", "members-after"]),
-    breaks("the change says others", replace, |w| w.plan.change.remove = nodes(&[3]), &["leaving-as-changed", "change-asked", "request-covered"]),
-    breaks("steps without a change", nothing, |w| w.plan.steps.push(Step::Verify { members: nodes(&[1, 2, 3]), joined: vec![], left: vec![], finish: Finish::Stop }), &["empty-iff-nothing"]),
-    breaks("a fingerprint of another cluster", scale_in, |w| w.plan.fingerprint.cluster_id = Fact::Known("other".into()), &["fingerprint-cluster"]),
-    breaks("a fingerprint of no known cluster", scale_in, |w| w.plan.fingerprint.cluster_id = Fact::unknown("no answer"), &["fingerprint-cluster"]),
-    breaks("a member in another mode", scale_in, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap().start_mode = Fact::Known("start-single-replica".into()), &["start-mode-uniform"]),
-    breaks("a member in an unknown mode", scale_out, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap().start_mode = Fact::unknown("NULL"), &["start-mode-uniform"]),
-    breaks("a leaving id is not known", scale_in, |w| { w.plan.known_ids.remove(&NodeId(6)); }, &["known-ids", "observed-known-ids"]),
-    breaks("no stores pinned", scale_in, |w| w.plan.leaving[0].stores.clear(), &["leaving-stores", "observed-leaving"]),
-    breaks("a store of both", scale_in, |w| { w.plan.leaving[0].stores.insert(store(6)); }, &["leaving-stores", "leaving-identity", "observed-leaving"]),
-    breaks("leaving node elsewhere by the fingerprint", scale_in, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(5)).unwrap().address = Fact::unknown("NULL"), &["leaving-identity"]),
-    breaks("other stores by the fingerprint", scale_in, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(5)).unwrap().stores = [StoreId(5)].into(), &["leaving-identity"]),
-    breaks("host of another node", scale_in, |w| w.plan.leaving[0].host = Some(host(4)), &["leaving-host"]),
-    breaks("unknown host", scale_in, |w| w.plan.leaving[0].host = Some(host(77)), &["leaving-host"]),
-    breaks("a gateway twice", scale_in, |w| w.plan.gateways.push(gateway(1)), &["gateways-distinct"]),
-    breaks("a leaving gateway", scale_in, |w| w.plan.gateways.push(gateway(5)), &["gateways-stay"]),
-    breaks("one gateway for two proofs", scale_in, |w| w.plan.gateways.truncate(1), &["gateways-enough", "observed-several"]),
-    breaks("one gateway to see a node join", scale_out, |w| w.plan.gateways.truncate(1), &["observed-several"]),
-    breaks("no gateway", single_replica_out, |w| w.plan.gateways.clear(), &["gateways-enough"]),
-    breaks("a gateway that is dead by the fingerprint", scale_out, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(3)).unwrap().class = NodeClass::Dead, &["gateways-members", "join-list", "verify-complete"]),
-    breaks("a gateway elsewhere", scale_out, |w| w.plan.gateways[2].address = address(33), &["gateways-members", "observed-gateways"]),
-    breaks("wrong count before", scale_in, |w| { w.plan.members_before += 1; w.plan.members_after += 1; }, &["members-before", "observed-members-before", "observed-zone-need"]),
-    breaks("wrong count after", scale_in, |w| w.plan.members_after += 1, &["members-after", "observed-zone-need"]),
-    breaks("no zones known", scale_in, |w| w.plan.fingerprint.zones.clear(), &["zone-need"]),
-    breaks("a factor not known", scale_in, |w| w.plan.fingerprint.zones.get_mut("RANGE meta").unwrap().num_replicas = Fact::unknown("NULL"), &["zone-need"]),
-    breaks("a dead member", scale_in, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap().class = NodeClass::Dead, &["all-alive", "verify-complete"]),
-    breaks("two remain", scale_in, |w| {
-        // Make both the plan and the observation describe three members, of which one leaves.
-        for n in [4, 5, 6] {
-            let id = NodeId(n);
-            w.plan.fingerprint.nodes.remove(&id);
-            w.observation.nodes.remove(&id);
-        }
-        let mut three = leave_drained();
-        three.plan.fingerprint.nodes.remove(&NodeId(4));
-        three.observation.nodes.remove(&NodeId(4));
-        three.plan.request.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(3))] };
-        three.plan.change.remove = nodes(&[3]);
-        three.plan.leaving[0] = kwdb_scale_core::plan::Leaving { node: NodeId(3), stores: [store(3)].into(), address: address(3), host: Some(host(3)), started_at: *three.observation.nodes[&NodeId(3)].started_at.known().unwrap() };
-        three.plan.gateways.truncate(2);
-        three.plan.members_before = 3;
-        three.plan.members_after = 2;
-        *mark_mut(&mut three, 0) = nodes(&[3]);
-        *mark_mut(&mut three, 1) = nodes(&[3]);
-        *members_mut(&mut three).0 = nodes(&[1, 2]);
-        *members_mut(&mut three).1 = nodes(&[3]);
-        three.observation.ranges = Fact::Known(vec![]);
-        *w = three;
-    }, &["members-minimum", "zone-need", "observed-minimum", "observed-zone-need"]),
+/// Mutations of the plan apart from its steps: its request, policy, fingerprint and gateways.
+const DOCUMENT: &[Mutation] = &[
+    Mutation {
+        name: "newer schema",
+        valid: scale_out,
+        mutate: |world| world.plan.schema = "kwdb-scale.plan/v2".into(),
+        violates: &["schema"],
+    },
+    Mutation {
+        name: "id of other content",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.id = "0123456789abcdef".into();
+            world.seal = false;
+        },
+        violates: &["content-id"],
+    },
+    Mutation {
+        name: "content changed",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.policy.list_ranges += 1;
+            world.seal = false;
+        },
+        violates: &["content-id"],
+    },
+    Mutation {
+        name: "a refusal",
+        valid: scale_in,
+        mutate: |world| world.plan.findings.push(Finding::new("members-alive", Severity::Refuse, "dead")),
+        violates: &["no-refusal"],
+    },
+    Mutation {
+        name: "a refusal in the fingerprint",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.fingerprint.refused.insert("members-alive".into());
+        },
+        violates: &["no-refusal"],
+    },
+    Mutation {
+        name: "one sample",
+        valid: scale_in,
+        mutate: |world| world.plan.policy.samples = 1,
+        violates: &["policy-sane"],
+    },
+    Mutation {
+        name: "no spacing",
+        valid: scale_in,
+        mutate: |world| world.plan.policy.sample_spacing = SignedDuration::ZERO,
+        violates: &["policy-sane"],
+    },
+    Mutation {
+        name: "negative deadline",
+        valid: scale_out,
+        mutate: |world| world.plan.policy.join_deadline = SignedDuration::from_secs(-1),
+        violates: &["policy-sane"],
+    },
+    Mutation {
+        name: "no time to poll",
+        valid: scale_out,
+        mutate: |world| world.plan.policy.poll = SignedDuration::ZERO,
+        violates: &["policy-sane"],
+    },
+    Mutation {
+        name: "stalled before the second poll",
+        valid: scale_in,
+        mutate: |world| world.plan.policy.stall_after = SignedDuration::from_secs(1),
+        violates: &["policy-sane"],
+    },
+    Mutation {
+        name: "wrong kind",
+        valid: scale_out,
+        mutate: |world| world.plan.change.kind = OperationKind::Replace,
+        violates: &["change-kind"],
+    },
+    Mutation {
+        name: "another host joins",
+        valid: scale_out,
+        mutate: |world| world.plan.request.operation = Goal::ScaleOut { hosts: vec![host(5)] },
+        violates: &["change-asked"],
+    },
+    Mutation {
+        name: "another node leaves",
+        valid: scale_in,
+        mutate: |world| world.plan.request.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] },
+        violates: &["change-asked"],
+    },
+    Mutation {
+        name: "a wanted member leaves",
+        valid: reach,
+        mutate: |world| {
+            world.plan.request.operation = Goal::Reach { members: [1, 2, 3, 4, 5].map(host).to_vec() }
+        },
+        violates: &["change-asked"],
+    },
+    Mutation {
+        name: "a host is forgotten",
+        valid: scale_out,
+        mutate: |world| world.plan.request.operation = Goal::ScaleOut { hosts: [5, 6, 7].map(host).to_vec() },
+        violates: &["request-covered"],
+    },
+    Mutation {
+        name: "a node is forgotten",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.request.operation =
+                Goal::ScaleIn { nodes: [4, 5, 6].map(|n| NodeRef::Id(NodeId(n))).to_vec() }
+        },
+        violates: &["request-covered"],
+    },
+    Mutation {
+        name: "a node that never was",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.request.operation =
+                Goal::ScaleIn { nodes: [5, 6, 77].map(|n| NodeRef::Id(NodeId(n))).to_vec() }
+        },
+        violates: &["request-covered"],
+    },
+    Mutation {
+        name: "an unwanted member stays",
+        valid: nothing,
+        mutate: |world| world.plan.request.operation = Goal::Reach { members: vec![host(1), host(2)] },
+        violates: &["request-covered"],
+    },
+    Mutation {
+        name: "a node leaves twice",
+        valid: scale_in,
+        mutate: |world| {
+            let leaving = world.plan.leaving[0].clone();
+            world.plan.leaving.push(leaving);
+        },
+        violates: &["leaving-as-changed", "leaving-stores", "members-after"],
+    },
+    Mutation {
+        name: "the change says others",
+        valid: replace,
+        mutate: |world| world.plan.change.remove = nodes(&[3]),
+        violates: &["leaving-as-changed", "change-asked", "request-covered"],
+    },
+    Mutation {
+        name: "steps without a change",
+        valid: nothing,
+        mutate: |world| {
+            world.plan.steps.push(Step::Verify {
+                members: nodes(&[1, 2, 3]),
+                joined: vec![],
+                left: vec![],
+                finish: Finish::Stop,
+            })
+        },
+        violates: &["empty-iff-nothing"],
+    },
+    Mutation {
+        name: "a fingerprint of another cluster",
+        valid: scale_in,
+        mutate: |world| world.plan.fingerprint.cluster_id = Fact::Known("other".into()),
+        violates: &["fingerprint-cluster"],
+    },
+    Mutation {
+        name: "a fingerprint of no known cluster",
+        valid: scale_in,
+        mutate: |world| world.plan.fingerprint.cluster_id = Fact::unknown("no answer"),
+        violates: &["fingerprint-cluster"],
+    },
+    Mutation {
+        name: "a member in another mode",
+        valid: scale_in,
+        mutate: |world| fingerprint_of(world, 4).start_mode = Fact::Known("start-single-replica".into()),
+        violates: &["start-mode-uniform"],
+    },
+    Mutation {
+        name: "a member in an unknown mode",
+        valid: scale_out,
+        mutate: |world| fingerprint_of(world, 4).start_mode = Fact::unknown("NULL"),
+        violates: &["start-mode-uniform"],
+    },
+    Mutation {
+        name: "a leaving id is not known",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.known_ids.remove(&NodeId(6));
+        },
+        violates: &["known-ids", "observed-known-ids"],
+    },
+    Mutation {
+        name: "no stores pinned",
+        valid: scale_in,
+        mutate: |world| world.plan.leaving[0].stores.clear(),
+        violates: &["leaving-stores", "observed-leaving"],
+    },
+    Mutation {
+        name: "a store of both",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.leaving[0].stores.insert(store(6));
+        },
+        violates: &["leaving-stores", "leaving-identity", "observed-leaving"],
+    },
+    Mutation {
+        name: "leaving node elsewhere by the fingerprint",
+        valid: scale_in,
+        mutate: |world| fingerprint_of(world, 5).address = Fact::unknown("NULL"),
+        violates: &["leaving-identity"],
+    },
+    Mutation {
+        name: "other stores by the fingerprint",
+        valid: scale_in,
+        mutate: |world| fingerprint_of(world, 5).stores = [StoreId(5)].into(),
+        violates: &["leaving-identity"],
+    },
+    Mutation {
+        name: "host of another node",
+        valid: scale_in,
+        mutate: |world| world.plan.leaving[0].host = Some(host(4)),
+        violates: &["leaving-host"],
+    },
+    Mutation {
+        name: "unknown host",
+        valid: scale_in,
+        mutate: |world| world.plan.leaving[0].host = Some(host(77)),
+        violates: &["leaving-host"],
+    },
+    Mutation {
+        name: "a gateway twice",
+        valid: scale_in,
+        mutate: |world| world.plan.gateways.push(gateway(1)),
+        violates: &["gateways-distinct"],
+    },
+    Mutation {
+        name: "a leaving gateway",
+        valid: scale_in,
+        mutate: |world| world.plan.gateways.push(gateway(5)),
+        violates: &["gateways-stay"],
+    },
+    Mutation {
+        name: "one gateway for two proofs",
+        valid: scale_in,
+        mutate: |world| world.plan.gateways.truncate(1),
+        violates: &["gateways-enough", "observed-several"],
+    },
+    Mutation {
+        name: "one gateway to see a node join",
+        valid: scale_out,
+        mutate: |world| world.plan.gateways.truncate(1),
+        violates: &["observed-several"],
+    },
+    Mutation {
+        name: "no gateway",
+        valid: single_replica_out,
+        mutate: |world| world.plan.gateways.clear(),
+        violates: &["gateways-enough"],
+    },
+    Mutation {
+        name: "a gateway that is dead by the fingerprint",
+        valid: scale_out,
+        mutate: |world| fingerprint_of(world, 3).class = NodeClass::Dead,
+        violates: &["gateways-members", "join-list", "verify-complete"],
+    },
+    Mutation {
+        name: "a gateway elsewhere",
+        valid: scale_out,
+        mutate: |world| world.plan.gateways[2].address = address(33),
+        violates: &["gateways-members", "observed-gateways"],
+    },
+    Mutation {
+        name: "wrong count before",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.members_before += 1;
+            world.plan.members_after += 1;
+        },
+        violates: &["members-before", "observed-members-before", "observed-zone-need"],
+    },
+    Mutation {
+        name: "wrong count after",
+        valid: scale_in,
+        mutate: |world| world.plan.members_after += 1,
+        violates: &["members-after", "observed-zone-need"],
+    },
+    Mutation {
+        name: "no zones known",
+        valid: scale_in,
+        mutate: |world| world.plan.fingerprint.zones.clear(),
+        violates: &["zone-need"],
+    },
+    Mutation {
+        name: "a factor not known",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.fingerprint.zones.get_mut("RANGE meta").unwrap().num_replicas = Fact::unknown("NULL")
+        },
+        violates: &["zone-need"],
+    },
+    Mutation {
+        name: "a dead member",
+        valid: scale_in,
+        mutate: |world| fingerprint_of(world, 4).class = NodeClass::Dead,
+        violates: &["all-alive", "verify-complete"],
+    },
+    Mutation {
+        name: "two remain",
+        valid: scale_in,
+        mutate: |world| {
+            // Make both the plan and the observation describe three members, of which one leaves.
+            for n in [4, 5, 6] {
+                let id = NodeId(n);
+                world.plan.fingerprint.nodes.remove(&id);
+                world.observation.nodes.remove(&id);
+            }
+
+            let mut three = leave_drained();
+            three.plan.fingerprint.nodes.remove(&NodeId(4));
+            three.observation.nodes.remove(&NodeId(4));
+            three.plan.request.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(3))] };
+            three.plan.change.remove = nodes(&[3]);
+            three.plan.leaving[0] = kwdb_scale_core::plan::Leaving {
+                node: NodeId(3),
+                stores: [store(3)].into(),
+                address: address(3),
+                host: Some(host(3)),
+                started_at: *three.observation.nodes[&NodeId(3)].started_at.known().unwrap(),
+            };
+            three.plan.gateways.truncate(2);
+            three.plan.members_before = 3;
+            three.plan.members_after = 2;
+
+            *mark_mut(&mut three, 0) = nodes(&[3]);
+            *mark_mut(&mut three, 1) = nodes(&[3]);
+            *verify_mut(&mut three).members = nodes(&[1, 2]);
+            *verify_mut(&mut three).left = nodes(&[3]);
+            three.observation.ranges = Fact::Known(vec![]);
+            *world = three;
+        },
+        violates: &["members-minimum", "zone-need", "observed-minimum", "observed-zone-need"],
+    },
 ];
 
-#[rustfmt::skip]
-const STEPS: &[Break] = &[
-    breaks("an installation unasked", certified, |w| w.plan.steps.insert(0, super::fixture::install(5)), &["install-as-asked"]),
-    breaks("a hook unasked", certified, |w| w.plan.steps.insert(2, Step::Hook { hook: kwdb_scale_core::hook::Hook::Joined, node: host(5).into() }), &["hooks-as-asked"]),
-    breaks("enabled before the join", certified, |w| w.plan.steps.insert(0, Step::Enable { host: host(5) }), &["enable-after-join"]),
-    breaks("certificates unasked", certified, |w| w.plan.request.options.certificates = Certificates::Present, &["certify-as-asked"]),
-    breaks("certificates by another method", certified, |w| w.plan.request.options.certificates = Certificates::Archive, &["certify-as-asked"]),
-    breaks("certificates forgotten", certified, |w| { w.plan.steps.remove(0); }, &["certify-as-asked"]),
-    breaks("certificates after the join", certified, |w| w.plan.steps.swap(0, 1), &["certify-as-asked"]),
-    breaks("no fingerprint", certified, |w| if let Step::Certify { authority, .. } = &mut w.plan.steps[0] { *authority = "AB".repeat(32); }, &["certify-authority", "observed-authority"]),
-    breaks("single-replica scale-in", leave_drained, |w| {
-        w.plan.start_mode = StartMode::SingleReplica;
-        for n in w.plan.fingerprint.nodes.values_mut() { n.start_mode = Fact::Known("start-single-replica".into()); }
-        for n in w.observation.nodes.values_mut() { n.start_mode = Fact::Known(StartMode::SingleReplica); }
-    }, &["single-replica-stays"]),
-    breaks("scale-in in an unknown mode", leave_drained, |w| {
-        w.plan.start_mode = StartMode::Unknown("start-x".into());
-        for n in w.plan.fingerprint.nodes.values_mut() { n.start_mode = Fact::Known("start-x".into()); }
-        for n in w.observation.nodes.values_mut() { n.start_mode = Fact::Known(StartMode::Unknown("start-x".into())); }
-    }, &["single-replica-stays", "start-mode-uniform"]),
-    breaks("a stop of a leaving node of a single-replica cluster", single_replica_out, |w| w.plan.steps.insert(2, Step::Stop { node: NodeId(3) }), &["single-replica-stays", "stop-leaving-only", "observed-ranges"]),
-    breaks("joins in another order", scale_out, |w| w.plan.steps.swap(0, 1), &["joins-as-changed"]),
-    breaks("a join is missing", scale_out, |w| { w.plan.steps.remove(1); w.plan.members_after -= 1; }, &["joins-as-changed"]),
-    breaks("a host twice", scale_out, |w| { w.plan.steps[1] = w.plan.steps[0].clone(); }, &["joins-as-changed", "join-host", "join-address-free"]),
-    breaks("a host of no inventory", scale_out, |w| { w.plan.request.inventory.hosts.remove(&host(6)); }, &["join-host"]),
-    breaks("an address that is not the inventory's", scale_out, |w| *join_mut(w, 1).1 = address(66), &["join-host"]),
-    breaks("an address of a member", scale_out, |w| {
-        *join_mut(w, 1).1 = address(4);
-        w.plan.request.inventory.hosts.get_mut(&host(6)).unwrap().address = address(4);
-    }, &["join-address-free", "observed-address-free"]),
-    breaks("joins with another mode", scale_out, |w| if let Step::Join { mode, .. } = &mut w.plan.steps[0] { *mode = StartMode::SingleReplica; }, &["join-mode"]),
-    breaks("start-single-node", scale_out, |w| if let Step::Join { mode, .. } = &mut w.plan.steps[0] { *mode = StartMode::SingleNode; }, &["join-mode"]),
-    breaks("cleared unasked", come_back, |w| w.plan.request.options.old_data = OldData::Refuse, &["clear-as-asked"]),
-    breaks("deleted, and to be moved", come_back, |w| cleared_mut(w).0[0].aside = None, &["clear-as-asked"]),
-    breaks("moved, and to be deleted", come_back, |w| w.plan.request.options.old_data = OldData::Delete, &["clear-as-asked"]),
-    breaks("cleared after the join", come_back, |w| w.plan.steps.swap(0, 1), &["clear-as-asked", "observed-store-free"]),
-    breaks("cleared twice", come_back, |w| { let step = w.plan.steps[0].clone(); w.plan.steps.insert(0, step); }, &["clear-as-asked"]),
-    breaks("clears nothing", come_back, |w| cleared_mut(w).0.clear(), &["clear-as-asked", "observed-store-free"]),
-    breaks("lists nothing", come_back, |w| cleared_mut(w).0[0].entries.clear(), &["clear-as-asked", "observed-cleared"]),
-    breaks("lists what is not there", come_back, |w| { let e = OldEntry { name: "LOCK".into(), foreign: false }; cleared_mut(w).0[0].entries.push(e); }, &["observed-cleared"]),
-    breaks("deletes what is none of KWDB's", come_back, |w| { w.plan.request.options.old_data = OldData::Delete; let d = &mut cleared_mut(w).0[0]; d.aside = None; d.entries[0].foreign = true; }, &["clear-as-asked"]),
-    breaks("clears nobody's", come_back, |w| cleared_mut(w).1.clear(), &["clear-removed-only"]),
-    breaks("clears a member's", come_back, |w| cleared_mut(w).1.push(NodeId(2)), &["clear-removed-only", "observed-cleared"]),
-    breaks("clears a store of a member", come_back, |w| { cleared_mut(w).2.insert(store(2)); }, &["clear-removed-only", "observed-cleared"]),
-    breaks("clears a stranger's", come_back, |w| cleared_mut(w).1.push(NodeId(77)), &["clear-removed-only", "observed-cleared"]),
-    breaks("no store pinned", come_back, |w| cleared_mut(w).2.clear(), &["clear-removed-only", "observed-cleared"]),
-    breaks("clears one directory twice", come_back, |w| { let d = cleared_mut(w).0[0].clone(); cleared_mut(w).0.push(d); }, &["clear-own-directories"]),
-    breaks("clears /data", come_back, |w| cleared_mut(w).0[0].path = "/data".into(), &["clear-own-directories", "observed-store-free"]),
-    breaks("clears by a detour", come_back, |w| cleared_mut(w).0[0].path = "/data/../etc".into(), &["clear-own-directories", "observed-store-free"]),
-    breaks("moves elsewhere", come_back, |w| cleared_mut(w).0[0].aside = Some("/tmp/kwdb".into()), &["clear-own-directories"]),
-    breaks("moves onto itself", come_back, |w| cleared_mut(w).0[0].aside = Some("/data/kwdb".into()), &["clear-own-directories"]),
-    breaks("it came back to life", come_back, |w| node(w, 9).class = NodeClass::Leaving, &["observed-address-free", "observed-cleared"]),
-    breaks("it had another address", come_back, |w| node(w, 9).address = Fact::Known(address(7)), &["observed-cleared"]),
-    breaks("a range names its store", come_back, |w| if let Fact::Known(ranges) = &mut w.observation.ranges { ranges[1].learners.push(store(9)); }, &["observed-cleared"]),
-    breaks("no join list", scale_out, |w| join_mut(w, 0).0.clear(), &["join-list"]),
-    breaks("a join list of one", scale_out, |w| join_mut(w, 0).0.truncate(1), &["observed-several"]),
-    breaks("joins itself", scale_out, |w| join_mut(w, 0).0.push(address(5)), &["join-list"]),
-    breaks("joins a leaving node", replace, |w| join_mut(w, 1).0.push(address(4)), &["join-list"]),
-    breaks("joins one twice", scale_out, |w| join_mut(w, 0).0.push(address(1)), &["join-list"]),
-    breaks("joins a stranger", scale_out, |w| join_mut(w, 0).0.push(address(8)), &["join-list"]),
-    breaks("balance before the last join", scale_out, |w| w.plan.steps.swap(1, 2), &["balance-placed"]),
-    breaks("balance twice", scale_out, |w| w.plan.steps.insert(3, Step::AwaitBalance), &["balance-placed"]),
-    breaks("balance amid a drain", replace, |w| { w.plan.request.options.await_balance = true; w.plan.steps.insert(3, Step::AwaitBalance); }, &["balance-placed"]),
-    breaks("balance of a single-replica cluster", single_replica_out, |w| w.plan.steps.insert(2, Step::AwaitBalance), &["balance-multi-replica"]),
-    breaks("balance unasked", scale_out, |w| w.plan.request.options.await_balance = false, &["balance-as-asked"]),
-    breaks("no balance", scale_out, |w| { w.plan.steps.remove(2); }, &["balance-as-asked"]),
-    breaks("no mark", leave_drained, |w| { w.plan.steps.remove(0); }, &["mark-once"]),
-    breaks("two marks", scale_in, |w| { *mark_mut(w, 0) = nodes(&[5]); w.plan.steps.insert(1, Step::Mark { nodes: nodes(&[6]) }); }, &["mark-once", "mark-after-empty"]),
-    breaks("a batch marked before the one before it is empty", scale_in_one_by_one, |w| w.plan.steps.swap(1, 3), &["mark-after-empty", "stop-after-empty"]),
-    breaks("larger batches than asked", scale_in, |w| w.plan.request.options.batch = NonZeroU32::new(1), &["mark-once"]),
-    breaks("a mark of nobody", scale_in, |w| mark_mut(w, 0).clear(), &["mark-once"]),
-    breaks("a mark of one too many", scale_in, |w| mark_mut(w, 0).push(NodeId(4)), &["mark-once"]),
-    breaks("a mark of one too few", scale_in, |w| { mark_mut(w, 0).pop(); }, &["mark-once"]),
-    breaks("a mark of one twice", scale_in, |w| mark_mut(w, 0).push(NodeId(5)), &["mark-once"]),
-    breaks("a mark before a join", replace, |w| w.plan.steps.swap(1, 2), &["mark-after-joins"]),
-    breaks("the cluster gets smaller on the way", one_by_one, |w| { w.plan.steps[..4].rotate_left(1); join_mut(w, 3).0.remove(0); }, &["one-by-one-size", "gateways-enough"]),
-    breaks("two spare machines", one_by_one, |w| { let join = w.plan.steps.remove(4); w.plan.steps.insert(1, join); }, &["one-by-one-size"]),
-    breaks("joins before the one before has left", one_by_one, |w| w.plan.steps.swap(3, 4), &["one-by-one-order"]),
-    breaks("joins one that leaves next", one_by_one, |w| join_mut(w, 0).0.push(address(1)), &["join-list"]),
-    breaks("emptiness before the mark", leave_drained, |w| w.plan.steps.swap(0, 1), &["empty-after-mark"]),
-    breaks("emptiness of one not awaited", leave_drained, |w| { w.plan.steps.remove(1); }, &["empty-covers"]),
-    breaks("emptiness of a member awaited", scale_in, |w| mark_mut(w, 1).push(NodeId(4)), &["empty-covers"]),
-    breaks("emptiness of nobody awaited", scale_in, |w| w.plan.steps.insert(2, Step::AwaitEmpty { nodes: vec![] }), &["empty-covers"]),
-    breaks("a member is stopped", scale_in, |w| { w.plan.steps.insert(6, Step::Drain { node: NodeId(4) }); w.plan.steps.insert(7, Step::Stop { node: NodeId(4) }); }, &["stop-leaving-only"]),
-    breaks("a member is drained", scale_in, |w| w.plan.steps.insert(6, Step::Drain { node: NodeId(4) }), &["stop-leaving-only"]),
-    breaks("stopped before empty", replace, |w| w.plan.steps.swap(3, 4), &["stop-after-empty"]),
-    breaks("drained before empty", scale_in, |w| { let d = w.plan.steps.remove(2); w.plan.steps.insert(1, d); }, &["stop-after-empty"]),
-    breaks("stopped before it is empty, the other is", scale_in, |w| { *mark_mut(w, 1) = nodes(&[5]); w.plan.steps.insert(6, Step::AwaitEmpty { nodes: nodes(&[6]) }); }, &["stop-after-empty"]),
-    breaks("stopped twice", scale_in, |w| w.plan.steps.insert(4, Step::Stop { node: NodeId(5) }), &["stop-once"]),
-    breaks("drained twice", scale_in, |w| w.plan.steps.insert(3, Step::Drain { node: NodeId(5) }), &["stop-once"]),
-    breaks("drained after the stop", scale_in, |w| w.plan.steps.swap(2, 3), &["stop-once"]),
-    breaks("one is not stopped", scale_in, |w| { w.plan.steps.remove(5); }, &["finish-as-asked"]),
-    breaks("stopped though it was to run on", leave_drained, |w| w.plan.steps.insert(2, Step::Stop { node: NodeId(4) }), &["finish-as-asked"]),
-    breaks("drained unasked", scale_in, |w| w.plan.request.options.drain = false, &["drain-as-asked"]),
-    breaks("not drained", scale_in, |w| { w.plan.steps.remove(2); }, &["drain-as-asked"]),
-    breaks("set unasked", replace, |w| w.plan.request.options.redistribution = Redistribution::Leave, &["setting-as-asked", "restore-as-asked"]),
-    breaks("set to true", single_replica_out, |w| w.plan.steps[0] = Step::SetSetting { name: SETTING.into(), value: "true".into() }, &["setting-as-asked"]),
-    breaks("another setting", single_replica_out, |w| w.plan.steps[0] = Step::SetSetting { name: "server.time_until_store_dead".into(), value: "false".into() }, &["setting-as-asked"]),
-    breaks("set too late", replace, |w| w.plan.steps.swap(0, 1), &["setting-as-asked"]),
-    breaks("not set", single_replica_out, |w| { w.plan.steps.remove(0); }, &["setting-as-asked"]),
-    breaks("restored unasked", replace, |w| w.plan.request.options.redistribution = Redistribution::Off, &["restore-as-asked"]),
-    breaks("not restored", replace, |w| { w.plan.steps.remove(5); }, &["restore-as-asked"]),
-    breaks("restored without being set", replace, |w| { w.plan.steps.remove(0); w.plan.request.options.redistribution = Redistribution::Leave; }, &["restore-as-asked"]),
-    breaks("restored twice", replace, |w| w.plan.steps.insert(5, Step::RestoreSetting { name: SETTING.into() }), &["restore-as-asked"]),
-    breaks("restored before the stop", replace, |w| w.plan.steps.swap(4, 5), &["restore-as-asked"]),
-    breaks("a rate is set unasked", scale_in, |w| w.plan.steps.insert(0, Step::SetSetting { name: "kv.snapshot_recovery.max_rate".into(), value: "1.0 GiB".into() }), &["rate-as-asked"]),
-    breaks("no verification", scale_in, |w| { w.plan.steps.pop(); }, &["verify-last"]),
-    breaks("verified before the end", leave_drained, |w| w.plan.steps.swap(1, 2), &["verify-last"]),
-    breaks("verified twice", leave_drained, |w| { let v = w.plan.steps[2].clone(); w.plan.steps.insert(1, v); }, &["verify-last"]),
-    breaks("a member is not verified", scale_in, |w| { members_mut(w).0.pop(); }, &["verify-complete"]),
-    breaks("a member is verified twice", scale_in, |w| members_mut(w).0.push(NodeId(4)), &["verify-complete"]),
-    breaks("a leaving node as a member", scale_in, |w| members_mut(w).0.push(NodeId(5)), &["verify-complete"]),
-    breaks("one that left is not verified", scale_in, |w| { members_mut(w).1.pop(); }, &["verify-complete"]),
-    breaks("a new node is not verified", scale_out, |w| if let Some(Step::Verify { joined, .. }) = w.plan.steps.last_mut() { joined.pop(); }, &["verify-complete"]),
-    breaks("another finish is verified", scale_in, |w| if let Some(Step::Verify { finish, .. }) = w.plan.steps.last_mut() { *finish = Finish::LeaveDrained; }, &["verify-complete"]),
-    breaks("a join of none asked in a scale-in", scale_in, |w| { w.plan.steps.insert(0, join(7, &StartMode::MultiReplica, &[1, 2])); w.plan.members_after += 1; }, &["joins-as-changed"]),
+/// Mutations of the steps, and of the options that ask for them.
+const STEPS: &[Mutation] = &[
+    Mutation {
+        name: "an installation unasked",
+        valid: certified,
+        mutate: |world| world.plan.steps.insert(0, install(5)),
+        violates: &["install-as-asked"],
+    },
+    Mutation {
+        name: "a hook unasked",
+        valid: certified,
+        mutate: |world| {
+            world
+                .plan
+                .steps
+                .insert(2, Step::Hook { hook: kwdb_scale_core::hook::Hook::Joined, node: host(5).into() })
+        },
+        violates: &["hooks-as-asked"],
+    },
+    Mutation {
+        name: "enabled before the join",
+        valid: certified,
+        mutate: |world| world.plan.steps.insert(0, Step::Enable { host: host(5) }),
+        violates: &["enable-after-join"],
+    },
+    Mutation {
+        name: "certificates unasked",
+        valid: certified,
+        mutate: |world| world.plan.request.options.certificates = Certificates::Present,
+        violates: &["certify-as-asked"],
+    },
+    Mutation {
+        name: "certificates by another method",
+        valid: certified,
+        mutate: |world| world.plan.request.options.certificates = Certificates::Archive,
+        violates: &["certify-as-asked"],
+    },
+    Mutation {
+        name: "certificates forgotten",
+        valid: certified,
+        mutate: |world| {
+            world.plan.steps.remove(0);
+        },
+        violates: &["certify-as-asked"],
+    },
+    Mutation {
+        name: "certificates after the join",
+        valid: certified,
+        mutate: |world| world.plan.steps.swap(0, 1),
+        violates: &["certify-as-asked"],
+    },
+    Mutation {
+        name: "no fingerprint",
+        valid: certified,
+        mutate: |world| {
+            if let Step::Certify { authority, .. } = &mut world.plan.steps[0] {
+                *authority = "AB".repeat(32);
+            }
+        },
+        violates: &["certify-authority", "observed-authority"],
+    },
+    Mutation {
+        name: "single-replica scale-in",
+        valid: leave_drained,
+        mutate: |world| {
+            world.plan.start_mode = StartMode::SingleReplica;
+            for member in world.plan.fingerprint.nodes.values_mut() {
+                member.start_mode = Fact::Known("start-single-replica".into());
+            }
+            for member in world.observation.nodes.values_mut() {
+                member.start_mode = Fact::Known(StartMode::SingleReplica);
+            }
+        },
+        violates: &["single-replica-stays"],
+    },
+    Mutation {
+        name: "scale-in in an unknown mode",
+        valid: leave_drained,
+        mutate: |world| {
+            world.plan.start_mode = StartMode::Unknown("start-x".into());
+            for member in world.plan.fingerprint.nodes.values_mut() {
+                member.start_mode = Fact::Known("start-x".into());
+            }
+            for member in world.observation.nodes.values_mut() {
+                member.start_mode = Fact::Known(StartMode::Unknown("start-x".into()));
+            }
+        },
+        violates: &["single-replica-stays", "start-mode-uniform"],
+    },
+    Mutation {
+        name: "a stop of a leaving node of a single-replica cluster",
+        valid: single_replica_out,
+        mutate: |world| world.plan.steps.insert(2, Step::Stop { node: NodeId(3) }),
+        violates: &["single-replica-stays", "stop-leaving-only", "observed-ranges"],
+    },
+    Mutation {
+        name: "joins in another order",
+        valid: scale_out,
+        mutate: |world| world.plan.steps.swap(0, 1),
+        violates: &["joins-as-changed"],
+    },
+    Mutation {
+        name: "a join is missing",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.steps.remove(1);
+            world.plan.members_after -= 1;
+        },
+        violates: &["joins-as-changed"],
+    },
+    Mutation {
+        name: "a host twice",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.steps[1] = world.plan.steps[0].clone();
+        },
+        violates: &["joins-as-changed", "join-host", "join-address-free"],
+    },
+    Mutation {
+        name: "a host of no inventory",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.request.inventory.hosts.remove(&host(6));
+        },
+        violates: &["join-host"],
+    },
+    Mutation {
+        name: "an address that is not the inventory's",
+        valid: scale_out,
+        mutate: |world| *join_mut(world, 1).address = address(66),
+        violates: &["join-host"],
+    },
+    Mutation {
+        name: "an address of a member",
+        valid: scale_out,
+        mutate: |world| {
+            *join_mut(world, 1).address = address(4);
+            world.plan.request.inventory.hosts.get_mut(&host(6)).unwrap().address = address(4);
+        },
+        violates: &["join-address-free", "observed-address-free"],
+    },
+    Mutation {
+        name: "joins with another mode",
+        valid: scale_out,
+        mutate: |world| {
+            if let Step::Join { mode, .. } = &mut world.plan.steps[0] {
+                *mode = StartMode::SingleReplica;
+            }
+        },
+        violates: &["join-mode"],
+    },
+    Mutation {
+        name: "start-single-node",
+        valid: scale_out,
+        mutate: |world| {
+            if let Step::Join { mode, .. } = &mut world.plan.steps[0] {
+                *mode = StartMode::SingleNode;
+            }
+        },
+        violates: &["join-mode"],
+    },
+    Mutation {
+        name: "cleared unasked",
+        valid: come_back,
+        mutate: |world| world.plan.request.options.old_data = OldData::Refuse,
+        violates: &["clear-as-asked"],
+    },
+    Mutation {
+        name: "deleted, and to be moved",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories[0].aside = None,
+        violates: &["clear-as-asked"],
+    },
+    Mutation {
+        name: "moved, and to be deleted",
+        valid: come_back,
+        mutate: |world| world.plan.request.options.old_data = OldData::Delete,
+        violates: &["clear-as-asked"],
+    },
+    Mutation {
+        name: "cleared after the join",
+        valid: come_back,
+        mutate: |world| world.plan.steps.swap(0, 1),
+        violates: &["clear-as-asked", "observed-store-free"],
+    },
+    Mutation {
+        name: "cleared twice",
+        valid: come_back,
+        mutate: |world| {
+            let step = world.plan.steps[0].clone();
+            world.plan.steps.insert(0, step);
+        },
+        violates: &["clear-as-asked"],
+    },
+    Mutation {
+        name: "clears nothing",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories.clear(),
+        violates: &["clear-as-asked", "observed-store-free"],
+    },
+    Mutation {
+        name: "lists nothing",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories[0].entries.clear(),
+        violates: &["clear-as-asked", "observed-cleared"],
+    },
+    Mutation {
+        name: "lists what is not there",
+        valid: come_back,
+        mutate: |world| {
+            let entry = OldEntry { name: "LOCK".into(), foreign: false };
+            cleared_mut(world).directories[0].entries.push(entry);
+        },
+        violates: &["observed-cleared"],
+    },
+    Mutation {
+        name: "deletes what is none of KWDB's",
+        valid: come_back,
+        mutate: |world| {
+            world.plan.request.options.old_data = OldData::Delete;
+            let directory = &mut cleared_mut(world).directories[0];
+            directory.aside = None;
+            directory.entries[0].foreign = true;
+        },
+        violates: &["clear-as-asked"],
+    },
+    Mutation {
+        name: "clears nobody's",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).nodes.clear(),
+        violates: &["clear-removed-only"],
+    },
+    Mutation {
+        name: "clears a member's",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).nodes.push(NodeId(2)),
+        violates: &["clear-removed-only", "observed-cleared"],
+    },
+    Mutation {
+        name: "clears a store of a member",
+        valid: come_back,
+        mutate: |world| {
+            cleared_mut(world).stores.insert(store(2));
+        },
+        violates: &["clear-removed-only", "observed-cleared"],
+    },
+    Mutation {
+        name: "clears a stranger's",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).nodes.push(NodeId(77)),
+        violates: &["clear-removed-only", "observed-cleared"],
+    },
+    Mutation {
+        name: "no store pinned",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).stores.clear(),
+        violates: &["clear-removed-only", "observed-cleared"],
+    },
+    Mutation {
+        name: "clears one directory twice",
+        valid: come_back,
+        mutate: |world| {
+            let directory = cleared_mut(world).directories[0].clone();
+            cleared_mut(world).directories.push(directory);
+        },
+        violates: &["clear-own-directories"],
+    },
+    Mutation {
+        name: "clears /data",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories[0].path = "/data".into(),
+        violates: &["clear-own-directories", "observed-store-free"],
+    },
+    Mutation {
+        name: "clears by a detour",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories[0].path = "/data/../etc".into(),
+        violates: &["clear-own-directories", "observed-store-free"],
+    },
+    Mutation {
+        name: "moves elsewhere",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories[0].aside = Some("/tmp/kwdb".into()),
+        violates: &["clear-own-directories"],
+    },
+    Mutation {
+        name: "moves onto itself",
+        valid: come_back,
+        mutate: |world| cleared_mut(world).directories[0].aside = Some("/data/kwdb".into()),
+        violates: &["clear-own-directories"],
+    },
+    Mutation {
+        name: "it came back to life",
+        valid: come_back,
+        mutate: |world| node(world, 9).class = NodeClass::Leaving,
+        violates: &["observed-address-free", "observed-cleared"],
+    },
+    Mutation {
+        name: "it had another address",
+        valid: come_back,
+        mutate: |world| node(world, 9).address = Fact::Known(address(7)),
+        violates: &["observed-cleared"],
+    },
+    Mutation {
+        name: "a range names its store",
+        valid: come_back,
+        mutate: |world| {
+            if let Fact::Known(ranges) = &mut world.observation.ranges {
+                ranges[1].learners.push(store(9));
+            }
+        },
+        violates: &["observed-cleared"],
+    },
+    Mutation {
+        name: "no join list",
+        valid: scale_out,
+        mutate: |world| join_mut(world, 0).join.clear(),
+        violates: &["join-list"],
+    },
+    Mutation {
+        name: "a join list of one",
+        valid: scale_out,
+        mutate: |world| join_mut(world, 0).join.truncate(1),
+        violates: &["observed-several"],
+    },
+    Mutation {
+        name: "joins itself",
+        valid: scale_out,
+        mutate: |world| join_mut(world, 0).join.push(address(5)),
+        violates: &["join-list"],
+    },
+    Mutation {
+        name: "joins a leaving node",
+        valid: replace,
+        mutate: |world| join_mut(world, 1).join.push(address(4)),
+        violates: &["join-list"],
+    },
+    Mutation {
+        name: "joins one twice",
+        valid: scale_out,
+        mutate: |world| join_mut(world, 0).join.push(address(1)),
+        violates: &["join-list"],
+    },
+    Mutation {
+        name: "joins a stranger",
+        valid: scale_out,
+        mutate: |world| join_mut(world, 0).join.push(address(8)),
+        violates: &["join-list"],
+    },
+    Mutation {
+        name: "balance before the last join",
+        valid: scale_out,
+        mutate: |world| world.plan.steps.swap(1, 2),
+        violates: &["balance-placed"],
+    },
+    Mutation {
+        name: "balance twice",
+        valid: scale_out,
+        mutate: |world| world.plan.steps.insert(3, Step::AwaitBalance),
+        violates: &["balance-placed"],
+    },
+    Mutation {
+        name: "balance amid a drain",
+        valid: replace,
+        mutate: |world| {
+            world.plan.request.options.await_balance = true;
+            world.plan.steps.insert(3, Step::AwaitBalance);
+        },
+        violates: &["balance-placed"],
+    },
+    Mutation {
+        name: "balance of a single-replica cluster",
+        valid: single_replica_out,
+        mutate: |world| world.plan.steps.insert(2, Step::AwaitBalance),
+        violates: &["balance-multi-replica"],
+    },
+    Mutation {
+        name: "balance unasked",
+        valid: scale_out,
+        mutate: |world| world.plan.request.options.await_balance = false,
+        violates: &["balance-as-asked"],
+    },
+    Mutation {
+        name: "no balance",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.steps.remove(2);
+        },
+        violates: &["balance-as-asked"],
+    },
+    Mutation {
+        name: "no mark",
+        valid: leave_drained,
+        mutate: |world| {
+            world.plan.steps.remove(0);
+        },
+        violates: &["mark-once"],
+    },
+    Mutation {
+        name: "two marks",
+        valid: scale_in,
+        mutate: |world| {
+            *mark_mut(world, 0) = nodes(&[5]);
+            world.plan.steps.insert(1, Step::Mark { nodes: nodes(&[6]) });
+        },
+        violates: &["mark-once", "mark-after-empty"],
+    },
+    Mutation {
+        name: "a batch marked before the one before it is empty",
+        valid: scale_in_one_by_one,
+        mutate: |world| world.plan.steps.swap(1, 3),
+        violates: &["mark-after-empty", "stop-after-empty"],
+    },
+    Mutation {
+        name: "larger batches than asked",
+        valid: scale_in,
+        mutate: |world| world.plan.request.options.batch = NonZeroU32::new(1),
+        violates: &["mark-once"],
+    },
+    Mutation {
+        name: "a mark of nobody",
+        valid: scale_in,
+        mutate: |world| mark_mut(world, 0).clear(),
+        violates: &["mark-once"],
+    },
+    Mutation {
+        name: "a mark of one too many",
+        valid: scale_in,
+        mutate: |world| mark_mut(world, 0).push(NodeId(4)),
+        violates: &["mark-once"],
+    },
+    Mutation {
+        name: "a mark of one too few",
+        valid: scale_in,
+        mutate: |world| {
+            mark_mut(world, 0).pop();
+        },
+        violates: &["mark-once"],
+    },
+    Mutation {
+        name: "a mark of one twice",
+        valid: scale_in,
+        mutate: |world| mark_mut(world, 0).push(NodeId(5)),
+        violates: &["mark-once"],
+    },
+    Mutation {
+        name: "a mark before a join",
+        valid: replace,
+        mutate: |world| world.plan.steps.swap(1, 2),
+        violates: &["mark-after-joins"],
+    },
+    Mutation {
+        name: "the cluster gets smaller on the way",
+        valid: one_by_one,
+        mutate: |world| {
+            world.plan.steps[..4].rotate_left(1);
+            join_mut(world, 3).join.remove(0);
+        },
+        violates: &["one-by-one-size", "gateways-enough"],
+    },
+    Mutation {
+        name: "two spare machines",
+        valid: one_by_one,
+        mutate: |world| {
+            let join = world.plan.steps.remove(4);
+            world.plan.steps.insert(1, join);
+        },
+        violates: &["one-by-one-size"],
+    },
+    Mutation {
+        name: "joins before the one before has left",
+        valid: one_by_one,
+        mutate: |world| world.plan.steps.swap(3, 4),
+        violates: &["one-by-one-order"],
+    },
+    Mutation {
+        name: "joins one that leaves next",
+        valid: one_by_one,
+        mutate: |world| join_mut(world, 0).join.push(address(1)),
+        violates: &["join-list"],
+    },
+    Mutation {
+        name: "emptiness before the mark",
+        valid: leave_drained,
+        mutate: |world| world.plan.steps.swap(0, 1),
+        violates: &["empty-after-mark"],
+    },
+    Mutation {
+        name: "emptiness of one not awaited",
+        valid: leave_drained,
+        mutate: |world| {
+            world.plan.steps.remove(1);
+        },
+        violates: &["empty-covers"],
+    },
+    Mutation {
+        name: "emptiness of a member awaited",
+        valid: scale_in,
+        mutate: |world| mark_mut(world, 1).push(NodeId(4)),
+        violates: &["empty-covers"],
+    },
+    Mutation {
+        name: "emptiness of nobody awaited",
+        valid: scale_in,
+        mutate: |world| world.plan.steps.insert(2, Step::AwaitEmpty { nodes: vec![] }),
+        violates: &["empty-covers"],
+    },
+    Mutation {
+        name: "a member is stopped",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.steps.insert(6, Step::Drain { node: NodeId(4) });
+            world.plan.steps.insert(7, Step::Stop { node: NodeId(4) });
+        },
+        violates: &["stop-leaving-only"],
+    },
+    Mutation {
+        name: "a member is drained",
+        valid: scale_in,
+        mutate: |world| world.plan.steps.insert(6, Step::Drain { node: NodeId(4) }),
+        violates: &["stop-leaving-only"],
+    },
+    Mutation {
+        name: "stopped before empty",
+        valid: replace,
+        mutate: |world| world.plan.steps.swap(3, 4),
+        violates: &["stop-after-empty"],
+    },
+    Mutation {
+        name: "drained before empty",
+        valid: scale_in,
+        mutate: |world| {
+            let drain = world.plan.steps.remove(2);
+            world.plan.steps.insert(1, drain);
+        },
+        violates: &["stop-after-empty"],
+    },
+    Mutation {
+        name: "stopped before it is empty, the other is",
+        valid: scale_in,
+        mutate: |world| {
+            *mark_mut(world, 1) = nodes(&[5]);
+            world.plan.steps.insert(6, Step::AwaitEmpty { nodes: nodes(&[6]) });
+        },
+        violates: &["stop-after-empty"],
+    },
+    Mutation {
+        name: "stopped twice",
+        valid: scale_in,
+        mutate: |world| world.plan.steps.insert(4, Step::Stop { node: NodeId(5) }),
+        violates: &["stop-once"],
+    },
+    Mutation {
+        name: "drained twice",
+        valid: scale_in,
+        mutate: |world| world.plan.steps.insert(3, Step::Drain { node: NodeId(5) }),
+        violates: &["stop-once"],
+    },
+    Mutation {
+        name: "drained after the stop",
+        valid: scale_in,
+        mutate: |world| world.plan.steps.swap(2, 3),
+        violates: &["stop-once"],
+    },
+    Mutation {
+        name: "one is not stopped",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.steps.remove(5);
+        },
+        violates: &["finish-as-asked"],
+    },
+    Mutation {
+        name: "stopped though it was to run on",
+        valid: leave_drained,
+        mutate: |world| world.plan.steps.insert(2, Step::Stop { node: NodeId(4) }),
+        violates: &["finish-as-asked"],
+    },
+    Mutation {
+        name: "drained unasked",
+        valid: scale_in,
+        mutate: |world| world.plan.request.options.drain = false,
+        violates: &["drain-as-asked"],
+    },
+    Mutation {
+        name: "not drained",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.steps.remove(2);
+        },
+        violates: &["drain-as-asked"],
+    },
+    Mutation {
+        name: "set unasked",
+        valid: replace,
+        mutate: |world| world.plan.request.options.redistribution = Redistribution::Leave,
+        violates: &["setting-as-asked", "restore-as-asked"],
+    },
+    Mutation {
+        name: "set to true",
+        valid: single_replica_out,
+        mutate: |world| world.plan.steps[0] = Step::SetSetting { name: SETTING.into(), value: "true".into() },
+        violates: &["setting-as-asked"],
+    },
+    Mutation {
+        name: "another setting",
+        valid: single_replica_out,
+        mutate: |world| {
+            world.plan.steps[0] =
+                Step::SetSetting { name: "server.time_until_store_dead".into(), value: "false".into() }
+        },
+        violates: &["setting-as-asked"],
+    },
+    Mutation {
+        name: "set too late",
+        valid: replace,
+        mutate: |world| world.plan.steps.swap(0, 1),
+        violates: &["setting-as-asked"],
+    },
+    Mutation {
+        name: "not set",
+        valid: single_replica_out,
+        mutate: |world| {
+            world.plan.steps.remove(0);
+        },
+        violates: &["setting-as-asked"],
+    },
+    Mutation {
+        name: "restored unasked",
+        valid: replace,
+        mutate: |world| world.plan.request.options.redistribution = Redistribution::Off,
+        violates: &["restore-as-asked"],
+    },
+    Mutation {
+        name: "not restored",
+        valid: replace,
+        mutate: |world| {
+            world.plan.steps.remove(5);
+        },
+        violates: &["restore-as-asked"],
+    },
+    Mutation {
+        name: "restored without being set",
+        valid: replace,
+        mutate: |world| {
+            world.plan.steps.remove(0);
+            world.plan.request.options.redistribution = Redistribution::Leave;
+        },
+        violates: &["restore-as-asked"],
+    },
+    Mutation {
+        name: "restored twice",
+        valid: replace,
+        mutate: |world| world.plan.steps.insert(5, Step::RestoreSetting { name: SETTING.into() }),
+        violates: &["restore-as-asked"],
+    },
+    Mutation {
+        name: "restored before the stop",
+        valid: replace,
+        mutate: |world| world.plan.steps.swap(4, 5),
+        violates: &["restore-as-asked"],
+    },
+    Mutation {
+        name: "a rate is set unasked",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.steps.insert(
+                0,
+                Step::SetSetting { name: "kv.snapshot_recovery.max_rate".into(), value: "1.0 GiB".into() },
+            )
+        },
+        violates: &["rate-as-asked"],
+    },
+    Mutation {
+        name: "no verification",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.steps.pop();
+        },
+        violates: &["verify-last"],
+    },
+    Mutation {
+        name: "verified before the end",
+        valid: leave_drained,
+        mutate: |world| world.plan.steps.swap(1, 2),
+        violates: &["verify-last"],
+    },
+    Mutation {
+        name: "verified twice",
+        valid: leave_drained,
+        mutate: |world| {
+            let verify = world.plan.steps[2].clone();
+            world.plan.steps.insert(1, verify);
+        },
+        violates: &["verify-last"],
+    },
+    Mutation {
+        name: "a member is not verified",
+        valid: scale_in,
+        mutate: |world| {
+            verify_mut(world).members.pop();
+        },
+        violates: &["verify-complete"],
+    },
+    Mutation {
+        name: "a member is verified twice",
+        valid: scale_in,
+        mutate: |world| verify_mut(world).members.push(NodeId(4)),
+        violates: &["verify-complete"],
+    },
+    Mutation {
+        name: "a leaving node as a member",
+        valid: scale_in,
+        mutate: |world| verify_mut(world).members.push(NodeId(5)),
+        violates: &["verify-complete"],
+    },
+    Mutation {
+        name: "one that left is not verified",
+        valid: scale_in,
+        mutate: |world| {
+            verify_mut(world).left.pop();
+        },
+        violates: &["verify-complete"],
+    },
+    Mutation {
+        name: "a new node is not verified",
+        valid: scale_out,
+        mutate: |world| {
+            if let Some(Step::Verify { joined, .. }) = world.plan.steps.last_mut() {
+                joined.pop();
+            }
+        },
+        violates: &["verify-complete"],
+    },
+    Mutation {
+        name: "another finish is verified",
+        valid: scale_in,
+        mutate: |world| {
+            if let Some(Step::Verify { finish, .. }) = world.plan.steps.last_mut() {
+                *finish = Finish::LeaveDrained;
+            }
+        },
+        violates: &["verify-complete"],
+    },
+    Mutation {
+        name: "a join of none asked in a scale-in",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.steps.insert(0, join(7, &StartMode::MultiReplica, &[1, 2]));
+            world.plan.members_after += 1;
+        },
+        violates: &["joins-as-changed"],
+    },
 ];
 
-#[rustfmt::skip]
-const FACTS: &[Break] = &[
-    breaks("another authority", certified, |w| w.observation.authority = Some(Fact::Known(AuthorityFacts { fingerprint: "cd".repeat(32), ..authority() })), &["observed-authority"]),
-    breaks("a member trusts another", certified, |w| if let Some(Fact::Known(a)) = &mut w.observation.authority { a.trusted.insert("host h2".into(), Fact::Known("cd".repeat(32))); }, &["observed-authority"]),
-    breaks("the authority is not known", certified, |w| w.observation.authority = None, &["observed-authority"]),
-    breaks("another cluster", scale_in, |w| w.observation.cluster_id = Fact::Known(ClusterId::new("other")), &["observed-cluster"]),
-    breaks("an unknown cluster", scale_in, |w| w.observation.cluster_id = Fact::unknown("no answer"), &["observed-cluster"]),
-    breaks("membership not known", scale_out, |w| w.observation.membership = Fact::unknown("no answer"), &["observed-cluster"]),
-    breaks("a host without a node", scale_in, |w| w.plan.request.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5)), NodeRef::Id(NodeId(6)), NodeRef::Host(host(8))] }, &["observed-request"]),
-    breaks("a Removed id is not known", scale_out, |w| { w.plan.known_ids.remove(&NodeId(9)); }, &["observed-known-ids"]),
-    breaks("a member runs in another mode", scale_out, |w| node(w, 4).start_mode = Fact::Known(StartMode::SingleReplica), &["observed-start-mode"]),
-    breaks("a member's mode is not known", scale_in, |w| node(w, 4).start_mode = Fact::unknown("NULL"), &["observed-start-mode"]),
-    breaks("a member more", scale_out, |w| { let mut n = node(w, 4).clone(); n.id = NodeId(7); n.address = Fact::Known(address(7)); n.stores.clear(); w.observation.nodes.insert(NodeId(7), n); w.plan.known_ids.insert(NodeId(7)); }, &["observed-members-before"]),
-    breaks("a leaving node is dead", scale_in, |w| { let n = node(w, 5); n.class = NodeClass::Dead; n.is_available = Fact::Known(false); n.is_live = Fact::Known(false); }, &["observed-leaving"]),
-    breaks("a leaving node's bit is set already", scale_in, |w| { let n = node(w, 5); n.class = NodeClass::Leaving; n.decommissioning = Fact::Known(true); }, &["observed-leaving", "observed-members-before"]),
-    breaks("a leaving node's life is not known", scale_in, |w| node(w, 5).is_live = Fact::unknown("NULL"), &["observed-leaving"]),
-    breaks("a leaving node elsewhere", scale_in, |w| node(w, 5).address = Fact::Known(address(55)), &["observed-leaving"]),
-    breaks("a leaving node was restarted", scale_in, |w| node(w, 5).started_at = Fact::Known(super::fixture::now()), &["observed-leaving"]),
-    breaks("a leaving node has another store", scale_in, |w| { let s = node(w, 5).stores.pop_first().unwrap().1; node(w, 5).stores.insert(StoreId(99), s); }, &["observed-leaving"]),
-    breaks("a leaving node is gone", scale_in, |w| { w.observation.nodes.remove(&NodeId(5)); }, &["observed-leaving", "observed-members-before"]),
-    breaks("a gateway drains", scale_out, |w| node(w, 2).draining = Fact::Known(true), &["observed-gateways"]),
-    breaks("a gateway is dead", scale_out, |w| { let n = node(w, 2); n.class = NodeClass::Dead; n.is_available = Fact::Known(false); }, &["observed-gateways"]),
-    breaks("a gateway elsewhere", scale_in, |w| node(w, 2).address = Fact::Known(address(22)), &["observed-gateways"]),
-    breaks("a gateway's SQL elsewhere", scale_in, |w| node(w, 2).sql_address = Fact::Known(address(22)), &["observed-gateways"]),
-    breaks("a member is down while one leaves", scale_in, |w| { let n = node(w, 4); n.class = NodeClass::Dead; n.is_available = Fact::Known(false); }, &["observed-alive"]),
-    breaks("a member upgrades while one leaves", scale_in, |w| node(w, 4).upgrading = Fact::Known(true), &["observed-alive"]),
-    breaks("a member that may drain while one leaves", scale_in, |w| node(w, 4).draining = Fact::unknown("NULL"), &["observed-alive"]),
-    breaks("somebody else's leaving node", scale_in, |w| { let n = node(w, 9); n.class = NodeClass::Leaving; n.replicas = Fact::Known(2); }, &["observed-alive"]),
-    breaks("live members do not suffice", leave_drained, |w| { w.plan.gateways.truncate(2); let n = node(w, 3); n.draining = Fact::Known(true); }, &["observed-alive", "observed-minimum", "observed-zone-need"]),
-    breaks("a zone wants more than live", scale_in, |w| {
-        // Two of six members leave, so a replication factor of 5 falls to 3. Only 3 of the remaining 4 are
-        // live.
-        let n = node(w, 4); n.class = NodeClass::Dead; n.is_available = Fact::Known(false);
-        w.plan.members_after = 5; w.plan.members_before = 6;
-        zones(w).push(zone_row(17, "liveness", 5));
-    }, &["members-after", "observed-alive", "observed-zone-need"]),
-    breaks("zones not known", scale_in, |w| w.observation.zones = Fact::unknown("no answer"), &["observed-zone-need"]),
-    breaks("no zones", scale_in, |w| zones(w).clear(), &["observed-zone-need"]),
-    breaks("a factor not known", scale_in, |w| zones(w)[1].full_config_sql = None, &["observed-zone-need"]),
-    breaks("a factor of zero", scale_in, |w| zones(w).push(zone_row(17, "liveness", 0)), &["observed-zone-need"]),
-    breaks("a constraint to the leaving node", scale_in, |w| constrain(w, "'[+region=NODE5]'"), &["observed-constraints"]),
-    breaks("a counted constraint to the leaving node", scale_in, |w| constrain(w, "'{+region=NODE1: 1, +region=NODE6: 1}'"), &["observed-constraints"]),
-    breaks("a quoted one", scale_in, |w| constrain(w, "e'{\\'+region=NODE1,+zone=x\\': 1, \\'+region=NODE6,-zone=y\\': 1}'"), &["observed-constraints"]),
-    breaks("too few are left that a prohibition allows", scale_in, |w| constrain(w, "'[-region=NODE3, -region=NODE4]'"), &["observed-constraints"]),
-    breaks("ranges not known", scale_in, |w| w.observation.ranges = Fact::unknown("no answer"), &["observed-ranges"]),
-    breaks("a range without quorum", scale_in, |w| if let Fact::Known(ranges) = &mut w.observation.ranges { ranges[1].replicas = vec![store(1), StoreId(98), StoreId(99)]; }, &["observed-ranges"]),
-    breaks("an under-replicated range", scale_in, |w| if let Fact::Known(ranges) = &mut w.observation.ranges { ranges[1].replicas = vec![store(1), store(2), StoreId(99)]; }, &["observed-ranges"]),
-    breaks("two replicas on one node are one", scale_in, |w| {
-        let s = node(w, 2).stores[&store(2)].clone(); node(w, 2).stores.insert(StoreId(99), s);
-        if let Fact::Known(ranges) = &mut w.observation.ranges { ranges[1].replicas = vec![store(1), store(2), StoreId(99)]; }
-    }, &["observed-ranges"]),
-    breaks("an address in use", scale_out, |w| node(w, 4).address = Fact::Known(address(6)), &["observed-address-free"]),
-    breaks("a store in use", scale_out, |w| if let Some(Fact::Known(f)) = w.observation.hosts.get_mut(&host(5)) { f.stores[0].content = Fact::Known(StoreContent::InUse(vec!["CURRENT".into()])); }, &["observed-store-free"]),
+/// Mutations after which the plan and the observation disagree.
+const FACTS: &[Mutation] = &[
+    Mutation {
+        name: "another authority",
+        valid: certified,
+        mutate: |world| {
+            world.observation.authority =
+                Some(Fact::Known(AuthorityFacts { fingerprint: "cd".repeat(32), ..authority() }))
+        },
+        violates: &["observed-authority"],
+    },
+    Mutation {
+        name: "a member trusts another",
+        valid: certified,
+        mutate: |world| {
+            if let Some(Fact::Known(facts)) = &mut world.observation.authority {
+                facts.trusted.insert("host h2".into(), Fact::Known("cd".repeat(32)));
+            }
+        },
+        violates: &["observed-authority"],
+    },
+    Mutation {
+        name: "the authority is not known",
+        valid: certified,
+        mutate: |world| world.observation.authority = None,
+        violates: &["observed-authority"],
+    },
+    Mutation {
+        name: "another cluster",
+        valid: scale_in,
+        mutate: |world| world.observation.cluster_id = Fact::Known(ClusterId::new("other")),
+        violates: &["observed-cluster"],
+    },
+    Mutation {
+        name: "an unknown cluster",
+        valid: scale_in,
+        mutate: |world| world.observation.cluster_id = Fact::unknown("no answer"),
+        violates: &["observed-cluster"],
+    },
+    Mutation {
+        name: "membership not known",
+        valid: scale_out,
+        mutate: |world| world.observation.membership = Fact::unknown("no answer"),
+        violates: &["observed-cluster"],
+    },
+    Mutation {
+        name: "a host without a node",
+        valid: scale_in,
+        mutate: |world| {
+            world.plan.request.operation = Goal::ScaleIn {
+                nodes: vec![NodeRef::Id(NodeId(5)), NodeRef::Id(NodeId(6)), NodeRef::Host(host(8))],
+            }
+        },
+        violates: &["observed-request"],
+    },
+    Mutation {
+        name: "a Removed id is not known",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.known_ids.remove(&NodeId(9));
+        },
+        violates: &["observed-known-ids"],
+    },
+    Mutation {
+        name: "a member runs in another mode",
+        valid: scale_out,
+        mutate: |world| node(world, 4).start_mode = Fact::Known(StartMode::SingleReplica),
+        violates: &["observed-start-mode"],
+    },
+    Mutation {
+        name: "a member's mode is not known",
+        valid: scale_in,
+        mutate: |world| node(world, 4).start_mode = Fact::unknown("NULL"),
+        violates: &["observed-start-mode"],
+    },
+    Mutation {
+        name: "a member more",
+        valid: scale_out,
+        mutate: |world| {
+            let mut observed = node(world, 4).clone();
+            observed.id = NodeId(7);
+            observed.address = Fact::Known(address(7));
+            observed.stores.clear();
+            world.observation.nodes.insert(NodeId(7), observed);
+            world.plan.known_ids.insert(NodeId(7));
+        },
+        violates: &["observed-members-before"],
+    },
+    Mutation {
+        name: "a leaving node is dead",
+        valid: scale_in,
+        mutate: |world| {
+            let observed = node(world, 5);
+            observed.class = NodeClass::Dead;
+            observed.is_available = Fact::Known(false);
+            observed.is_live = Fact::Known(false);
+        },
+        violates: &["observed-leaving"],
+    },
+    Mutation {
+        name: "a leaving node's bit is set already",
+        valid: scale_in,
+        mutate: |world| {
+            let observed = node(world, 5);
+            observed.class = NodeClass::Leaving;
+            observed.decommissioning = Fact::Known(true);
+        },
+        violates: &["observed-leaving", "observed-members-before"],
+    },
+    Mutation {
+        name: "a leaving node's life is not known",
+        valid: scale_in,
+        mutate: |world| node(world, 5).is_live = Fact::unknown("NULL"),
+        violates: &["observed-leaving"],
+    },
+    Mutation {
+        name: "a leaving node elsewhere",
+        valid: scale_in,
+        mutate: |world| node(world, 5).address = Fact::Known(address(55)),
+        violates: &["observed-leaving"],
+    },
+    Mutation {
+        name: "a leaving node was restarted",
+        valid: scale_in,
+        mutate: |world| node(world, 5).started_at = Fact::Known(now()),
+        violates: &["observed-leaving"],
+    },
+    Mutation {
+        name: "a leaving node has another store",
+        valid: scale_in,
+        mutate: |world| {
+            let store_facts = node(world, 5).stores.pop_first().unwrap().1;
+            node(world, 5).stores.insert(StoreId(99), store_facts);
+        },
+        violates: &["observed-leaving"],
+    },
+    Mutation {
+        name: "a leaving node is gone",
+        valid: scale_in,
+        mutate: |world| {
+            world.observation.nodes.remove(&NodeId(5));
+        },
+        violates: &["observed-leaving", "observed-members-before"],
+    },
+    Mutation {
+        name: "a gateway drains",
+        valid: scale_out,
+        mutate: |world| node(world, 2).draining = Fact::Known(true),
+        violates: &["observed-gateways"],
+    },
+    Mutation {
+        name: "a gateway is dead",
+        valid: scale_out,
+        mutate: |world| {
+            let observed = node(world, 2);
+            observed.class = NodeClass::Dead;
+            observed.is_available = Fact::Known(false);
+        },
+        violates: &["observed-gateways"],
+    },
+    Mutation {
+        name: "a gateway elsewhere",
+        valid: scale_in,
+        mutate: |world| node(world, 2).address = Fact::Known(address(22)),
+        violates: &["observed-gateways"],
+    },
+    Mutation {
+        name: "a gateway's SQL elsewhere",
+        valid: scale_in,
+        mutate: |world| node(world, 2).sql_address = Fact::Known(address(22)),
+        violates: &["observed-gateways"],
+    },
+    Mutation {
+        name: "a member is down while one leaves",
+        valid: scale_in,
+        mutate: |world| {
+            let observed = node(world, 4);
+            observed.class = NodeClass::Dead;
+            observed.is_available = Fact::Known(false);
+        },
+        violates: &["observed-alive"],
+    },
+    Mutation {
+        name: "a member upgrades while one leaves",
+        valid: scale_in,
+        mutate: |world| node(world, 4).upgrading = Fact::Known(true),
+        violates: &["observed-alive"],
+    },
+    Mutation {
+        name: "a member that may drain while one leaves",
+        valid: scale_in,
+        mutate: |world| node(world, 4).draining = Fact::unknown("NULL"),
+        violates: &["observed-alive"],
+    },
+    Mutation {
+        name: "somebody else's leaving node",
+        valid: scale_in,
+        mutate: |world| {
+            let observed = node(world, 9);
+            observed.class = NodeClass::Leaving;
+            observed.replicas = Fact::Known(2);
+        },
+        violates: &["observed-alive"],
+    },
+    Mutation {
+        name: "live members do not suffice",
+        valid: leave_drained,
+        mutate: |world| {
+            world.plan.gateways.truncate(2);
+            let observed = node(world, 3);
+            observed.draining = Fact::Known(true);
+        },
+        violates: &["observed-alive", "observed-minimum", "observed-zone-need"],
+    },
+    Mutation {
+        name: "a zone wants more than live",
+        valid: scale_in,
+        mutate: |world| {
+            // Two of six members leave, so a replication factor of 5 falls to 3. Only 3 of the remaining 4 are
+            // live.
+            let observed = node(world, 4);
+            observed.class = NodeClass::Dead;
+            observed.is_available = Fact::Known(false);
+            world.plan.members_after = 5;
+            world.plan.members_before = 6;
+            zones(world).push(zone_row(17, "liveness", 5));
+        },
+        violates: &["members-after", "observed-alive", "observed-zone-need"],
+    },
+    Mutation {
+        name: "zones not known",
+        valid: scale_in,
+        mutate: |world| world.observation.zones = Fact::unknown("no answer"),
+        violates: &["observed-zone-need"],
+    },
+    Mutation {
+        name: "no zones",
+        valid: scale_in,
+        mutate: |world| zones(world).clear(),
+        violates: &["observed-zone-need"],
+    },
+    Mutation {
+        name: "a factor not known",
+        valid: scale_in,
+        mutate: |world| zones(world)[1].full_config_sql = None,
+        violates: &["observed-zone-need"],
+    },
+    Mutation {
+        name: "a factor of zero",
+        valid: scale_in,
+        mutate: |world| zones(world).push(zone_row(17, "liveness", 0)),
+        violates: &["observed-zone-need"],
+    },
+    Mutation {
+        name: "a constraint to the leaving node",
+        valid: scale_in,
+        mutate: |world| constrain(world, "'[+region=NODE5]'"),
+        violates: &["observed-constraints"],
+    },
+    Mutation {
+        name: "a counted constraint to the leaving node",
+        valid: scale_in,
+        mutate: |world| constrain(world, "'{+region=NODE1: 1, +region=NODE6: 1}'"),
+        violates: &["observed-constraints"],
+    },
+    Mutation {
+        name: "a quoted one",
+        valid: scale_in,
+        mutate: |world| {
+            constrain(world, "e'{\\'+region=NODE1,+zone=x\\': 1, \\'+region=NODE6,-zone=y\\': 1}'")
+        },
+        violates: &["observed-constraints"],
+    },
+    Mutation {
+        name: "too few are left that a prohibition allows",
+        valid: scale_in,
+        mutate: |world| constrain(world, "'[-region=NODE3, -region=NODE4]'"),
+        violates: &["observed-constraints"],
+    },
+    Mutation {
+        name: "ranges not known",
+        valid: scale_in,
+        mutate: |world| world.observation.ranges = Fact::unknown("no answer"),
+        violates: &["observed-ranges"],
+    },
+    Mutation {
+        name: "a range without quorum",
+        valid: scale_in,
+        mutate: |world| {
+            if let Fact::Known(ranges) = &mut world.observation.ranges {
+                ranges[1].replicas = vec![store(1), StoreId(98), StoreId(99)];
+            }
+        },
+        violates: &["observed-ranges"],
+    },
+    Mutation {
+        name: "an under-replicated range",
+        valid: scale_in,
+        mutate: |world| {
+            if let Fact::Known(ranges) = &mut world.observation.ranges {
+                ranges[1].replicas = vec![store(1), store(2), StoreId(99)];
+            }
+        },
+        violates: &["observed-ranges"],
+    },
+    Mutation {
+        name: "two replicas on one node are one",
+        valid: scale_in,
+        mutate: |world| {
+            let store_facts = node(world, 2).stores[&store(2)].clone();
+            node(world, 2).stores.insert(StoreId(99), store_facts);
+            if let Fact::Known(ranges) = &mut world.observation.ranges {
+                ranges[1].replicas = vec![store(1), store(2), StoreId(99)];
+            }
+        },
+        violates: &["observed-ranges"],
+    },
+    Mutation {
+        name: "an address in use",
+        valid: scale_out,
+        mutate: |world| node(world, 4).address = Fact::Known(address(6)),
+        violates: &["observed-address-free"],
+    },
+    Mutation {
+        name: "a store in use",
+        valid: scale_out,
+        mutate: |world| {
+            if let Some(Fact::Known(facts)) = world.observation.hosts.get_mut(&host(5)) {
+                facts.stores[0].content = Fact::Known(StoreContent::InUse(vec!["CURRENT".into()]));
+            }
+        },
+        violates: &["observed-store-free"],
+    },
 ];
 
 #[track_caller]
@@ -343,23 +1540,106 @@ fn valid_plans_break_no_rule() {
     }
 }
 
-#[rustfmt::skip]
-const GONE: &[Break] = &[
-    breaks("live nodes treated as dead", scale_in, |w| w.plan.steps[0] = Step::MarkGone { nodes: nodes(&[5, 6]) }, &["gone-as-stated"]),
-    breaks("dead nodes treated as live", scale_in_gone, |w| w.plan.steps[2] = Step::AwaitEmpty { nodes: nodes(&[5, 6]) }, &["gone-as-stated"]),
-    breaks("a dead node is stopped", scale_in_gone, |w| w.plan.steps.insert(3, Step::Stop { node: NodeId(5) }), &["gone-untouched"]),
-    breaks("a live node is said to be dead", scale_in_gone, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(5)).unwrap().class = NodeClass::Member, &["gone-dead", "change-asked"]),
-    breaks("a dead node stays", scale_in_gone, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap().class = NodeClass::Dead, &["all-alive", "verify-complete"]),
-    breaks("dead nodes one after the other", scale_in_gone, |w| { mark_mut(w, 1).pop(); w.plan.steps.insert(2, Step::MarkGone { nodes: nodes(&[6]) }); }, &["mark-once", "mark-after-empty"]),
-    breaks("time-series replicas stay", scale_in_gone, |w| { w.plan.steps.remove(3); w.plan.steps.remove(0); }, &["gone-time-series"]),
-    breaks("stores count as dead too early", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "2m0s", 0, Some(4)), &["gone-dead-after"]),
-    breaks("stores count as dead too fast", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "1m15s", 1, Some(4)), &["gone-dead-after"]),
-    breaks("a member is unaware again", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "2m0s", 1, Some(3)), &["gone-dead-after"]),
-    breaks("the dead time stays low", scale_in_gone, |w| lower_dead_time(&mut w.plan.steps, "2m0s", 1, None), &["gone-dead-after"]),
-    breaks("the setting stays", scale_in_gone, |w| { w.plan.steps.remove(3); }, &["gone-time-series"]),
-    breaks("the setting is restored too soon", scale_in_gone, |w| w.plan.steps.swap(2, 3), &["gone-time-series"]),
-    breaks("one that lives is observed", scale_in_gone, |w| node(w, 5).expiration = Fact::Known(jiff::Timestamp::MAX), &["observed-leaving"]),
-    breaks("the new node marks the dead one first", replace_gone, |w| w.plan.steps.swap(1, 2), &["mark-after-joins"]),
+/// Mutations of plans that remove dead nodes.
+const GONE: &[Mutation] = &[
+    Mutation {
+        name: "live nodes treated as dead",
+        valid: scale_in,
+        mutate: |world| world.plan.steps[0] = Step::MarkGone { nodes: nodes(&[5, 6]) },
+        violates: &["gone-as-stated"],
+    },
+    Mutation {
+        name: "dead nodes treated as live",
+        valid: scale_in_gone,
+        mutate: |world| world.plan.steps[2] = Step::AwaitEmpty { nodes: nodes(&[5, 6]) },
+        violates: &["gone-as-stated"],
+    },
+    Mutation {
+        name: "a dead node is stopped",
+        valid: scale_in_gone,
+        mutate: |world| world.plan.steps.insert(3, Step::Stop { node: NodeId(5) }),
+        violates: &["gone-untouched"],
+    },
+    Mutation {
+        name: "a live node is said to be dead",
+        valid: scale_in_gone,
+        mutate: |world| fingerprint_of(world, 5).class = NodeClass::Member,
+        violates: &["gone-dead", "change-asked"],
+    },
+    Mutation {
+        name: "a dead node stays",
+        valid: scale_in_gone,
+        mutate: |world| fingerprint_of(world, 4).class = NodeClass::Dead,
+        violates: &["all-alive", "verify-complete"],
+    },
+    Mutation {
+        name: "dead nodes one after the other",
+        valid: scale_in_gone,
+        mutate: |world| {
+            mark_mut(world, 1).pop();
+            world.plan.steps.insert(2, Step::MarkGone { nodes: nodes(&[6]) });
+        },
+        violates: &["mark-once", "mark-after-empty"],
+    },
+    Mutation {
+        name: "time-series replicas stay",
+        valid: scale_in_gone,
+        mutate: |world| {
+            world.plan.steps.remove(3);
+            world.plan.steps.remove(0);
+        },
+        violates: &["gone-time-series"],
+    },
+    Mutation {
+        name: "stores count as dead too early",
+        valid: scale_in_gone,
+        mutate: |world| lower_dead_time(&mut world.plan.steps, "2m0s", 0, Some(4)),
+        violates: &["gone-dead-after"],
+    },
+    Mutation {
+        name: "stores count as dead too fast",
+        valid: scale_in_gone,
+        mutate: |world| lower_dead_time(&mut world.plan.steps, "1m15s", 1, Some(4)),
+        violates: &["gone-dead-after"],
+    },
+    Mutation {
+        name: "a member is unaware again",
+        valid: scale_in_gone,
+        mutate: |world| lower_dead_time(&mut world.plan.steps, "2m0s", 1, Some(3)),
+        violates: &["gone-dead-after"],
+    },
+    Mutation {
+        name: "the dead time stays low",
+        valid: scale_in_gone,
+        mutate: |world| lower_dead_time(&mut world.plan.steps, "2m0s", 1, None),
+        violates: &["gone-dead-after"],
+    },
+    Mutation {
+        name: "the setting stays",
+        valid: scale_in_gone,
+        mutate: |world| {
+            world.plan.steps.remove(3);
+        },
+        violates: &["gone-time-series"],
+    },
+    Mutation {
+        name: "the setting is restored too soon",
+        valid: scale_in_gone,
+        mutate: |world| world.plan.steps.swap(2, 3),
+        violates: &["gone-time-series"],
+    },
+    Mutation {
+        name: "one that lives is observed",
+        valid: scale_in_gone,
+        mutate: |world| node(world, 5).expiration = Fact::Known(jiff::Timestamp::MAX),
+        violates: &["observed-leaving"],
+    },
+    Mutation {
+        name: "the new node marks the dead one first",
+        valid: replace_gone,
+        mutate: |world| world.plan.steps.swap(1, 2),
+        violates: &["mark-after-joins"],
+    },
 ];
 
 #[test]
@@ -392,7 +1672,7 @@ fn harmless_variations_of_a_plan_break_no_rule() {
         node(&mut world, n).is_live = Fact::Known(false);
     }
     world.plan.gateways.truncate(1);
-    join_mut(&mut world, 1).0.truncate(1);
+    join_mut(&mut world, 1).join.truncate(1);
     world.seal();
     assert_breaks_no_rule(&world);
 
@@ -415,14 +1695,14 @@ fn harmless_variations_of_a_plan_break_no_rule() {
 
     // A dead member does not prevent a scale-out, and stores that were not inspected violate no rule.
     let mut world = scale_out();
-    let n = node(&mut world, 4);
-    n.class = NodeClass::Dead;
-    n.is_available = Fact::Known(false);
-    n.start_mode = Fact::unknown("no descriptor");
+    let observed = node(&mut world, 4);
+    observed.class = NodeClass::Dead;
+    observed.is_available = Fact::Known(false);
+    observed.start_mode = Fact::unknown("no descriptor");
     let print = world.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
     print.class = NodeClass::Dead;
     print.start_mode = Fact::unknown("no descriptor");
-    members_mut(&mut world).0.pop();
+    verify_mut(&mut world).members.pop();
     world.observation.hosts.clear();
     world.seal();
     assert_breaks_no_rule(&world);
@@ -432,15 +1712,15 @@ fn harmless_variations_of_a_plan_break_no_rule() {
 fn each_mutation_violates_exactly_the_expected_rules() {
     let mut wrong = Vec::new();
     for case in DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE) {
-        let mut world = (case.base)();
-        (case.how)(&mut world);
+        let mut world = (case.valid)();
+        (case.mutate)(&mut world);
         if world.seal {
             world.seal();
         }
 
-        let expected: BTreeSet<&str> = case.fires.iter().copied().collect();
+        let expected: BTreeSet<&str> = case.violates.iter().copied().collect();
         if world.broken() != expected {
-            wrong.push(format!("{}: expected {expected:?}, got{}", case.what, world.verdict()));
+            wrong.push(format!("{}: expected {expected:?}, got{}", case.name, world.verdict()));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -449,21 +1729,26 @@ fn each_mutation_violates_exactly_the_expected_rules() {
 #[test]
 fn every_rule_is_covered_by_a_mutation() {
     let all: BTreeSet<&str> = rules().map(|r| r.name).collect();
-    let broken: BTreeSet<&str> =
-        DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE).flat_map(|b| b.fires.iter().copied()).collect();
+    let broken: BTreeSet<&str> = DOCUMENT
+        .iter()
+        .chain(STEPS)
+        .chain(FACTS)
+        .chain(GONE)
+        .flat_map(|case| case.violates.iter().copied())
+        .collect();
     assert_eq!(all, broken);
 }
 
 #[test]
 fn rules_that_need_an_observation_are_skipped_without_one() {
     for case in FACTS {
-        let mut world = (case.base)();
-        (case.how)(&mut world);
+        let mut world = (case.valid)();
+        (case.mutate)(&mut world);
         world.seal();
 
         let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
         let internal: BTreeSet<&str> = rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
-        assert!(violated.is_subset(&internal), "{}: {violated:?}", case.what);
+        assert!(violated.is_subset(&internal), "{}: {violated:?}", case.name);
     }
 }
 
