@@ -1,0 +1,271 @@
+//! Mutates valid plans, and tests that the checker reports exactly the rules that each mutation violates.
+
+mod document;
+mod facts;
+mod gone;
+mod steps;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+
+use jiff::SignedDuration;
+use kwdb_scale_core::assess::{Finding, OperationKind, Severity};
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::plan::{NodePrint, OldDirectory, OldEntry, Step, check, rules};
+use kwdb_scale_core::ports::{AuthorityFacts, StoreContent};
+use kwdb_scale_core::request::{Certificates, Finish, Goal, NodeRef, OldData, Redistribution};
+use kwdb_scale_core::topology::{Address, ClusterId, NodeClass, NodeId, StartMode, StoreId};
+
+use self::document::DOCUMENT;
+use self::facts::FACTS;
+use self::gone::GONE;
+use self::steps::STEPS;
+use super::fixture::{
+    SETTING, World, address, all, authority, certified, come_back, gateway, host, install, join,
+    leave_drained, nodes, nothing, now, one_by_one, partition_row, range_row, reach, replace, replace_gone,
+    scale_in, scale_in_gone, scale_in_one_by_one, scale_out, single_replica_out, store, zone_row,
+};
+
+/// A mutation that makes a valid plan invalid.
+struct Mutation {
+    name: &'static str,
+    /// Returns the valid plan and its observation. Indices of steps refer to this function in `fixture.rs`.
+    valid: fn() -> World,
+    mutate: fn(&mut World),
+    /// The exact set of rules that must be reported.
+    violates: &'static [&'static str],
+}
+
+struct VerifyFields<'a> {
+    members: &'a mut Vec<NodeId>,
+    left: &'a mut Vec<NodeId>,
+}
+
+fn verify_mut(world: &mut World) -> VerifyFields<'_> {
+    match world.plan.steps.last_mut() {
+        Some(Step::Verify { members, left, .. }) => VerifyFields { members, left },
+        other => panic!("the last step is {other:?}"),
+    }
+}
+
+struct JoinFields<'a> {
+    join: &'a mut Vec<Address>,
+    address: &'a mut Address,
+}
+
+/// Returns the join list and the address of step `index`.
+fn join_mut(world: &mut World, index: usize) -> JoinFields<'_> {
+    match &mut world.plan.steps[index] {
+        Step::Join { join, address, .. } => JoinFields { join, address },
+        other => panic!("step {index} is {other:?}"),
+    }
+}
+
+struct ClearDataFields<'a> {
+    directories: &'a mut Vec<OldDirectory>,
+    nodes: &'a mut Vec<NodeId>,
+    stores: &'a mut BTreeSet<StoreId>,
+}
+
+/// Returns the directories, nodes and stores of the first step, which must be `ClearData`.
+fn cleared_mut(world: &mut World) -> ClearDataFields<'_> {
+    match &mut world.plan.steps[0] {
+        Step::ClearData { directories, nodes, stores, .. } => ClearDataFields { directories, nodes, stores },
+        other => panic!("the first step is {other:?}"),
+    }
+}
+
+fn mark_mut(world: &mut World, index: usize) -> &mut Vec<NodeId> {
+    match &mut world.plan.steps[index] {
+        Step::Mark { nodes } | Step::AwaitEmpty { nodes } | Step::MarkGone { nodes } => nodes,
+        other => panic!("step {index} is {other:?}"),
+    }
+}
+
+fn zones(world: &mut World) -> &mut Vec<kwdb_scale_core::rows::ZoneRow> {
+    match &mut world.observation.zones {
+        Fact::Known(zones) => zones,
+        Fact::Unknown(why) => panic!("{why}"),
+    }
+}
+
+/// Adds a partition with constraints, and a range of it with a replica on each node that leaves.
+fn constrain(world: &mut World, constraints: &str) {
+    zones(world).push(partition_row(constraints));
+    let leaving = world.plan.leaving.iter().map(|l| l.node.0);
+    let holders: Vec<u32> = leaving.chain([1, 2, 3]).take(3).collect();
+    match &mut world.observation.ranges {
+        Fact::Known(ranges) => ranges.push(range_row(60, "/Table/60/1/1", &holders)),
+        Fact::Unknown(why) => panic!("{why}"),
+    }
+}
+
+fn fingerprint_of(world: &mut World, id: u32) -> &mut NodePrint {
+    world.plan.fingerprint.nodes.get_mut(&NodeId(id)).unwrap()
+}
+
+fn node(world: &mut World, id: u32) -> &mut kwdb_scale_core::observation::Node {
+    world.observation.nodes.get_mut(&NodeId(id)).unwrap()
+}
+
+#[track_caller]
+fn assert_breaks_no_rule(world: &World) {
+    assert!(world.broken().is_empty(), "{}", world.verdict());
+}
+
+#[test]
+fn valid_plans_break_no_rule() {
+    for (name, world) in all() {
+        assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
+    }
+}
+
+#[test]
+fn harmless_variations_of_a_plan_break_no_rule() {
+    let mut world = scale_in();
+    // Excluding a leaving node is what KWDB's manual advises. Node 9 is already removed.
+    constrain(&mut world, "'[-region=NODE5, -region=NODE6]'");
+    constrain(&mut world, "'{+region=NODE9: 1}'");
+    constrain(&mut world, "'[+ssd]'");
+    assert_breaks_no_rule(&world);
+
+    // Two nodes satisfy this constraint both before and after the change.
+    let mut world = replace();
+    constrain(&mut world, "'[-region=NODE2, -region=NODE3]'");
+    assert_breaks_no_rule(&world);
+
+    // The partition has no replica to move. The range on the leaving node belongs to another table with a
+    // similar id.
+    let mut world = scale_in();
+    zones(&mut world).push(partition_row("'[+region=NODE5]'"));
+    if let Fact::Known(ranges) = &mut world.observation.ranges {
+        ranges.push(range_row(60, "/Table/60", &[1, 2, 3]));
+        ranges.push(range_row(61, "/Table/600/1", &[1, 2, 5]));
+    }
+    assert_breaks_no_rule(&world);
+
+    // Only one of three members is live in gossip, so a single gateway is accepted.
+    let mut world = single_replica_out();
+    for n in [2, 3] {
+        node(&mut world, n).is_live = Fact::Known(false);
+    }
+    world.plan.gateways.truncate(1);
+    join_mut(&mut world, 1).join.truncate(1);
+    world.seal();
+    assert_breaks_no_rule(&world);
+
+    // Node 9 was left drained: marked, empty, still running.
+    let mut world = scale_in();
+    node(&mut world, 9).class = NodeClass::Leaving;
+    node(&mut world, 9).replicas = Fact::Known(0);
+    let mut print = world.plan.fingerprint.nodes[&NodeId(1)].clone();
+    print.class = NodeClass::Leaving;
+    world.plan.fingerprint.nodes.insert(NodeId(9), print);
+    world.seal();
+    assert_breaks_no_rule(&world);
+
+    // A setting that is already off needs no step.
+    let mut world = single_replica_out();
+    world.plan.steps.remove(0);
+    world.plan.fingerprint.settings.insert(SETTING.into(), Fact::Known("false".into()));
+    world.seal();
+    assert_breaks_no_rule(&world);
+
+    // A dead member does not prevent a scale-out, and stores that were not inspected violate no rule.
+    let mut world = scale_out();
+    let observed = node(&mut world, 4);
+    observed.class = NodeClass::Dead;
+    observed.is_available = Fact::Known(false);
+    observed.start_mode = Fact::unknown("no descriptor");
+    let print = world.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
+    print.class = NodeClass::Dead;
+    print.start_mode = Fact::unknown("no descriptor");
+    verify_mut(&mut world).members.pop();
+    world.observation.hosts.clear();
+    world.seal();
+    assert_breaks_no_rule(&world);
+}
+
+#[test]
+fn each_mutation_violates_exactly_the_expected_rules() {
+    let mut wrong = Vec::new();
+    for case in DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE) {
+        let mut world = (case.valid)();
+        (case.mutate)(&mut world);
+        if world.seal {
+            world.seal();
+        }
+
+        let expected: BTreeSet<&str> = case.violates.iter().copied().collect();
+        if world.broken() != expected {
+            wrong.push(format!("{}: expected {expected:?}, got{}", case.name, world.verdict()));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_rule_is_covered_by_a_mutation() {
+    let all: BTreeSet<&str> = rules().map(|r| r.name).collect();
+    let broken: BTreeSet<&str> = DOCUMENT
+        .iter()
+        .chain(STEPS)
+        .chain(FACTS)
+        .chain(GONE)
+        .flat_map(|case| case.violates.iter().copied())
+        .collect();
+    assert_eq!(all, broken);
+}
+
+#[test]
+fn rules_that_need_an_observation_are_skipped_without_one() {
+    for case in FACTS {
+        let mut world = (case.valid)();
+        (case.mutate)(&mut world);
+        world.seal();
+
+        let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
+        let internal: BTreeSet<&str> = rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
+        assert!(violated.is_subset(&internal), "{}: {violated:?}", case.name);
+    }
+}
+
+#[test]
+fn a_violation_names_step_and_source() {
+    let mut world = replace();
+    // Put the stop before the wait until the node is empty.
+    world.plan.steps.swap(3, 4);
+    world.seal();
+
+    let text: Vec<String> = check(&world.plan, None).iter().map(ToString::to_string).collect();
+    assert_eq!(
+        text,
+        [
+            "stop-after-empty, step 4: node 4 is drained or stopped before it is proven empty (KWDB page, \"Scale-In \
+          Operations\": stop after the replicas are 0)"
+        ]
+    );
+}
+
+/// The cluster reports an address as its node was started with it, and the configuration may spell it
+/// differently.
+#[test]
+fn checker_accepts_equivalent_spellings_of_an_address() {
+    for (name, mut world) in all() {
+        for host in world.plan.request.inventory.hosts.values_mut() {
+            let ip = host.address.host().to_owned();
+            let port = host.address.port().unwrap();
+            host.address = Address::new(format!("[::ffff:{ip}]:{port}"));
+        }
+        world.seal();
+        assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
+    }
+}
+
+fn lower_dead_time(steps: &mut Vec<Step>, value: &str, set_at: usize, restore_at: Option<usize>) {
+    let name = "server.time_until_store_dead".to_owned();
+    steps.insert(set_at, Step::SetSetting { name: name.clone(), value: value.to_owned() });
+    if let Some(index) = restore_at {
+        steps.insert(index, Step::RestoreSetting { name });
+    }
+}
