@@ -121,9 +121,11 @@ mod tests {
     async fn recent_omits_only_old_journals_that_have_ended() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
+        // The suite leaves only journals that have ended. `12` has the highest id, and `1-a` was written last.
         kwdb_scale_sim::contract::journals(&journals).await;
         assert_eq!(journals.recent(1).await.unwrap(), ["1-a", "12"]);
 
+        // Without its final line break, the last record is torn, so this old journal has not ended.
         let ended = std::fs::read_to_string(journals.path("10")).unwrap();
         std::fs::write(journals.path("0-torn"), ended.trim_end()).unwrap();
         assert_eq!(journals.recent(1).await.unwrap(), ["0-torn", "1-a", "12"]);

@@ -64,6 +64,8 @@ mod tests {
         let led: Vec<RaftProgress> = response.ranges.iter().filter_map(leader_progress).collect();
 
         let matched = [(StoreId(1), 13), (StoreId(2), 13), (StoreId(3), 0)];
-        assert_eq!(led, [RaftProgress::new(RangeId(71), 6, 13, matched.into())]);
+        let term = 6;
+        let commit_index = 13;
+        assert_eq!(led, [RaftProgress::new(RangeId(71), term, commit_index, matched.into())]);
     }
 }

@@ -146,15 +146,20 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     let fake = Fake::start(vec![BUSY, LATE, Say::FourIsEmpty]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
+
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
-    assert_eq!((status[0].node, status[0].is_live, status[0].replicas), (NodeId(4), true, 0));
+    assert_eq!(status[0].node, NodeId(4));
+    assert!(status[0].is_live);
+    assert_eq!(status[0].replicas, 0);
     assert_eq!(fake.counts(), (1, 3), "one channel, three attempts");
 
+    // This server stays overloaded.
     let fake = Fake::start(vec![BUSY]).await;
     let error = fails(rpc.mark(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(900)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("tried") && error.chain().contains("DistSender"), "{}", error.chain());
-    assert!(fake.counts().1 > 2, "{:?}", fake.counts());
+    let (_, calls) = fake.counts();
+    assert!(calls > 2, "{calls} calls");
 }
 
 #[tokio::test]
@@ -162,16 +167,19 @@ async fn a_hanging_call_is_retried_on_a_new_channel() {
     let fake = Fake::start(vec![Say::Hang, Say::FourIsEmpty]).await;
     let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
     rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
-    assert_eq!(fake.counts(), (2, 2));
+    assert_eq!(fake.counts(), (2, 2), "two channels, two attempts");
 
+    // Every attempt hangs.
     let fake = Fake::start(vec![Say::Hang]).await;
     let error = fails(rpc.status(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(500)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
+
     // A slow `EnqueueRange` is not retried.
     let fake = Fake::start(vec![Say::Hang]).await;
     let job = EnqueueRange::replicate(NodeId(1), RangeId(7));
     let error = fails(rpc.enqueue_range(&gateway(1, &fake.address), &job, Duration::from_millis(500)).await);
-    assert_eq!((error.kind(), fake.counts()), (PortErrorKind::Deadline, (1, 1)));
+    assert_eq!(error.kind(), PortErrorKind::Deadline);
+    assert_eq!(fake.counts(), (1, 1), "one channel, one attempt");
 }
 
 #[tokio::test]

@@ -56,9 +56,11 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
 
     let error = fails(rpc.recommission(&sim.via(1), &[NodeId(2)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::SingleReplica, "{}", error.chain());
+
     // A status request works even in single-replica mode.
     let status = rpc.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap().unwrap();
-    assert_eq!((status[0].node, status[0].decommissioning), (NodeId(2), false));
+    assert_eq!(status[0].node, NodeId(2));
+    assert!(!status[0].decommissioning);
 }
 
 #[tokio::test]
@@ -81,9 +83,11 @@ async fn no_node_is_decommissioned_if_one_id_is_unknown() {
     // marked.
     let raw = sim.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
     assert!(raw.is_err());
-    let four = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
-    assert_eq!((four.len(), four[0].decommissioning), (1, true));
+    let node_4 = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    assert_eq!(node_4.len(), 1, "a repeated id gives one row");
+    assert!(node_4[0].decommissioning);
 
+    // The client itself rejects an empty list, and ids that no node can have.
     for ids in [vec![], vec![NodeId(0)], vec![NodeId(u32::MAX)]] {
         let error = fails(rpc.mark(&via, &ids, DEADLINE).await);
         assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
@@ -330,7 +334,9 @@ async fn move_replicas_off(sim: &SimCluster, node: NodeId) -> usize {
 #[tokio::test]
 async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     // Run the clock slowly, so that the scanner moves few ranges by itself.
-    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(4.0), None, 60).await;
+    let speed = 4.0;
+    let table_ranges = 60;
+    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(speed), None, table_ranges).await;
     let rpc = insecure();
     rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
 
@@ -338,9 +344,10 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     let moved = move_replicas_off(&sim, NodeId(4)).await;
     assert!(moved > 20, "{moved} ranges were moved by the calls");
 
-    let model_seconds = begun.elapsed().as_secs_f64() * 4.0;
+    let model_seconds = begun.elapsed().as_secs_f64() * speed;
     let status = rpc.status(&sim.via(2), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
-    assert_eq!((status[0].replicas, status[0].decommissioning), (0, true), "after {model_seconds:.0} s");
+    assert_eq!(status[0].replicas, 0, "after {model_seconds:.0} s");
+    assert!(status[0].decommissioning);
     assert_eq!(sim.cluster.lock().unwrap().under_replicated(), 0);
 }
 

@@ -192,6 +192,9 @@ where
 
 #[tokio::test]
 async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwdb() {
+    const GRPC_UNKNOWN: &str = "2";
+    const GRPC_UNIMPLEMENTED: &str = "12";
+
     let ours = &*OURS;
     let sim = SimCluster::secure(3, ours.path()).await;
     let ca = ours.path().join("ca.crt");
@@ -199,16 +202,18 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
     for method in ["Health", "DecommissionStatus", "Decommission", "Drain", "EnqueueRange"] {
         let path = format!("/kwbase.server.serverpb.Admin/{method}");
         let said = call_without_certificate(&sim.addresses[0], Some(&ca), &path).await;
-        assert_eq!(said, ("2".to_owned(), "no client certificates in request".to_owned()), "{method}");
+        let text = "no client certificates in request";
+        assert_eq!(said, (GRPC_UNKNOWN.to_owned(), text.to_owned()), "{method}");
     }
 
     let plain = SimCluster::plain(3, Pace::Times(20.0)).await;
     let unknown =
         call_without_certificate(&plain.addresses[0], None, "/kwbase.server.serverpb.Admin/Nope").await;
     let text = "unknown method Nope for service kwbase.server.serverpb.Admin";
-    assert_eq!(unknown, ("12".to_owned(), text.to_owned()));
+    assert_eq!(unknown, (GRPC_UNIMPLEMENTED.to_owned(), text.to_owned()));
+
     let unknown = call_without_certificate(&plain.addresses[0], None, "/grpc.health.v1.Health/Check").await;
-    assert_eq!(unknown, ("12".to_owned(), "unknown service grpc.health.v1.Health".to_owned()));
+    assert_eq!(unknown, (GRPC_UNIMPLEMENTED.to_owned(), "unknown service grpc.health.v1.Health".to_owned()));
 }
 
 #[test]

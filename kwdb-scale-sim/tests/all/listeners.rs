@@ -172,7 +172,8 @@ async fn old_release_rejects_newer_queries_as_recorded() {
 #[tokio::test]
 async fn non_admin_user_cannot_read_the_topology() {
     let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    nodes.listeners.set_user("bob", "Bob_123456", false);
+    let is_admin = false;
+    nodes.listeners.set_user("bob", "Bob_123456", is_admin);
     let config = format!("host=127.0.0.1 port={} user=bob", nodes.addresses[0].port().unwrap());
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
     tokio::spawn(connection);
@@ -186,6 +187,7 @@ async fn non_admin_user_cannot_read_the_topology() {
         )
     );
 
+    // The query about the cluster works for every user, and shows that the role is missing.
     let query = Query::Cluster;
     let rows = select(&client, &statement::sql(&query)).await;
     let answer = statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows).unwrap();
@@ -239,11 +241,11 @@ async fn clients_stall_until_the_quorum_is_restored() {
     for address in &nodes.addresses[1..] {
         assert!(nodes.model().kill_node(address));
     }
-    let late = connect(&nodes.addresses[0]);
+    let new_connection = connect(&nodes.addresses[0]);
     let query = client.simple_query("SELECT 1");
-    tokio::pin!(late, query);
+    tokio::pin!(new_connection, query);
     let stalled = tokio::time::timeout(Duration::from_millis(200), async {
-        tokio::select! { _ = &mut late => "connected", _ = &mut query => "answered" }
+        tokio::select! { _ = &mut new_connection => "connected", _ = &mut query => "answered" }
     });
     assert!(stalled.await.is_err());
 
@@ -254,7 +256,7 @@ async fn clients_stall_until_the_quorum_is_restored() {
     }
     nodes.model().advance(Duration::from_secs(30));
     query.await.unwrap();
-    late.await.unwrap();
+    new_connection.await.unwrap();
 }
 
 /// Returns a connector that trusts the CA in `ca_dir`, and presents root's certificate from `client_dir`.

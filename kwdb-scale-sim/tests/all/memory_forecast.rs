@@ -197,7 +197,7 @@ async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_sped_up_labs() {
-    for (nodes, ranges, speed, pace, took) in [
+    for (nodes, ranges, speed, pace, recorded_seconds) in [
         (4, 400, 20.0, Pace::Tail, 20.1),
         (5, 400, 20.0, Pace::Tail, 14.8),
         (4, 200, 5.0, Pace::Tail, 38.9),
@@ -214,7 +214,7 @@ async fn forecast_matches_recorded_runs_of_sped_up_labs() {
         let forecast = forecast(&observation, &plan, Some(&Measured::default().with_clock(speed)));
         assert_within_factor_of_two(
             forecast_seconds(&forecast),
-            took,
+            recorded_seconds,
             &format!("{nodes} nodes, {ranges} ranges, speed {speed}, {pace:?}"),
         );
     }
@@ -300,6 +300,8 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
 async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
     let world = settled_world(Config::default(), 5, 0, 0);
     let (mut observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
+
+    // Keep only the ranges with a replica on every store. They shrink, so nothing is copied.
     let stores: Vec<StoreId> =
         observation.nodes.values().flat_map(|node| node.stores.keys().copied()).collect();
     if let Fact::Known(ranges) = &mut observation.ranges {

@@ -294,6 +294,7 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
 #[tokio::test]
 async fn scale_out_stops_unless_a_blocked_port_of_the_new_node_is_seen_open() {
     let untested = Fact::unknown("the host does not answer");
+    // Each list has the results of successive probes. An untested port keeps its earlier result.
     for (port, state) in [(BRPC, PortState::NoAnswer), (RPC, PortState::NoAnswer), (RPC, PortState::Closed)] {
         let end = scale_out_behind_firewall(port, &[Fact::Known(state), untested.clone()]).await;
         assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");

@@ -238,8 +238,11 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
 #[tokio::test]
 #[ignore = "slow"]
 async fn long_running_copy_is_not_a_stall() {
+    let ranges = 5;
+    let seconds_per_copy = 1300;
+
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
-        let world = with_large_ranges(kind, 5, 1300);
+        let world = with_large_ranges(kind, ranges, seconds_per_copy);
 
         let began = world.now();
         run_to_done(&world, scale_in(&[5])).await;
@@ -539,6 +542,7 @@ impl DecommissionControl for RecordingControl {
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
+    // Either both members count correctly, or one of them reports a replica on the empty node.
     for miscount in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
         let world = settled_cluster(4);
         let ports = world.ports();
@@ -640,14 +644,17 @@ async fn progress_keeps_its_total_after_a_resume() {
     let mut operation = Operation::begin(plan, ports).await.unwrap();
 
     // Interrupt the operation when half of the replicas have moved.
-    let (mut left, whole) = next_count(&mut operation).await;
-    while left * 2 > whole {
+    let (mut left, total) = next_count(&mut operation).await;
+    while left * 2 > total {
         (left, _) = next_count(&mut operation).await;
     }
 
     drop(operation);
     let mut operation = Operation::resume(Ports { journal, ..world.ports() }).await.unwrap();
 
-    let (now, of) = next_count(&mut operation).await;
-    assert!(now <= left && of == whole, "{now} of {of} after {left} of {whole}");
+    let (left_after, total_after) = next_count(&mut operation).await;
+    assert!(
+        left_after <= left && total_after == total,
+        "{left_after} of {total_after} after {left} of {total}"
+    );
 }

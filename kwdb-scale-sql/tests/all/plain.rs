@@ -81,6 +81,7 @@ async fn consecutive_queries_reuse_one_connection() {
     assert!(node.heard().contains(&"root system kwdb-scale".to_owned()), "{:?}", node.heard());
     assert!(node.heard().contains(&"Q SET statement_timeout = 15000".to_owned()), "{:?}", node.heard());
 
+    // `X` is the message with which a client ends its session.
     drop(source);
     node.wait_for("X ").await;
 }
@@ -494,17 +495,19 @@ async fn the_next_gateway_is_tried_only_after_a_transient_error() {
     let answer = source.fetch_any(&gateways, &Query::Cluster).await.unwrap();
     assert_eq!(answer.gateway, alive.address);
 
+    // A rejected login is not transient, so the healthy gateway is not tried.
     let gateways = [refusing.address.clone(), alive.address.clone()];
     let e = source.fetch_any(&gateways, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Authentication);
 
+    // If all gateways fail, the error names each of them.
     let e = source.fetch_any(&[dead.clone(), draining.address.clone()], &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::ShuttingDown);
-    let line = e.to_string();
+    let message = e.to_string();
     assert!(
-        line.contains("none of 2")
-            && line.contains(dead.as_str())
-            && line.contains(draining.address.as_str())
+        message.contains("none of 2")
+            && message.contains(dead.as_str())
+            && message.contains(draining.address.as_str())
     );
 
     let e = source.fetch_any(&[dead], &Query::Cluster).await.unwrap_err();

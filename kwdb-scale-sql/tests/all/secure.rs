@@ -209,14 +209,18 @@ async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
     let ca = Ca::new();
     let node = node(&ca, &["n1.example"]).await;
     let secure = || Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
+
     let e = ask(&node.address, secure()).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Tls);
     let line = e.to_string();
     assert!(line.contains("for another name") && line.contains("n1.example"), "{line}");
 
     ask(&node.address, secure().server_name("n1.example")).await.unwrap();
+
+    // A name for one address wins over the general one, and applies to no other address.
     let by_address = secure().server_name("wrong.example").server_name_of(node.address.clone(), "n1.example");
     ask(&node.address, by_address).await.unwrap();
+
     let of_another = secure().server_name_of(Address::new("127.0.0.1:1"), "n1.example");
     assert_eq!(ask(&node.address, of_another).await.unwrap_err().kind(), PortErrorKind::Tls);
 }

@@ -215,6 +215,7 @@ async fn login_that_a_pooler_refuses_is_not_an_outage() {
         let pooler = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let refuse = async {
             let (mut stream, _) = pooler.accept().await.unwrap();
+            // An ErrorResponse with severity, code and message. Its length includes its own four bytes.
             let fields = format!("SFATAL\0C08P01\0M{message}\0\0");
             stream.write_u8(b'E').await.unwrap();
             stream.write_u32(u32::try_from(fields.len() + 4).unwrap()).await.unwrap();
@@ -281,6 +282,7 @@ async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
     let store = builder.without_tls().build().unwrap();
     store.list().await.unwrap();
 
+    // The restart closes the connection, so the store must log in again.
     server.sql("ALTER ROLE kwscale PASSWORD 'new'");
     server.down();
     server.up();
@@ -288,7 +290,8 @@ async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
         assert_eq!(store.list().await.unwrap_err().kind(), PortErrorKind::Authentication);
     }
     let log = server.sql("SELECT pg_read_file(current_setting('unix_socket_directories') || '/log')");
-    assert!(log.matches("password authentication failed").count() < 5);
+    let rejected_logins = log.matches("password authentication failed").count();
+    assert!(rejected_logins < 5, "most of the ten calls must not reach the server");
 
     std::fs::write(&file, "new\n").unwrap();
     store.list().await.unwrap();

@@ -192,9 +192,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn two_rejections_suspend_only_that_password_and_only_for_a_while() {
+        // No host accepts this password.
         assert_eq!(count_attempts("wrong", &[]).await, 2);
         assert_eq!(count_attempts("wrong", &[]).await, 0);
-        assert_eq!(count_attempts("corrected", &[0, 1, 2, 3, 4]).await, 10);
+
+        let all_hosts = [0, 1, 2, 3, 4];
+        assert_eq!(count_attempts("corrected", &all_hosts).await, 2 * all_hosts.len());
 
         sleep(SUSPENSION).await;
         assert_eq!(count_attempts("wrong", &[]).await, 2);

@@ -538,6 +538,7 @@ async fn an_interrupted_upload_leaves_no_file() {
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
     let path = dir.join("file");
+    // 64 MiB take long enough to cut the connection during the upload.
     let content = vec![7; 64 << 20];
 
     let cut = async {

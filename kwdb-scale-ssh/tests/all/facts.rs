@@ -122,6 +122,7 @@ async fn the_time_to_connect_does_not_blur_the_clock_offset() {
     let sshd = Sshd::start(&program, "");
 
     for offset in [1, -1].map(SignedDuration::from_hours) {
+        // Our clock jumps by a day while the connection hangs. After that, it is behind by `offset`.
         let clock = Arc::new(Behind(Mutex::new(offset + SignedDuration::from_hours(24))));
         let host = KwbaseHost::new(n1(), Security::Insecure);
         let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(clock.clone());

@@ -518,23 +518,23 @@ async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
 #[tokio::test]
 async fn a_stalled_upload_does_not_block_other_commands() {
     let host = Host::new(Play::Narrow);
-    let lines = Arc::clone(&host.lines);
+    let received_commands = Arc::clone(&host.lines);
     let server = Server::start(host).await;
     let ssh = server.transport();
     let host = n1();
     let content = vec![7; 4 << 20];
 
     let start = Instant::now();
-    let other = async {
-        while lines.lock().unwrap().is_empty() {
+    let run_during_upload = async {
+        while received_commands.lock().unwrap().is_empty() {
             assert!(start.elapsed() < PATIENCE, "it begins");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         run(&ssh).await.unwrap()
     };
-    let (result, said) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), other);
+    let (result, output) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), run_during_upload);
 
-    assert_eq!(said, "output");
+    assert_eq!(output, "output");
     // The upload's channel closed without confirming the write.
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
@@ -562,7 +562,9 @@ async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
         expect_failure(&ssh, PortErrorKind::Deadline).await;
     };
 
-    tokio::join!(goes_silent(1), goes_silent(32 << 20), says_nothing);
+    let tiny_input = 1;
+    let large_input = 32 << 20;
+    tokio::join!(goes_silent(tiny_input), goes_silent(large_input), says_nothing);
 }
 
 #[tokio::test]

@@ -517,7 +517,8 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
 
-    for (questions, share) in [(0, "within 2s"), (1, "within 3s")] {
+    // The agent stalls at once, or after one answer. It gets only a share of the connect timeout.
+    for (questions, expected_timeout) in [(0, "within 2s"), (1, "within 3s")] {
         let socket = sshd.path(&format!("stalling{questions}"));
         stalling_agent(&socket, agent.socket.clone(), questions);
         let host = sshd.bare_host().connect_timeout(Duration::from_secs(6)).login(Agent::at(&socket));
@@ -525,7 +526,7 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
         let error = login_error(host.clone()).await;
         let text = error.to_string();
         assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
-        assert!(text.contains(socket.to_str().unwrap()) && text.contains(share), "{text}");
+        assert!(text.contains(socket.to_str().unwrap()) && text.contains(expected_timeout), "{text}");
 
         // If all other methods fail too, the error still names the agent.
         let stranger = key(sshd.dir.path(), &format!("stranger{questions}"), "ed25519", "");

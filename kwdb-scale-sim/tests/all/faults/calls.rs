@@ -202,7 +202,7 @@ async fn hanging_stop_call_times_out_and_a_resume_finishes() {
 async fn no_node_is_stopped_while_gossip_lacks_a_member() {
     let scene = Scene::remove_one_of_five().await;
     let mut trial = scene.new_trial();
-    let lacking: Edit = Arc::new(|_, answer| {
+    let hide_node_3_after_mark: Edit = Arc::new(|_, answer| {
         if let Rows::Liveness(rows) = &mut answer.rows
             && rows.iter().any(|r| r.decommissioning == Some(true))
         {
@@ -211,8 +211,10 @@ async fn no_node_is_stopped_while_gossip_lacks_a_member() {
     });
 
     let journal = TestJournal::default();
-    let end =
-        trial.run_with_faults(&journal, &[(Call::Fetch, Which::All, Fault::Falsify(lacking))]).await.unwrap();
+    let end = trial
+        .run_with_faults(&journal, &[(Call::Fetch, Which::All, Fault::Falsify(hide_node_3_after_mark))])
+        .await
+        .unwrap();
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed);
     assert!(stopped.message.contains("does not know") && stopped.message.contains("node 3"), "{stopped:?}");

@@ -97,8 +97,9 @@ async fn replace_can_be_cancelled_or_undone_at_any_point() {
 async fn interrupted_undo_is_finished_by_a_resume() {
     let scene = Scene::remove_one_of_five().await;
     let mut trial = scene.new_trial();
-    let journal =
-        TestJournal::cancelling_at(&[(Moment::Sleep(12), Cancel::Undo), (Moment::Record(6), Cancel::Leave)]);
+    let ask_for_undo = (Moment::Sleep(12), Cancel::Undo);
+    let interrupt_undo = (Moment::Record(6), Cancel::Leave);
+    let journal = TestJournal::cancelling_at(&[ask_for_undo, interrupt_undo]);
 
     let end = trial.run(&journal).await.unwrap();
     assert!(matches!(end, End::Stopped(_) | End::Undone(_)), "{end:?}");

@@ -81,20 +81,22 @@ async fn interrupted_installation_is_finished_or_rolled_back() {
 /// The report says that certificates may have been replaced only if that is really unknown.
 #[tokio::test]
 async fn failure_report_says_whether_certificates_may_have_been_replaced() {
-    const OLD: &str = "the certificates of host n5 are unchanged";
-    const DOUBT: &str = "the certificates of host n5 may have been replaced; an undo restores them";
+    const UNCHANGED: &str = "the certificates of host n5 are unchanged";
+    const MAYBE_REPLACED: &str = "the certificates of host n5 may have been replaced; an undo restores them";
     let fail = |kind| (Call::InstallCertificates, Which::All, Fault::Fail(kind));
+
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
         let scene = Scene::scale_out_issuing_certificates(old).await;
-        let cut = (Call::InstallCertificates, Which::From(2), Fault::Fail(PortErrorKind::Malformed));
-        for (rule, is_cut, said, unsaid) in [
-            (fail(PortErrorKind::Malformed), false, OLD, DOUBT),
-            (fail(PortErrorKind::Unreachable), false, OLD, DOUBT),
-            (fail(PortErrorKind::ConnectionLost), false, DOUBT, OLD),
-            (cut, true, DOUBT, OLD),
+        let failing_retries =
+            (Call::InstallCertificates, Which::From(2), Fault::Fail(PortErrorKind::Malformed));
+        for (rule, is_interrupted, expected, unexpected) in [
+            (fail(PortErrorKind::Malformed), false, UNCHANGED, MAYBE_REPLACED),
+            (fail(PortErrorKind::Unreachable), false, UNCHANGED, MAYBE_REPLACED),
+            (fail(PortErrorKind::ConnectionLost), false, MAYBE_REPLACED, UNCHANGED),
+            (failing_retries, true, MAYBE_REPLACED, UNCHANGED),
         ] {
             let mut trial = scene.new_trial();
-            if is_cut {
+            if is_interrupted {
                 trial.world.cut_certificates(&HostName::new("n5"));
             }
 
@@ -103,8 +105,8 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
 
             let End::Stopped(stopped) = end else { panic!("{what}: {end:?}") };
             let has = |line: &str| stopped.evidence.iter().any(|l| l == line);
-            assert!(has(said) && !has(unsaid), "{what}: {stopped:?}");
-            assert_eq!(names_what_is_left(&stopped), is_cut, "{what}: {stopped:?}");
+            assert!(has(expected) && !has(unexpected), "{what}: {stopped:?}");
+            assert_eq!(names_what_is_left(&stopped), is_interrupted, "{what}: {stopped:?}");
         }
     }
 }

@@ -110,7 +110,7 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
 #[ignore = "slow"]
 async fn node_recommissioned_by_another_user_is_not_marked_again() {
     let scene = Scene::remove_one_of_five().await;
-    let mut seen = 0;
+    let mut runs_that_noticed = 0;
     for second in (0..120).step_by(6) {
         let case = format!("recommissioned at {second} s");
         let mut trial = scene.new_trial();
@@ -122,12 +122,12 @@ async fn node_recommissioned_by_another_user_is_not_marked_again() {
 
         trial.assert_no_rule_broken(&case);
         if stop_reason(&end) == Some(StopReason::Recommissioned) {
-            seen += 1;
+            runs_that_noticed += 1;
             let cluster = trial.world.cluster();
             assert!(!is_marked(&cluster, NodeId(5)), "{case}: it was marked again");
         }
     }
-    assert!(seen > 3, "{seen}");
+    assert!(runs_that_noticed > 3, "{runs_that_noticed}");
 }
 
 /// A new node starts at the leaving node's address before the operation reaches its stop step.

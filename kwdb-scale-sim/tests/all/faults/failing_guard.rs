@@ -64,16 +64,16 @@ fn is_shrinking(trial: &Trial) -> bool {
 
 #[tokio::test]
 async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() {
-    for (kind, reason, minutes) in [
+    for (kind, reason, expected_minutes) in [
         (Unreachable, StopReason::GateClosed, STALL_MINUTES),
         (Denied, StopReason::ActFailed, STALL_MINUTES),
         (Authentication, StopReason::ActFailed, 0),
     ] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
-        let (stopped, took) =
+        let (stopped, minutes_taken) =
             run_to_stop(&mut trial, &TestJournal::default(), &[failing_recommission(kind)]).await;
 
-        assert_eq!((stopped.reason, took), (reason, minutes), "{stopped:?}");
+        assert_eq!((stopped.reason, minutes_taken), (reason, expected_minutes), "{stopped:?}");
         assert!(names_danger(&stopped), "{stopped:?}");
         assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * 15, "the pauses grow");
     }
@@ -96,6 +96,7 @@ async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() 
 
 #[tokio::test]
 async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
+    // The first nine recommissions are denied.
     let faults =
         Vec::from_iter((1..=9).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))));
 
@@ -115,9 +116,9 @@ async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
 async fn pending_stop_bounds_the_attempts_to_two_minutes() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
-    let (stopped, took) = run_to_stop(&mut trial, &journal, &[failing_recommission(Denied)]).await;
+    let (stopped, minutes_taken) = run_to_stop(&mut trial, &journal, &[failing_recommission(Denied)]).await;
 
-    assert_eq!(took, 2);
+    assert_eq!(minutes_taken, 2);
     assert!(names_danger(&stopped), "{stopped:?}");
 }
 

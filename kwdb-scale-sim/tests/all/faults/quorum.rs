@@ -171,8 +171,11 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
         let case = format!("restarted {second} s after the mark");
         let mut trial = scene.new_trial();
         let begun = trial.world.now();
-        trial.world.at(begun + Duration::from_secs(4 + second), |cluster| kill(cluster, 3));
-        trial.world.at(begun + Duration::from_secs(24 + second), trial.restart_event(3));
+
+        let killed_at = begun + Duration::from_secs(4 + second);
+        let restarted_at = killed_at + Duration::from_secs(20);
+        trial.world.at(killed_at, |cluster| kill(cluster, 3));
+        trial.world.at(restarted_at, trial.restart_event(3));
 
         let journal = TestJournal::default();
         let end = trial.run(&journal).await.unwrap();

@@ -81,17 +81,22 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
         let backstop = Backstop::Watcher(Duration::from_secs(30));
         run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, backstop).unwrap()
     };
+
     for shell in shells() {
-        let text = r#"wait; echo "$0 $# $1 $2:${n-}${l-}${g-}${w-}${p-}:$(cat)"; exit 7"#;
-        let (line, held) = watched(&["sh", "-c", text, "name", "a b", "-n"]);
-        assert!(held);
+        // The script sees its own arguments, but no job, variable or input of the wrapper.
+        let script = r#"wait; echo "$0 $# $1 $2:${n-}${l-}${g-}${w-}${p-}:$(cat)"; exit 7"#;
+        let (line, watcher_waits_for_eof) = watched(&["sh", "-c", script, "name", "a b", "-n"]);
+        assert!(watcher_waits_for_eof);
         let output = login(shell, &line);
         assert_eq!(output.status.code(), Some(7), "{shell}");
         let (_, out, err) = said(&output);
         assert_eq!((out.as_str(), err.as_str()), ("name 2 a b -n::\n", ""), "{shell}");
 
+        // `set -e` ends the script.
         let output = login(shell, &watched(&["sh", "-c", "set -e; false; echo no"]).0);
         assert_eq!((output.status.code(), said(&output).1.as_str()), (Some(1), ""), "{shell}");
+
+        // A syntax error gives the shell's usual exit code.
         let output = login(shell, &watched(&["sh", "-c", "echo (", "name"]).0);
         assert_eq!((output.status.code(), said(&output).1.as_str()), (Some(2), ""), "{shell}");
     }
