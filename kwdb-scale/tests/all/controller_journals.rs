@@ -98,8 +98,10 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
     let scene = Scene::after("60d1aeaa/controller/repair", world).await;
     let members = || Desired::members(["n1", "n2", "n3", "n4"]);
 
+    // n3 is still listed, and n5 stands for it.
     assert_eq!(scene.decide(members()).await, Decision::Nothing);
 
+    // The old fence has used up the budget of one a day.
     scene.world.kill("n2");
     scene.world.advance(HOUR);
     assert_eq!(scene.decide(members()).await, Decision::CallPerson(Alert::TooManyRepairs("n2".into())));
@@ -148,6 +150,7 @@ async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
     world.kill("n3");
     let scene = Scene::after("f3ebab84/controller/withdrawn-repair", world).await;
 
+    // n5 is the first spare, but the withdrawn repair has tried it.
     let repair = Decision::Repair { node: NodeId(3), host: "n3".into(), spares: vec!["n6".into()] };
     assert_eq!(scene.decide(Desired::members(["n1", "n2", "n3", "n4"])).await, repair);
 }
@@ -158,6 +161,7 @@ async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replace
     world.kill("n3");
     perform(&world, Change::replace(["n3"], ["n5"]).gone()).await;
 
+    // The wiped machine of n3 then replaces n2.
     let reused = SimHost::numbered(3);
     assert!(world.cluster().wipe_store(&reused.store_key(&reused.stores[0])));
     world.kill("n2");

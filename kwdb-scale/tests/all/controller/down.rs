@@ -9,15 +9,18 @@ use super::*;
 async fn reboot_does_not_count_as_time_off_the_list() {
     let mut scene = Scene::new().await;
     scene.world.kill("n4");
-    scene.site.state().members.pop();
+    scene.unlist("n4");
     scene.run_for(15 * MINUTE).await;
 
     scene.world.restart("n4");
+
+    // A removal needs ten minutes off the list, and only the eight after the restart count.
     assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
 }
 
 #[tokio::test(start_paused = true)]
 async fn brief_blindness_pauses_the_hour_and_a_long_one_restarts_it() {
+    // The count restarts if the controller cannot read the cluster for over five minutes.
     for (blindness, fenced) in [(MINUTE, "n3"), (12 * MINUTE, "")] {
         let mut scene = Scene::new().await;
         scene.world.kill("n3");
@@ -60,7 +63,7 @@ async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
             ..ports
         })
         .await;
-    scene.site.state().members.pop();
+    scene.unlist("n4");
     scene.run_for(MINUTE).await;
 
     *step.lock().unwrap() = HOUR;
@@ -70,12 +73,14 @@ async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
 #[tokio::test]
 async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
     let mut scene = Scene::new().await;
+
+    // n5 is the first spare. It stays in maintenance, so the repair takes n6.
     scene.site.state().maintenance = vec!["n5", "n3"];
     scene.world.kill("n3");
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Wait(Wait::Maintenance("n3".into())));
     assert_eq!(scene.alerts(), "");
 
-    scene.site.state().maintenance.pop();
+    scene.site.state().maintenance = vec!["n5"];
     scene.run_for(58 * MINUTE).await;
     assert_eq!(scene.fenced(), "");
     scene.run_for(6 * MINUTE).await;
@@ -87,6 +92,7 @@ async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
     let mut scene = Scene::new().await;
     scene.site.state().before_repair = Some(|state| state.maintenance.push("n3"));
     scene.world.kill("n3");
+
     assert_eq!(scene.run_for(70 * MINUTE).await, Decision::Wait(Wait::Maintenance("n3".into())));
     assert_eq!(scene.fenced(), "");
 }
@@ -94,6 +100,8 @@ async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
 #[tokio::test]
 async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
     let mut scene = Scene::on(World::started(5)).await;
+
+    // n5 is not listed, and n55 does not exist.
     scene.site.state().maintenance = vec!["n5", "n55"];
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
     assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n5");
@@ -102,22 +110,23 @@ async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(
-        (scene.fenced(), scene.alerts()),
-        (String::new(), "+unknown-maintenance +several-down".into())
-    );
+    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.alerts(), "+unknown-maintenance +several-down");
 }
 
 #[tokio::test]
 async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
     let mut scene = Scene::new().await;
+
+    // n3 is down for two hours in all, but never for an hour at once.
     for _ in 0..15 {
         scene.world.kill("n3");
         scene.run_for(8 * MINUTE).await;
         scene.world.restart("n3");
         scene.run_for(2 * MINUTE).await;
     }
-    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+down".into()));
+    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.alerts(), "+down");
 
     scene.run_for(16 * MINUTE).await;
     assert_eq!(scene.alerts(), "+down -down");
@@ -134,6 +143,8 @@ async fn death_is_an_alert_without_the_list_or_the_journals() {
         }
 
         scene.world.kill("n3");
+
+        // The alert for a member that is down comes after two hours.
         scene.run_for(115 * MINUTE).await;
         assert_eq!(scene.alerts(), "+failing");
         scene.run_for(10 * MINUTE).await;
@@ -146,9 +157,11 @@ async fn maintenance_is_an_alert_after_a_day() {
     let mut scene = Scene::new().await;
     scene.site.state().maintenance = vec!["n3"];
     scene.world.kill("n3");
+
     scene.world.advance(24 * HOUR - 5 * MINUTE);
     scene.run_for(MINUTE).await;
     assert_eq!(scene.alerts(), "");
+
     scene.run_for(5 * MINUTE).await;
     assert_eq!(scene.alerts(), "+long-maintenance");
 }
@@ -156,19 +169,22 @@ async fn maintenance_is_an_alert_after_a_day() {
 #[tokio::test]
 async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
     let mut scene = Scene::new().await;
+
+    // n77 does not exist, so its addition fails.
     scene.site.state().members.push("n77");
     scene.run_for(MINUTE).await;
     scene.world.kill("n3");
     scene.run_for(MINUTE).await;
     assert_eq!(scene.alerts(), "+failing");
 
-    scene.site.state().members.pop();
+    scene.unlist("n77");
     scene.run_for(MINUTE).await;
     assert_eq!(scene.alerts(), "+failing -failing");
 }
 
 #[tokio::test(start_paused = true)]
 async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
+    // n5 is not listed, so the controller removes it. The guard gives up after three recommissions.
     let mut scene = Scene::on(World::started(5)).await;
     scene.wrap_ports(|ports| Ports { queue: None, ..ports }).await;
     let marks = crate::network::fail_a_member_at_each_mark(&scene.world, 4);
@@ -201,5 +217,6 @@ async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
     assert_eq!(scene.alerts(), "+down");
 
     scene.run_for(20 * MINUTE).await;
-    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+down -down".into()));
+    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.alerts(), "+down -down");
 }

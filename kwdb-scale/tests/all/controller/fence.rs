@@ -18,6 +18,7 @@ impl Scene {
 
 #[tokio::test(start_paused = true)]
 async fn fence_needs_a_majority_of_witnesses() {
+    // Only two of the four members can confirm that n3 is down.
     let mut scene = Scene::new().await;
     scene.world.kill("n3");
     scene.world.cluster().cut(Link::Node(SimHost::numbered(4).address));
@@ -63,8 +64,10 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
     scene.wire_fence_to("n3");
     scene.world.cut_off("n3");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!((scene.alerts(), scene.hosts().await), (String::new(), "n1 n2 n4 n5".into()));
+    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
 
+    // The next loss comes just before the seven days have passed.
     scene.world.advance(6 * 24 * HOUR + 22 * HOUR);
     scene.restart_controller();
     scene.wire_fence_to("n2");
@@ -73,14 +76,13 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
     assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
 
     scene.run_for(2 * HOUR).await;
-    assert_eq!(
-        (scene.alerts(), scene.hosts().await),
-        ("+not-fenced -not-fenced".into(), "n1 n4 n5 n6".into())
-    );
+    assert_eq!(scene.alerts(), "+not-fenced -not-fenced");
+    assert_eq!(scene.hosts().await, "n1 n4 n5 n6");
 }
 
 #[tokio::test(start_paused = true)]
 async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
+    // Either no spare is in the zone of n3, or n3 may have the only copy of recent rows.
     for (spares, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
         let mut scene = Scene::with_zones(spares).await;
         scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
@@ -98,10 +100,12 @@ async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
 
 #[tokio::test(start_paused = true)]
 async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
+    // The site's fence reports success, but ends no node.
     let mut scene = Scene::new().await;
     scene.world.cut_off("n3");
     scene.run_for(80 * MINUTE).await;
-    assert_eq!((scene.fenced(), scene.alerts()), ("n3".into(), "+fence-failed".into()));
+    assert_eq!(scene.fenced(), "n3");
+    assert_eq!(scene.alerts(), "+fence-failed");
     assert_eq!(scene.count_operations().await, 0);
 
     scene.world.kill("n3");
@@ -112,7 +116,7 @@ async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
 #[tokio::test(start_paused = true)]
 async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     let mut scene = Scene::new().await;
-    scene.site.state().members.pop();
+    scene.unlist("n4");
     let address = SimHost::numbered(4).address;
     scene.world.when(
         |model| model.replica_count(NodeId(4)) == 0,
@@ -125,7 +129,8 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     scene.run_for(65 * MINUTE).await;
     assert_eq!(scene.fenced(), "");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!((scene.fenced(), scene.alerts()), ("n4".into(), String::new()));
+    assert_eq!(scene.fenced(), "n4");
+    assert_eq!(scene.alerts(), "");
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,6 +160,7 @@ async fn controller_cannot_ignore_short_replicas() {
     create_meters(&scene.world);
     scene.world.cluster().lose_rows(NodeId(2));
 
+    // The site's options always ask to ignore short replicas.
     scene.site.state().members.push("n7");
     scene.next_failure().await;
     assert_eq!(scene.count_operations().await, 0);
@@ -197,6 +203,7 @@ impl NodeLifecycle for Misdirected {
 
 #[tokio::test(start_paused = true)]
 async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
+    // With a sync period, a running node may have the only copy of recent rows, and is not fenced.
     for (sync_period, fenced, alerts) in [("0s", "n3", ""), ("10s", "", "+not-fenced")] {
         let host =
             |n| SimHost { address: format!("192.0.2.{n}:26257").as_str().into(), ..SimHost::numbered(n) };
@@ -210,7 +217,8 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
         scene.wrap_ports(|ports| Ports { lifecycle: Arc::new(Misdirected(ports.lifecycle)), ..ports }).await;
         scene.world.kill("n3");
         scene.run_for(70 * MINUTE).await;
-        assert_eq!((scene.fenced(), scene.alerts()), (fenced.into(), alerts.into()));
+        assert_eq!(scene.fenced(), fenced);
+        assert_eq!(scene.alerts(), alerts);
     }
 }
 
@@ -219,8 +227,9 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(5));
     let mut scene = Scene::on(world).await;
-    scene.site.state().members.pop();
+    scene.unlist("n4");
 
+    // The fenced n3 boots again just when its spare starts.
     let boot = SimHost::numbered(3).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);
     scene.world.kill("n3");
     scene
@@ -231,16 +240,21 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
 
     scene.world.kill("n3");
     scene.run_for(50 * MINUTE).await;
-    assert_eq!((scene.fenced(), scene.hosts().await), ("n3".into(), "n1 n2 n3 n5".into()));
+    assert_eq!(scene.fenced(), "n3");
+    assert_eq!(scene.hosts().await, "n1 n2 n3 n5");
 
+    // The budget allows the second fence only on the next day.
     scene.world.advance(24 * HOUR);
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!((scene.fenced(), scene.hosts().await), ("n3 n3".into(), "n1 n2 n5".into()));
+    assert_eq!(scene.fenced(), "n3 n3");
+    assert_eq!(scene.hosts().await, "n1 n2 n5");
 }
 
 #[tokio::test(start_paused = true)]
 async fn fence_without_a_repair_counts_as_a_recent_one() {
     let mut scene = Scene::new().await;
+
+    // The fence leaves n3 running, so no repair follows and no journal records it.
     scene.world.cut_off("n3");
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
 

@@ -149,6 +149,7 @@ impl Scene {
         Self::on(world).await
     }
 
+    /// Lists n1 to n4 as members, however many nodes `world` has. n5 and n6 are spares if they exist.
     async fn on(world: World) -> Self {
         let spares =
             Vec::from_iter(["n5", "n6"].into_iter().filter(|name| world.host(&(*name).into()).is_ok()));
@@ -188,6 +189,11 @@ impl Scene {
         panic!("no round has failed");
     }
 
+    /// Takes a host off the list of members.
+    fn unlist(&self, host: &str) {
+        self.site.state().members.retain(|member| *member != host);
+    }
+
     fn restart_controller(&mut self) {
         self.controller = controller_of(&self.cluster, &self.site);
     }
@@ -216,6 +222,7 @@ impl Scene {
         self.site.state().fenced.join(" ")
     }
 
+    /// Returns the kinds of all alerts so far, with `+` if raised and `-` if cleared.
     fn alerts(&self) -> String {
         self.site.state().alerts.join(" ")
     }
@@ -240,27 +247,31 @@ fn controller_of(cluster: &Cluster, site: &Arc<Site>) -> Controller {
 #[tokio::test]
 async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     let mut scene = Scene::new().await;
+
+    // The first spare does not answer, so the repair has to take n6.
     scene.world.cluster().cut(Link::Host(SimHost::numbered(5).address));
     scene.world.kill("n3");
 
     let decision = scene.run_for(58 * MINUTE).await;
     assert!(matches!(decision, Decision::Wait(Wait::NodeDown { node: NodeId(3), .. })), "{decision}");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!((scene.fenced(), scene.hosts().await), ("n3".into(), "n1 n2 n4 n6".into()));
+    assert_eq!(scene.fenced(), "n3");
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
 
     assert_eq!(scene.site.state().since_last_addition, None);
 
     // The relation comes from the journals, and ends when n3 is no longer listed.
     scene.restart_controller();
     assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
-    scene.site.state().members.retain(|host| *host != "n3");
+    scene.unlist("n3");
     scene.controller.decide().await.unwrap();
     scene.world.advance(limits().remove_after);
     assert_eq!(
         scene.controller.decide().await.unwrap(),
         Decision::Remove { node: NodeId(5), host: "n6".into() }
     );
-    assert_eq!((scene.alerts(), scene.count_operations().await), (String::new(), 1));
+    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.count_operations().await, 1);
 }
 
 #[tokio::test]
@@ -270,10 +281,12 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
     scene.run_for(2 * HOUR).await;
     assert!(["n1", "n2", "n3"].iter().all(|host| scene.world.restart(host)));
 
+    // n4 stays down. That is an alert, but the controller has seen it for less than an hour.
     scene.run_for(14 * MINUTE).await;
     assert_eq!(scene.alerts(), "+failing -failing");
     scene.run_for(36 * MINUTE).await;
-    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+failing -failing +down".into()));
+    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.alerts(), "+failing -failing +down");
 }
 
 #[tokio::test]
@@ -300,6 +313,7 @@ async fn time_that_this_controller_has_not_watched_does_not_count() {
     scene.world.kill("n3");
     scene.run_for(50 * MINUTE).await;
 
+    // Neither the 50 minutes before the restart count, nor the two hours without a round.
     scene.restart_controller();
     scene.run_for(10 * MINUTE).await;
     scene.world.advance(2 * HOUR);
@@ -335,14 +349,18 @@ async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
     let mut scene = Scene::new().await;
     scene.site.state().broken = "fence";
     scene.world.kill("n3");
+
+    // The fence first fails after an hour, and failures become an alert after 15 minutes.
     scene.run_for(70 * MINUTE).await;
     assert_eq!(scene.alerts(), "");
     scene.run_for(30 * MINUTE).await;
-    assert_eq!((scene.alerts(), scene.count_operations().await), ("+failing".into(), 0));
+    assert_eq!(scene.alerts(), "+failing");
+    assert_eq!(scene.count_operations().await, 0);
 
     scene.site.state().broken = "";
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!((scene.alerts(), scene.hosts().await), ("+failing -failing".into(), "n1 n2 n4 n5".into()));
+    assert_eq!(scene.alerts(), "+failing -failing");
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
 }
 
 #[tokio::test]
@@ -368,6 +386,8 @@ async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
     let mut scene = Scene::new().await;
     scene.world.kill("n3");
     scene.run_for(2 * HOUR).await;
+
+    // n5 has replaced n3, and dies too.
     scene.world.kill("n5");
     scene.restart_controller();
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::CallPerson(Alert::TooManyRepairs("n5".into())));
@@ -388,10 +408,11 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     );
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
 
-    // The platform's options ask to delete old data.
+    // The platform's options ask to delete old data. A controller never does, so n4 cannot return.
     scene.site.state().members.push("n4");
     scene.run_for(HOUR).await;
-    assert_eq!((scene.alerts(), scene.hosts().await), ("+failing".into(), "n1 n2 n3 n7".into()));
+    assert_eq!(scene.alerts(), "+failing");
+    assert_eq!(scene.hosts().await, "n1 n2 n3 n7");
     let Alert::Failing { action, .. } = &scene.controller.alerts()[0] else { panic!("no action fails") };
     assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
 }
@@ -400,8 +421,9 @@ async fn swap_adds_first_and_waits_before_it_removes() {
 async fn member_that_is_only_briefly_unlisted_stays() {
     let mut scene = Scene::new().await;
     for _ in 0..3 {
-        scene.site.state().members.pop();
+        scene.unlist("n4");
         assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
+
         scene.site.state().members.push("n4");
         assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
     }
@@ -417,20 +439,20 @@ async fn mistyped_spare_is_an_alert_before_it_is_needed() {
 
 #[tokio::test]
 async fn half_a_list_removes_nothing() {
+    // The list has only n1 to n4.
     let mut scene = Scene::on(World::started(6)).await;
     let hosts = ["n5", "n6"].map(HostName::from).into();
     assert_eq!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::TooManyRemovals { hosts, allowed: 1 }));
 
     scene.site.state().members.extend(["n5", "n6"]);
     assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
-    assert_eq!(
-        (scene.alerts(), scene.count_operations().await),
-        ("+too-many-removals -too-many-removals".into(), 0)
-    );
+    assert_eq!(scene.alerts(), "+too-many-removals -too-many-removals");
+    assert_eq!(scene.count_operations().await, 0);
 }
 
 #[tokio::test]
 async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
+    // The list has only n1 to n4.
     let mut scene = Scene::on(World::started(6)).await;
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
@@ -446,17 +468,19 @@ async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
 async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
     for is_undone in [false, true] {
         let mut scene = Scene::new().await;
-        scene.site.state().members.pop();
+        scene.unlist("n4");
         let operation =
             scene.cluster.start(scene.cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
         drop(if is_undone { operation.undo().await } else { operation.stop().await });
 
         scene.run_for(2 * HOUR).await;
-        assert_eq!((scene.alerts(), scene.hosts().await), ("+held".into(), "n1 n2 n3 n4".into()));
+        assert_eq!(scene.alerts(), "+held");
+        assert_eq!(scene.hosts().await, "n1 n2 n3 n4");
 
         scene.release();
         assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-        assert_eq!((scene.alerts(), scene.hosts().await), ("+held -held".into(), "n1 n2 n3".into()));
+        assert_eq!(scene.alerts(), "+held -held");
+        assert_eq!(scene.hosts().await, "n1 n2 n3");
     }
 }
 
@@ -509,7 +533,8 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
     scene.site.state().broken = "";
     scene.world.kill("n2");
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Nothing);
-    assert_eq!((scene.fenced(), scene.hosts().await), ("n2".into(), "n1 n3 n4 n7 n5".into()));
+    assert_eq!(scene.fenced(), "n2");
+    assert_eq!(scene.hosts().await, "n1 n3 n4 n7 n5");
 }
 
 #[tokio::test(start_paused = true)]
@@ -527,6 +552,7 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     tokio::spawn(scene.controller.run_until(has_begun)).await.unwrap();
     assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
 
+    // The next loop has a new handle, as after a restart of the service.
     let builder =
         ClusterBuilder::simulated(&scene.world).store(scene.store.connect()).hooks(scene.site.clone());
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
@@ -538,33 +564,40 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
 
 /// Counts the scans of the ranges.
 #[derive(Debug)]
-struct Scans(Arc<dyn FactSource>, Mutex<usize>);
+struct Scans {
+    inner: Arc<dyn FactSource>,
+    count: Mutex<usize>,
+}
 
 #[async_trait]
 impl FactSource for Scans {
     fn seeds(&self) -> Vec<Address> {
-        self.0.seeds()
+        self.inner.seeds()
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        *self.1.lock().unwrap() += usize::from(*query == Query::Ranges);
-        self.0.fetch(gateway, query).await
+        if *query == Query::Ranges {
+            *self.count.lock().unwrap() += 1;
+        }
+        self.inner.fetch(gateway, query).await
     }
 }
 
 #[tokio::test]
 async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
     let mut scene = Scene::new().await;
-    scene.site.state().members.pop();
+    scene.unlist("n4");
     scene.run_for(HOUR).await;
 
-    let scans = Arc::new(Scans(scene.world.ports().facts, Mutex::new(0)));
+    let scans = Arc::new(Scans { inner: scene.world.ports().facts, count: Mutex::new(0) });
     let facts = scans.clone();
     let lifecycle = Arc::new(Faulty::new(&scene.world, scene.world.ports().lifecycle));
     let hosts = lifecycle.clone();
     scene
         .wrap_ports(move |ports| Ports { facts: facts.clone(), lifecycle: lifecycle.clone(), ..ports })
         .await;
+
     assert_eq!(scene.run_for(110 * MINUTE).await, Decision::Nothing);
-    assert_eq!((*scans.1.lock().unwrap(), hosts.count(Call::Inspect)), (2, 0));
+    assert_eq!(*scans.count.lock().unwrap(), 2, "one scan at the start, and one after an hour");
+    assert_eq!(hosts.count(Call::Inspect), 0);
 }

@@ -13,6 +13,7 @@ async fn panic_of_the_service_is_a_failure_with_a_reason() {
     scene.site.state().broken = "fence";
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
 
+    // A panic in a report does not prevent the repair.
     scene.site.state().broken = "report";
     scene.run_for(4 * MINUTE).await;
     assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
@@ -31,12 +32,14 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
     assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
 
+    // With the new handle and a spare, the repair begins without another hour of waiting.
     handle.set_cluster(scene.cluster_with(|ports| ports).await).await.unwrap();
     scene.cluster.close().await;
     scene.site.state().spares.push("n7");
     scene.run_for(MINUTE).await;
     assert_eq!((handle.last_decision().unwrap().kind(), handle.alerts()), ("repair", Vec::new()));
-    assert_eq!((scene.alerts(), scene.hosts().await), ("+no-spare -no-spare".into(), "n1 n2 n4 n7".into()));
+    assert_eq!(scene.alerts(), "+no-spare -no-spare");
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n7");
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,9 +5,11 @@ use super::*;
 #[tokio::test]
 async fn spare_of_the_same_zone_comes_first_even_if_gossip_has_forgotten_the_node() {
     for unwatched in [Duration::ZERO, 3 * HOUR] {
+        // n3 is in zone c, and so is the second spare, n6.
         let mut scene = Scene::with_zones("bc").await;
         scene.world.kill("n3");
         scene.world.advance(unwatched);
+
         scene.run_for(65 * MINUTE).await;
         assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
     }
@@ -51,7 +53,8 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     // The new node of a spare still stands for the host that the spare has replaced.
     scene.return_with_empty_disk("n5");
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::Nothing);
-    assert_eq!((scene.fenced(), scene.alerts()), ("n1".into(), String::new()));
+    assert_eq!(scene.fenced(), "n1");
+    assert_eq!(scene.alerts(), "");
 }
 
 #[tokio::test]
@@ -60,6 +63,7 @@ async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
 
+    // A new store has no record that n5 stands for n3.
     scene.store = MemStore::new(&scene.world);
     scene.wrap_ports(|ports| ports).await;
     scene.world.kill("n5");
@@ -85,20 +89,25 @@ async fn undone_repair_is_held_until_its_node_has_run_again() {
 #[tokio::test(start_paused = true)]
 async fn lost_node_of_a_swap_waits_for_a_host() {
     let mut scene = Scene::new().await;
+
+    // n7 is to take the place of n4, but is in maintenance. There are no spares.
     *scene.site.state() =
         State { members: vec!["n1", "n2", "n3", "n7"], maintenance: vec!["n7"], ..State::default() };
     scene.world.kill("n4");
 
     scene.run_for(70 * MINUTE).await;
-    assert_eq!((scene.fenced(), scene.alerts()), (String::new(), "+no-spare".into()));
+    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.alerts(), "+no-spare");
 }
 
 #[tokio::test(start_paused = true)]
 async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_release() {
+    // n3 is the only member of zone c, and the only spare is in zone b.
     let mut scene = Scene::with_zones("b").await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!((scene.alerts(), scene.hosts().await), ("+zone-majority".into(), "n1 n2 n4 n5".into()));
+    assert_eq!(scene.alerts(), "+zone-majority");
+    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
 
     scene.restart_controller();
     scene.run_for(MINUTE).await;
@@ -115,6 +124,7 @@ async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
 
+    // n5 has replaced n3, whose machine now returns as a new node.
     scene.return_with_empty_disk("n3");
     scene.site.state().members = vec!["n1", "n2", "n3", "n4", "n3"];
     scene.run_for(2 * HOUR).await;

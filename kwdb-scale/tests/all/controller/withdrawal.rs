@@ -46,10 +46,16 @@ impl NodeLifecycle for BadHosts {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum AtStart {
+    NodeFails,
+    MachineIsLost,
+}
+
 impl Scene {
-    async fn with_bad_hosts(hosts: &'static [&'static str], are_lost: bool) -> Self {
+    async fn with_bad_hosts(hosts: &'static [&'static str], at_start: AtStart) -> Self {
         let mut scene = Self::new().await;
-        let world = are_lost.then(|| scene.world.clone());
+        let world = (at_start == AtStart::MachineIsLost).then(|| scene.world.clone());
         let wrap = move |inner| Arc::new(BadHosts { inner, hosts, world: world.clone() });
         scene.wrap_ports(move |ports| Ports { lifecycle: wrap(ports.lifecycle), ..ports }).await;
         scene
@@ -58,27 +64,34 @@ impl Scene {
 
 #[tokio::test(start_paused = true)]
 async fn next_spare_is_taken_without_an_alert() {
-    for is_lost in [false, true] {
-        let mut scene = Scene::with_bad_hosts(&["n5"], is_lost).await;
+    for at_start in [AtStart::NodeFails, AtStart::MachineIsLost] {
+        let mut scene = Scene::with_bad_hosts(&["n5"], at_start).await;
         scene.world.kill("n3");
         assert_eq!(scene.run_for(150 * MINUTE).await, Decision::Nothing);
-        assert_eq!((scene.alerts(), scene.hosts().await), (String::new(), "n1 n2 n4 n6".into()));
+        assert_eq!(scene.alerts(), "");
+        assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
     }
 }
 
 #[tokio::test]
 async fn only_two_operations_are_withdrawn_in_a_day() {
-    let mut scene = Scene::with_bad_hosts(&["n5", "n6", "n7"], false).await;
+    let mut scene = Scene::with_bad_hosts(&["n5", "n6", "n7"], AtStart::NodeFails).await;
     scene.world.add_host(SimHost::numbered(8));
     scene.site.state().spares.extend(["n7", "n8"]);
     scene.world.kill("n3");
+
     scene.run_for(150 * MINUTE).await;
-    assert_eq!((scene.alerts(), scene.count_operations().await), ("+stuck".into(), 3));
+
+    // The repairs with n5 and n6 are withdrawn. The third is stuck on n7, although n8 would work.
+    assert_eq!(scene.alerts(), "+stuck");
+    assert_eq!(scene.count_operations().await, 3);
 }
 
 #[tokio::test]
 async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_named() {
-    let mut scene = Scene::with_bad_hosts(&["n5"], false).await;
+    let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
+
+    // n8 does not exist yet, so the controller keeps trying n5.
     scene.site.state().members.extend(["n5", "n8"]);
     scene.run_for(20 * MINUTE).await;
     assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1);
@@ -87,6 +100,7 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
     assert_eq!(scene.run_for(90 * MINUTE).await, Decision::CallPerson(Alert::DoesNotStart("n5".into())));
     assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n8");
 
+    // The node of n5 starts after all.
     let start = SimHost::numbered(5).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);
     scene.world.cluster().start_node(start).unwrap();
     scene.run_for(MINUTE).await;
@@ -99,18 +113,21 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
 
 #[tokio::test]
 async fn operation_of_a_person_is_never_withdrawn() {
-    let mut scene = Scene::with_bad_hosts(&["n5"], false).await;
+    let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
     scene.site.state().members.push("n6");
     let plan = scene.cluster.plan(Change::add(["n5"])).await.unwrap();
     scene.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
 
     scene.run_for(HOUR).await;
-    assert_eq!((scene.alerts(), scene.count_operations().await), ("+stuck".into(), 1));
+    assert_eq!(scene.alerts(), "+stuck");
+    assert_eq!(scene.count_operations().await, 1);
 }
 
 #[tokio::test]
 async fn host_that_the_checks_refuse_does_not_block_the_next() {
     let mut scene = Scene::new().await;
+
+    // n77 does not exist.
     scene.site.state().members.extend(["n77", "n7"]);
     scene.run_for(30 * MINUTE).await;
     assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n7");
