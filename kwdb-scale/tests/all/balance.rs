@@ -30,6 +30,7 @@ async fn copies_that_fail_are_named_and_are_no_progress() {
     world.cluster().refuse_series(NodeId(4), true);
     operation.wait().await.unwrap();
 
+    // Failed copies do not prolong the wait. It gives up, and the scale-out is still done.
     let step = wait_for_balance(&cluster).await;
     assert!(step.took.as_mins() < 60, "{step:?}");
     assert!(

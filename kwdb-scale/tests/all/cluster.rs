@@ -221,6 +221,7 @@ async fn undo_does_not_recommission_an_empty_node_that_is_down() {
 async fn wait_returns_an_error_if_the_operation_was_undone() {
     let cluster = Cluster::simulated(&world());
     let operation = start_removing_n5(&cluster).await;
+
     operation.undo().await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
     assert!(matches!(stopped.end(), End::Undone(_)) && stopped.reason().is_none(), "{stopped}");
@@ -249,7 +250,8 @@ async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
 #[test]
 fn errors_have_readable_debug_output_and_keep_their_cause() {
     let error = Plan::from_json("{}").unwrap_err();
-    assert_eq!(format!("{error:?}"), error.to_string());
+    assert_eq!(format!("{error:?}"), error.to_string(), "main prints it");
+
     let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
     assert_eq!(error.io_error().map(std::io::Error::kind), Some(std::io::ErrorKind::NotFound));
 }
@@ -259,6 +261,7 @@ async fn second_operation_is_refused_as_busy() {
     let cluster = Cluster::simulated(&world());
     let second = plan(&cluster, Change::add(["n6"])).await;
     let running = start_removing_n5(&cluster).await;
+
     let busy = cluster.start(second).await.unwrap_err();
     assert!(matches!(busy, Error::Busy(_)) && busy.to_string().contains("scale-in"), "{busy}");
     running.wait().await.unwrap();
@@ -277,7 +280,7 @@ async fn refusal_has_cures_and_writes_no_journal() {
     let world = self::world();
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
-    world.cluster().kill_node(&"127.0.0.1:26260".into());
+    world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
 
     let refused = cluster.plan(Change::replace(["n4"], ["n6"])).await.unwrap_err();
@@ -296,6 +299,7 @@ async fn empty_plan_completes_without_a_journal() {
     let cluster = Cluster::simulated(&world());
     let plan = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5"])).await.unwrap();
     assert!(plan.is_empty());
+
     let proof = cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert!(proof.lines().is_empty());
     assert_eq!(cluster.history().await.unwrap().operations().count(), 0);
@@ -347,7 +351,7 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     let cluster = Cluster::simulated(&world);
     let operation = start_removing_n5(&cluster).await;
 
-    world.cluster().kill_node(&"127.0.0.1:26258".into());
+    world.cluster().kill_node(&SimHost::numbered(2).address);
     let stopped = operation.wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
     assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
@@ -366,6 +370,7 @@ async fn configuration_from_code_requires_a_journal_directory() {
         || kwdb_scale::ClusterSpec::insecure("north", [kwdb_scale::HostSpec::local("n1", "10.0.0.1:26257")]);
     let error = Cluster::builder(spec()).build().await.unwrap_err();
     assert!(error.to_string().contains("ClusterBuilder::directory"), "{error}");
+
     let cluster = Cluster::builder(spec()).directory("/srv/keeper").build().await.unwrap();
     assert_eq!(cluster.journal_directory().unwrap().to_str(), Some("/srv/keeper/kwscale-journal/north"));
 }
@@ -397,6 +402,7 @@ fn password_file_is_read_only_once() {
 async fn example_file_in_the_docs_lacks_only_its_certificates() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cluster.toml");
     assert!(std::fs::read_to_string(file).unwrap().matches("\n[[host]]").count() >= 4);
+
     let error = Cluster::open(file).await.unwrap_err().to_string();
     assert!(error.contains("docs/certs/ca.crt' cannot be read"), "{error}");
 }
@@ -450,8 +456,10 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
     assert!(world.kill("n3"));
+
     let repair = Change::replace(["n3"], ["n4"]).gone();
     let plan = Cluster::simulated(&world).plan_within(repair, Duration::from_secs(120)).await.unwrap();
+
     assert_eq!(plan.gone(), [NodeId(3)]);
 }
 
@@ -462,18 +470,26 @@ async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
     assert!(world.kill("n3"));
     let cluster = Cluster::simulated(&world);
 
-    for (change, expected) in [(Change::remove(["n3"]), false), (Change::replace(["n3"], ["n6"]), true)] {
+    let removal = Change::remove(["n3"]);
+    let replacement = Change::replace(["n3"], ["n6"]);
+    for (change, expects_delay) in [(removal, false), (replacement, true)] {
         let plan = plan(&cluster, change.gone()).await;
-        assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-known"), expected, "{plan}");
+
+        let names_delay = plan.findings.iter().any(|finding| finding.check == "gone-known");
+        assert_eq!(names_delay, expects_delay, "{plan}");
     }
 }
 
 #[tokio::test]
 async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
+    const MEMBERS: u32 = 5;
+
+    // An import refuses every change for the next two minutes.
     let world = world();
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
     let ends = world.now() + SignedDuration::from_mins(2);
     world.at(ends, move |cluster| cluster.set_job_status(job, "succeeded"));
+
     let hosts = Arc::new(Faulty::new(&world, world.ports().lifecycle));
     let counted = Arc::clone(&hosts);
     let builder = ClusterBuilder::simulated(&world).ports(move |mut ports| {
@@ -482,36 +498,42 @@ async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
     });
     let cluster = builder.build().await.unwrap();
 
+    // A plan that gives up inspects each member twice.
     let impatient = cluster.plan_within(Change::remove(["n5"]), Duration::from_secs(60)).await;
     assert!(
         matches!(&impatient, Err(Error::Refused(r)) if r.reasons().all(|f| f.check == "jobs")),
         "{impatient:?}"
     );
-    assert_eq!(hosts.count(Call::Inspect), 2 * 5);
+    assert_eq!(hosts.count(Call::Inspect), 2 * MEMBERS);
 
+    // So does a plan that outlasts the import.
     assert!(!plan(&cluster, Change::remove(["n5"])).await.is_empty());
     assert!((ends..=ends + cluster.policy().poll).contains(&world.now()), "{}", world.now());
-    assert_eq!(hosts.count(Call::Inspect), 4 * 5);
+    assert_eq!(hosts.count(Call::Inspect), 4 * MEMBERS);
 }
 
 #[tokio::test]
 async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_change() {
+    // Three members must remain, so the return of n2 helps only in a cluster of four.
     for (nodes, waits) in [(4, true), (3, false)] {
         let world = World::started(nodes);
         let n2 = SimHost::numbered(2).address;
         world.cluster().freeze_node(&n2, true);
         world.advance(Duration::from_secs(60));
         let cluster = Cluster::simulated(&world);
+
         let Err(Error::Refused(refusal)) = cluster.plan(Change::remove(["n3"])).await else {
             panic!("not refused")
         };
         let remain = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
         assert_eq!(remain.cure.as_deref() == Some("bring back the members that are down"), waits, "{remain}");
 
+        // n2 returns while the plan still has patience.
         let back = world.now() + SignedDuration::from_mins(5);
         world.at(back, move |cluster| assert!(cluster.freeze_node(&n2, false)));
         let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
-        assert_eq!((planned.is_ok(), world.now() >= back), (waits, waits), "{planned:?}");
+        assert_eq!(planned.is_ok(), waits, "{planned:?}");
+        assert_eq!(world.now() >= back, waits, "{planned:?}");
     }
 }
 
@@ -563,9 +585,13 @@ async fn hosts_behind_custom_ports_need_no_transport() {
     let host = kwdb_scale::HostSpec::custom("n1", "127.0.0.1:1");
     let builder =
         || Cluster::builder(kwdb_scale::ClusterSpec::insecure("north", [host.clone()])).directory("/none");
-    assert!(builder().build().await.unwrap_err().to_string().contains("ClusterBuilder::transport"));
+
+    let error = builder().build().await.unwrap_err();
+    assert!(error.to_string().contains("ClusterBuilder::transport"));
+
     let agent = world().ports().lifecycle;
-    let cluster =
+    let with_agent =
         builder().ports(move |ports| kwdb_scale::core::ports::Ports { lifecycle: agent.clone(), ..ports });
-    cluster.build().await.unwrap().ports().lifecycle.inspect(&"n1".into()).await.unwrap();
+    let cluster = with_agent.build().await.unwrap();
+    cluster.ports().lifecycle.inspect(&"n1".into()).await.unwrap();
 }

@@ -194,8 +194,8 @@ async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
 async fn operation_names_the_same_cause() {
     for Condition { cause, without_host, .. } in CONDITIONS {
         let lines = lines_of_scale_in(4, cause).await;
-        let sentence = |line: &&String| line.contains("n2 (node 2)") && line.contains(without_host);
-        assert!(lines.iter().filter(sentence).count() >= 2, "{without_host}: {:?}", lines.last());
+        let names_cause = |line: &&String| line.contains("n2 (node 2)") && line.contains(without_host);
+        assert!(lines.iter().filter(names_cause).count() >= 2, "{without_host}: {:?}", lines.last());
     }
 }
 
@@ -309,6 +309,7 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
     assert!(stopped.to_string().contains("keeps restarting"), "{stopped}");
     assert!(cluster.unfinished().await.unwrap()[0].past().ledger().marked.is_empty());
 
+    // The restarts end within this hour.
     world.advance(60 * MINUTE);
     cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap();
 }

@@ -43,6 +43,7 @@ fn findings(assessment: &Assessment) -> Vec<(&str, Severity)> {
 
 #[tokio::test]
 async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
+    // Each case has two sets of flags. It does not matter which of them the members have.
     let refused = Some(("host-flags", Severity::Refuse));
     let warned = Some(("host-raft-store", Severity::Warn));
     for (one, other, expected) in [
@@ -70,6 +71,7 @@ async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
     let cluster = Cluster::simulated(&world("", ""));
     let Review { request, mut observation, .. } = cluster.review(Change::add(["n4"])).await.unwrap();
     let details = cluster.details(&observation).await;
+
     for (flags, expected) in [
         (Some(Fact::unknown("no access")), ("host-flags", Severity::Refuse)),
         (None, ("host-flags-unreported", Severity::Warn)),
@@ -78,6 +80,7 @@ async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
             panic!("n4 is unknown")
         };
         host.start_flags = flags;
+
         assert_eq!(findings(&assess_with(&observation, &details, &request, cluster.policy())), [expected]);
     }
 }
@@ -87,6 +90,8 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
     let world = world("--max-offset=250ms", "--max-offset=250ms");
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(Change::add(["n4", "n5"]), PATIENCE).await.unwrap();
+
+    // While n4 starts, n5 falls back to the default of 500 ms.
     world.when(|c| c.listening(&address(4)), |c| c.set_start_flags(&address(5), SharedFlags::default()));
 
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
@@ -103,9 +108,11 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
 #[test]
 fn simulated_members_crash_when_a_node_with_another_max_offset_starts() {
     let world = world("--max-offset=250ms", "");
+
     let start = SimHost::numbered(4).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
     world.advance(Duration::from_secs(30));
+
     assert!((1..=3).all(|host| !world.cluster().listening(&address(host))));
 }
 
@@ -150,11 +157,10 @@ async fn use_raft_store_is_refused_on_a_release_without_that_flag() {
         );
         set_flags(&world, 4, "--use-raft-store");
         world.add_host(SimHost::numbered(4));
-        let error = Cluster::simulated(&world).plan_within(Change::add(["n4"]), PATIENCE).await.err();
-        assert_eq!(
-            error.is_some_and(|error| error.to_string().contains("V3.0.0 does not have")),
-            is_refused,
-            "{version}"
-        );
+
+        let planned = Cluster::simulated(&world).plan_within(Change::add(["n4"]), PATIENCE).await;
+
+        let lacks_flag = planned.is_err_and(|error| error.to_string().contains("V3.0.0 does not have"));
+        assert_eq!(lacks_flag, is_refused, "{version}");
     }
 }

@@ -30,6 +30,8 @@ async fn forecast_uses_the_duration_of_an_earlier_removal() {
 
     settle();
     let (_, second) = plan_and_forecast(&cluster, Change::remove(["n6"])).await;
+
+    // "20" is the beginning of that removal's date.
     assert!(second.basis.starts_with("the removal of 20"), "{second}");
 }
 
@@ -74,6 +76,8 @@ async fn repair_is_estimated_at_the_pace_at_which_it_runs() {
         let review = cluster.review(Change::remove(["n5"]).gone().pace(pace)).await.unwrap();
         *review.forecast.unwrap().duration.known().unwrap()
     };
+
+    // A repair runs at the full pace, unless the caller leaves the pace to the servers.
     assert_eq!(estimate(Pace::Tail).await, estimate(Pace::Full).await);
     assert!(estimate(Pace::Tail).await < estimate(Pace::Server).await);
 }

@@ -8,6 +8,9 @@ use kwdb_scale::core::rows::Rows;
 use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, Which, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Finding, NodeId, Severity, WarningKind};
 
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+
 fn severity(findings: &[Finding]) -> Option<Severity> {
     findings.iter().filter(|finding| finding.check == "disk-free").map(|finding| finding.severity).max()
 }
@@ -17,7 +20,7 @@ async fn with_free_space(world: &World, free: u64) -> Cluster {
     let fill = Fault::Falsify(Arc::new(move |_, answer| {
         let Rows::Stores(stores) = &mut answer.rows else { return };
         for store in stores {
-            store.capacity = Some(100 << 30);
+            store.capacity = Some(100 * GIB);
             store.available = Some(free);
         }
     }));
@@ -31,7 +34,7 @@ async fn with_free_space(world: &World, free: u64) -> Cluster {
 async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
     let warns = Some(Severity::Warn);
     for (free, in_removal, otherwise) in
-        [(10 << 30, None, None), (4 << 30, warns, warns), (600 << 20, Some(Severity::Refuse), warns)]
+        [(10 * GIB, None, None), (4 * GIB, warns, warns), (600 * MIB, Some(Severity::Refuse), warns)]
     {
         let world = World::started(4);
         world.add_host(SimHost::numbered(5));
@@ -51,7 +54,7 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
 
 #[tokio::test]
 async fn scale_out_names_a_new_disk_that_is_full() {
-    for (free, named) in [(10 << 30, None), (2 << 30, Some(NodeId(4)))] {
+    for (free, named) in [(10 * GIB, None), (2 * GIB, Some(NodeId(4)))] {
         let world = World::started(3);
         world.add_host(SimHost::numbered(4));
         world.advance(Duration::from_secs(120));

@@ -195,10 +195,13 @@ async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
     let world = world();
     let with_hooks = cluster_with_hooks(Recorder::new(&world, &[])).await.0;
     let without_hooks = Cluster::simulated(&world);
+
     for (planner, starter) in [(&with_hooks, &without_hooks), (&without_hooks, &with_hooks)] {
         let plan = planner.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
         assert!(matches!(starter.start(plan).await, Err(Error::Refused(_))));
     }
+
+    // The plan checker also rejects a stop that comes before its hook.
     let mut plan = Plan::clone(&with_hooks.plan(replace_n4_with_n5()).await.unwrap());
     let stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
     plan.steps.swap(stop - 1, stop);
@@ -212,7 +215,10 @@ async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
         cluster_with_hooks(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     recorder.blocked.notified().await;
-    crate::take_over::mark(&world, 4, false).await;
+
+    // A person clears the mark while the hook blocks.
+    let is_marked = false;
+    crate::take_over::mark(&world, 4, is_marked).await;
     recorder.release.notify_one();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Recommissioned));
     operation.undo().await.unwrap();
@@ -249,9 +255,12 @@ async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
         cluster_with_hooks(Recorder::new(&world(), &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::replace(["n3", "n4"], ["n5", "n6"]).one_by_one()).await;
     recorder.blocked.notified().await;
+
+    // The pause arrives while the hook of n3 blocks.
     operation.suspend().unwrap();
     tokio::task::yield_now().await;
     recorder.release.notify_one();
+
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert_eq!(recorder.calls(), "joined n5, leaving n3 empty, removed n3 down");
 }
@@ -262,6 +271,8 @@ async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
     let (cluster, recorder) =
         cluster_with_hooks(Recorder::new(&world, &[(Hook::Leaving, Fault::Fails)])).await;
     start(&cluster, Change::remove(["n4", "n5"])).await.wait().await.unwrap_err();
+
+    // The hook would work now, if the pause ran it.
     recorder.faults.lock().unwrap().clear();
     let paused = cluster.suspend(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
     assert_eq!((paused.reason(), recorder.calls()), (Some(StopReason::Suspended), String::new()));
@@ -274,7 +285,9 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
         cluster_with_hooks(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
     start(&cluster, Change::add(["n5"])).await.wait().await.unwrap_err();
     let older = newest(&cluster).await;
+
     start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
+
     let proof = cluster.resume(&older).await.unwrap().wait().await.unwrap().to_string();
     assert!(!proof.contains("so do its work by hand"), "{proof}");
     assert_eq!(recorder.calls(), "leaving n5 empty, removed n5 down");
@@ -306,10 +319,14 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
 async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
     let world = world();
     let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
+
+    // The machine of n4 returns with an empty store.
     assert!(world.kill("n4"));
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     world.advance(Duration::from_secs(30));
     start(&cluster, Change::replace([NodeId(4)], ["n4"]).gone()).await.wait().await.unwrap();
+
+    // In the other order, `removed` would take the new node out of a load balancer.
     assert!(recorder.calls().ends_with(", removed n4, joined n4"), "{}", recorder.calls());
 }
 
@@ -376,8 +393,10 @@ async fn recommission_runs_the_joined_hook() {
         cluster_with_hooks(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
     let options = Options { finish: kwdb_scale::Finish::LeaveDrained, ..Options::default() };
     start(&cluster, Change::remove(["n4"]).options(options)).await.wait().await.unwrap();
+
     let error = cluster.recommission(&[NodeId(4)]).await.unwrap_err().to_string();
     assert!(error.contains("the joined hook failed") && error.contains("node 4: 503"), "{error}");
+
     recorder.faults.lock().unwrap().clear();
     cluster.recommission(&[NodeId(4)]).await.unwrap();
     assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
@@ -389,6 +408,7 @@ async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
     let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     until(&operation, |_| !is_listening(&world, 4)).await;
+
     operation.undo().await.unwrap();
     assert_eq!(recorder.calls(), "leaving n4 empty, removed n4 down");
 }

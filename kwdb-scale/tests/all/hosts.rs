@@ -23,5 +23,5 @@ async fn repair_marks_through_another_host_if_one_rejects_the_password() {
 
     let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
-    assert_eq!(control.count(Call::Mark), 2);
+    assert_eq!(control.count(Call::Mark), 2, "one rejected mark, and one through another host");
 }

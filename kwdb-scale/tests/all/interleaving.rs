@@ -66,9 +66,12 @@ async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
     let world = World::started(4);
     (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
     let cluster = Cluster::simulated(&world);
-    let past = interrupted(&world, Change::remove(["n4"]), 2).await;
+    let steps_done = 2;
+    let past = interrupted(&world, Change::remove(["n4"]), steps_done).await;
+
     run_with_other_journals(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one())
         .await;
+
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert!(!world.cluster().listening(&SimHost::numbered(4).address));
 }
@@ -77,10 +80,13 @@ async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
 async fn resumed_operation_completes_after_a_dead_member_was_removed() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
-    let past = interrupted(&world, Change::remove(["n5"]), 3).await;
+    let steps_done = 3;
+    let past = interrupted(&world, Change::remove(["n5"]), steps_done).await;
+
     world.kill("n2");
     world.advance(Duration::from_secs(30));
     run_with_other_journals(&world, Change::remove(["n2"]).gone()).await;
+
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
 }
 
@@ -97,7 +103,9 @@ async fn node_removed_during_a_pause_is_not_mistaken_for_a_concurrent_scale_in()
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let past = paused_scale_in(&cluster, "n6").await;
+
     run_with_other_journals(&world, Change::remove(["n5"])).await;
+
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().replica_count(NodeId(6)), 0);
 }
@@ -107,8 +115,12 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
     let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
-    let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), 2).await;
+    let steps_done = 2;
+    let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), steps_done).await;
+
+    // n5 is not marked yet. Once n3 has left too, only n1 and n2 would remain.
     run_with_other_journals(&world, Change::remove(["n3"])).await;
+
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
     assert!(stopped.to_string().contains("2 live members would remain"), "{stopped}");
@@ -131,7 +143,9 @@ async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement(
 
         let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
-        assert_eq!(world.cluster().gateway(&SimHost::numbered(5).address).is_ok(), steps == 2);
+        let is_before_drain = steps == 2;
+        let n5_serves = world.cluster().gateway(&SimHost::numbered(5).address).is_ok();
+        assert_eq!(n5_serves, is_before_drain);
 
         let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
         cluster.start(repair).await.unwrap().wait().await.unwrap();
@@ -162,9 +176,12 @@ async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     world.advance(PATIENCE);
     assert!(world.kill("n5"));
     world.advance(Duration::from_secs(30));
-    let past = interrupted(&world, Change::remove(["n5"]).gone(), 2).await;
+    let steps_done = 2;
+    let past = interrupted(&world, Change::remove(["n5"]).gone(), steps_done).await;
+
     world.restart("n5");
     world.advance(Duration::from_secs(30));
+
     let undone = Cluster::simulated(&world).undo(&past).await.unwrap().wait().await.unwrap().to_string();
     assert!(
         undone.contains("n5 (node 5) is running again") && !undone.contains("no node was marked"),

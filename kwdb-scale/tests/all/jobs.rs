@@ -22,6 +22,7 @@ async fn export_job_blocks_changes_until_all_members_report_that_it_has_ended() 
     let job = world.cluster().add_job("EXPORT", "running", "export");
     assert!(jobs_refuse(&cluster, "n6").await);
 
+    // An interrupted export keeps the status "running". A member that does not answer may still run it.
     world.cluster().interrupt_export(job);
     let without_n2 = world.fork();
     assert!(without_n2.kill("n2"));
@@ -43,6 +44,7 @@ async fn removing_a_dead_node_only_warns_about_running_jobs() {
     world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
     assert!(world.kill("n4"));
     world.advance(Duration::from_secs(60));
+
     let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
     assert!(plan.findings.iter().any(|it| it.check == "jobs" && it.severity == Severity::Warn), "{plan}");
     cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -69,22 +71,16 @@ async fn a_drain_and_a_stop_wait_for_an_export() {
         let world = World::started(4);
         let cluster = Cluster::simulated(&world);
         let change = Change::remove(["n4"]).options(Options { drain, ..Options::default() });
+
         let stopped = start_with_export(&world, &cluster, change).await.wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
         assert!(stopped.to_string().contains("while waiting for EXPORT"), "{stopped}");
         assert!(world.cluster().gateway(&SimHost::numbered(4).address).is_ok(), "n4 still serves clients");
 
-        let job = cluster
-            .observe()
-            .await
-            .unwrap()
-            .jobs
-            .known()
-            .unwrap()
-            .iter()
-            .find(|job| job.hinders())
-            .unwrap()
-            .job_id;
+        // The export ends two minutes into the resume.
+        let observation = cluster.observe().await.unwrap();
+        let jobs = observation.jobs.known().unwrap();
+        let job = jobs.iter().find(|job| job.hinders()).unwrap().job_id;
         world.at(world.now() + Duration::from_secs(120), move |model| model.interrupt_export(job));
         let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
         cluster.resume(paused.past()).await.unwrap().wait().await.unwrap();
@@ -98,6 +94,7 @@ async fn the_wait_for_an_export_ends_when_a_member_is_down() {
     world.at(world.now() + Duration::from_secs(900), |model| {
         model.kill_node(&SimHost::numbered(3).address);
     });
+
     let stopped = start_with_export(&world, &cluster, Change::remove(["n6"])).await.wait().await.unwrap_err();
     let text = stopped.to_string();
     assert!(text.contains("stopped waiting for EXPORT") && text.contains("n3 (node 3) is down"), "{text}");

@@ -21,11 +21,13 @@ async fn stop_of_stranded_join(meanwhile: impl FnOnce(&World)) -> (StopReason, S
     let world = World::new(Config { security: Security::Ca("ours".into()), ..Config::default() });
     world.start_all(&StartMode::MultiReplica, (1..=3).map(|number| signed_by("ours", number)).collect());
     world.add_host(signed_by("another", 4));
+
     let plan = Cluster::simulated(&world).plan(Change::add(["n4"])).await.unwrap();
     let mut operation = Operation::begin(Plan::clone(&plan), world.ports()).await.unwrap();
     let begun = world.now();
     operation.advance(Duration::from_secs(60)).await;
     meanwhile(&world);
+
     let End::Stopped(stopped) = operation.run().await else { panic!("the node joined") };
     (
         stopped.reason,
@@ -37,19 +39,19 @@ async fn stop_of_stranded_join(meanwhile: impl FnOnce(&World)) -> (StopReason, S
 #[tokio::test]
 async fn join_times_out_and_shows_the_log_of_the_node() {
     let (reason, text, seconds) = stop_of_stranded_join(|_| {}).await;
-    assert!(
-        reason == StopReason::Deadline && seconds > 900 && text.contains("awaiting init command or join"),
-        "{seconds} s: {text}"
-    );
+
+    assert_eq!(reason, StopReason::Deadline, "{text}");
+    assert!(seconds > 15 * 60, "it gave up after only {seconds} s: {text}");
+    assert!(text.contains("awaiting init command or join"), "{text}");
 }
 
 #[tokio::test]
 async fn join_fails_early_if_the_node_process_exits() {
-    let (reason, text, seconds) =
-        stop_of_stranded_join(|world| assert!(world.cluster().kill_node(&SimHost::numbered(4).address)))
-            .await;
-    assert!(
-        reason == StopReason::ActFailed && seconds < 90 && text.contains("exited before it joined"),
-        "{seconds} s: {text}"
-    );
+    let kill_n4 = |world: &World| assert!(world.cluster().kill_node(&SimHost::numbered(4).address));
+
+    let (reason, text, seconds) = stop_of_stranded_join(kill_n4).await;
+
+    assert_eq!(reason, StopReason::ActFailed, "{text}");
+    assert!(seconds < 90, "the exit at 60 s was noticed only at {seconds} s: {text}");
+    assert!(text.contains("exited before it joined"), "{text}");
 }

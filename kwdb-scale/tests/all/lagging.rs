@@ -77,11 +77,13 @@ async fn events_within(time: Duration, world: &World, operation: &Operation) -> 
 
 #[tokio::test(start_paused = true)]
 async fn recommission_is_not_repeated_while_its_effect_spreads() {
+    // The death of n3 makes the guard recommission the leaving node.
     let world = World::started(5);
     world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 
-    let builder = with_control(with_edited_answers(&world, lingering_mark(true)), &control);
+    let still_marked = lingering_mark(true);
+    let builder = with_control(with_edited_answers(&world, still_marked), &control);
     let operation = start(builder, Change::remove([LEAVING]).pace(Pace::Server)).await;
     events_within(MINUTE, &world, &operation).await;
     assert_eq!(control.count(Call::Recommission), 1);
@@ -94,7 +96,8 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     let fault = Fault::LoseAnswer(PortErrorKind::CommandFailed);
     let control = Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::Nth(1), fault));
 
-    let builder = with_control(with_edited_answers(&world, lingering_mark(false)), &control);
+    let not_yet_marked = lingering_mark(false);
+    let builder = with_control(with_edited_answers(&world, not_yet_marked), &control);
     start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
 }
 
@@ -104,6 +107,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
         let world = World::started(5);
         let requests = Arc::new(Mutex::new(Vec::new()));
 
+        // If n4 differs, it hides the mark from the first request on.
         let so_far = requests.clone();
         let builder = with_edited_answers(&world, move |answer| {
             let differs = does_n4_differ && answer.gateway == SimHost::numbered(4).address;
@@ -129,13 +133,16 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
         events_within(MINUTE / 3, &world, &operation).await;
 
         let requests = requests.lock().unwrap();
-        assert_eq!(requests.iter().all(|at| *at < requests[0] + LAG), does_n4_differ, "{requests:?}");
+        let have_requests_ceased = requests.iter().all(|at| *at < requests[0] + LAG);
+        assert_eq!(have_requests_ceased, does_n4_differ, "{requests:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_stall_time() {
     let world = World::started(5);
+
+    // Range 1 shrinks from five replicas to three, but seems to stay at four.
     let builder = with_edited_answers(&world, |answer| {
         let Rows::Ranges(ranges) = &mut answer.rows else { return };
         if let Some(range) =
@@ -160,6 +167,8 @@ async fn repair_sends_no_mark_that_an_upgrade_bars() {
 
     let builder = with_control(ClusterBuilder::simulated(&world), &control);
     start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
+
+    // A mark that came too early would have failed, and been repeated.
     assert_eq!(control.count(Call::Mark), 1);
 }
 
@@ -170,6 +179,7 @@ async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
     world.kill("n3");
     world.advance(3 * MINUTE);
 
+    // The rival resets the setting at every query.
     let rival = world.clone();
     let builder = with_edited_answers(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
     let operation = start(builder, Change::replace(["n3"], ["n4"]).gone()).await;

@@ -117,9 +117,12 @@ async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
 #[tokio::test]
 async fn move_requests_do_not_restart_copies_of_large_ranges() {
     for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
-        let (_, abandoned) =
-            measure_emptying(&world(seed, 4, RangeKind::Relational, 4, 500), remove_n4_at(pace)).await;
-        assert!(abandoned < 500 << 20, "seed {seed}: {abandoned} bytes");
+        let range_mib = 500;
+        let world = world(seed, 4, RangeKind::Relational, 4, range_mib);
+
+        let (_, abandoned) = measure_emptying(&world, remove_n4_at(pace)).await;
+
+        assert!(abandoned < range_mib << 20, "seed {seed}: {abandoned} bytes");
     }
 }
 
@@ -211,37 +214,53 @@ async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
     let cluster = Cluster::simulated(&world);
     let repair =
         |rate: &str| cluster.plan_within(Change::remove(["n4"]).gone().rate(rate.parse().unwrap()), PATIENCE);
-    assert!(repair("8MiB").await.unwrap().findings.iter().any(|finding| finding.check == "rate-lowered"));
-    cluster.start(repair("64MiB").await.unwrap()).await.unwrap().wait().await.unwrap();
+
+    // The servers' rate is 16 MiB/s.
+    let slower = repair("8MiB").await.unwrap();
+    assert!(slower.findings.iter().any(|finding| finding.check == "rate-lowered"));
+
+    let faster = repair("64MiB").await.unwrap();
+    cluster.start(faster).await.unwrap().wait().await.unwrap();
 }
 
 #[tokio::test]
 async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
+    // The rate limits only the copies of relational ranges.
     for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
         let cluster = Cluster::simulated(&world(1, 4, kind, 200, 512));
+
         let review =
             cluster.review(ReviewRequest::new(remove_n4_at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
+
         let forecast = review.forecast.unwrap();
         let faster = forecast.faster.as_ref().unwrap();
-        assert_eq!(faster.duration * 2 < *forecast.duration.known().unwrap(), saves, "{forecast}");
+        let halves_the_time = faster.duration * 2 < *forecast.duration.known().unwrap();
+        assert_eq!(halves_the_time, saves, "{forecast}");
         assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");
     }
 }
 
 #[tokio::test]
 async fn estimated_time_left_accounts_for_remaining_bytes() {
-    let world = world(1, 4, RangeKind::Relational, 4, 500);
+    let range_mib = 500;
+    let world = world(1, 4, RangeKind::Relational, 4, range_mib);
     let cluster = Cluster::simulated(&world);
     let operation =
         cluster.start(cluster.plan_within(remove_n4_at(Pace::Full), PATIENCE).await.unwrap()).await.unwrap();
+
+    // Collect the estimates that are made while at least one large range is left.
     let mut events = operation.events();
-    let mut with_large = Vec::new();
+    let mut estimates = Vec::new();
     while let Some(event) = events.next().await {
-        if let Event::Progress { progress: Progress::Bytes { left, eta: Some(eta), .. }, .. } = event {
-            with_large.extend((left >= 500 << 20).then_some(eta));
+        if let Event::Progress { progress: Progress::Bytes { left, eta: Some(eta), .. }, .. } = event
+            && left >= range_mib << 20
+        {
+            estimates.push(eta);
         }
     }
-    assert!(!with_large.is_empty() && with_large.iter().all(|eta| eta.as_secs() >= 10), "{with_large:?}");
+
+    assert!(!estimates.is_empty());
+    assert!(estimates.iter().all(|eta| eta.as_secs() >= 10), "{estimates:?}");
 }
 
 /// Over 256 ranges are left, each copy takes longer than `stall_after`, and all of them longer than `empty_deadline`.

@@ -32,6 +32,8 @@ async fn cluster_with_lock(lock: Arc<dyn OperationLock>) -> Cluster {
 async fn start_takes_the_lock_once() {
     let cluster = cluster_with_lock(Arc::new(SlowRelease::default())).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+
+    // A second attempt to take the lock would fail.
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
@@ -49,6 +51,7 @@ impl OperationLock for WrongPassword {
 async fn a_lock_that_fails_is_not_reported_as_busy() {
     let cluster = cluster_with_lock(Arc::new(WrongPassword)).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+
     let error = cluster.start(plan).await.unwrap_err();
     assert!(matches!(&error, Error::Port { error, .. } if error.kind() == PortErrorKind::Authentication));
     assert_eq!(error.cures(), []);

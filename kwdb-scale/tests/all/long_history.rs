@@ -64,6 +64,7 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
     let old = remove(&world, "n6").await;
     let new = remove(&world, "n5").await;
 
+    // The oldest journal is unfinished, and many finished ones follow it.
     let dir = tempfile::tempdir().unwrap();
     let journals = Arc::new(Watched { files: FileJournals::in_dir(dir.path()), opened: Mutex::default() });
     let write = |id: &str, text: &str| std::fs::write(journals.files.path(id), text).unwrap();
@@ -72,6 +73,7 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
         write(&id.to_string(), &new.done);
     }
 
+    // Everyday calls find the unfinished one, but do not open an old finished one such as 105.
     let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
     let review = cluster.review(Change::remove(["n4"])).await.unwrap();
     cluster.status().await.unwrap();
@@ -84,6 +86,7 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
     write(&format!("101-scale-in-{}", old.plan), &old.done);
     assert!(cluster.unfinished().await.unwrap().is_empty());
 
+    // Now only an old finished journal records the stop of n6.
     std::fs::remove_file(journals.files.path("100")).unwrap();
     assert!(cluster.details(&review.observation).await.stopped.contains(&NodeId(6)));
 }

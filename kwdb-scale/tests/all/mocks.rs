@@ -15,5 +15,7 @@ async fn mocked_store_can_fail_after_it_has_given_the_lock() {
 
     let cluster = ClusterBuilder::simulated(&World::started(4)).store(store).build().await.unwrap();
     let error = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap_err();
+
+    // A store that denies access has answered, so this is no outage.
     assert!(!error.is_transient() && error.reason() != Some(ErrorReason::StoreDown), "{error}");
 }

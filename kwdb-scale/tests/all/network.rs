@@ -111,6 +111,7 @@ fn first_time(lines: &[(Timestamp, String)], words: &str) -> Option<Timestamp> {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn guard_acts_at_once_whichever_member_is_cut_off() {
+    // The victim loses its peers. A hidden member is healthy, but we cannot reach it.
     for (victim, hidden) in [(1, None), (2, None), (4, None), (3, Some(1))] {
         let world = settled(5);
         let marked = Moment::when(&world, |model| is_marked(model, 5));
@@ -168,38 +169,45 @@ async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark()
     let cluster = connect(&world, without_requests).await;
 
     let mut operation = start(&cluster, Change::remove(["n5"])).await;
-    for expected in [3, 4] {
+    for marks_so_far in [3, 4] {
         let stopped = operation.wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::GateClosed));
         assert!(stopped.to_string().contains("n3 (node 3) has failed"), "{stopped}");
-        assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), expected);
+        assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), marks_so_far);
         assert!(!is_marked(&world.cluster(), 5));
 
         operation = cluster.resume(cluster.history().await.unwrap().last().unwrap()).await.unwrap();
     }
     operation.wait().await.unwrap();
 
+    // Each new mark has waited for the cut of 60 s to heal, and for 30 s more.
     for (earlier, later) in marks.iter().zip(marks.iter().skip(1)) {
         assert!(later.time() >= earlier.time() + seconds(60 + 30));
     }
+}
+
+#[derive(Debug, PartialEq)]
+enum Held {
+    Mark,
+    Recommission,
 }
 
 /// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after 200 s.
 #[derive(Debug)]
 struct HoldsFirstCall {
     world: World,
-    holds_mark: bool,
+    held: Held,
     has_held: AtomicBool,
 }
 
 impl HoldsFirstCall {
-    async fn connect(world: &World, holds_mark: bool) -> Cluster {
-        let control = Arc::new(Self { world: world.clone(), holds_mark, has_held: false.into() });
+    async fn connect(world: &World, held: Held) -> Cluster {
+        let control = Arc::new(Self { world: world.clone(), held, has_held: false.into() });
         connect(world, move |ports| Ports { control: control.clone(), ..without_requests(ports) }).await
     }
 
-    fn cut_once(&self, via: &Gateway, is_mark: bool) {
-        if is_mark == self.holds_mark && !self.has_held.swap(true, Ordering::Relaxed) {
+    fn cut_once(&self, via: &Gateway, call: Held) {
+        if call == self.held && !self.has_held.swap(true, Ordering::Relaxed) {
             let link = Link::Node(via.address.clone());
             self.world.cluster().cut(link.clone());
             self.world.at(self.world.now() + seconds(200), move |model| model.heal(&link));
@@ -212,12 +220,12 @@ type Statuses = Result<Vec<DecommissionStatus>, PortError>;
 #[async_trait]
 impl DecommissionControl for HoldsFirstCall {
     async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
-        self.cut_once(via, true);
+        self.cut_once(via, Held::Mark);
         self.world.control().mark(via, nodes, deadline).await
     }
 
     async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
-        self.cut_once(via, false);
+        self.cut_once(via, Held::Recommission);
         self.world.control().recommission(via, nodes, deadline).await
     }
 
@@ -236,20 +244,25 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
     let cleared = marked.then(&world, |model| !is_marked(model, 5));
     let marked_again = cleared.then(&world, |model| is_marked(model, 5));
 
-    finish(start(&HoldsFirstCall::connect(&world, false).await, Change::remove(["n5"])).await).await;
+    let cluster = HoldsFirstCall::connect(&world, Held::Recommission).await;
+    finish(start(&cluster, Change::remove(["n5"])).await).await;
 
     assert!(cleared.time() <= down.time() + seconds(6));
+
+    // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark.
     assert!(marked_again.time() >= marked.time() + seconds(230));
 }
 
 #[tokio::test(start_paused = true)]
 async fn undo_outlasts_a_late_mark() {
     let world = settled(4);
-    let cluster = HoldsFirstCall::connect(&world, true).await;
+    let cluster = HoldsFirstCall::connect(&world, Held::Mark).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     until(&operation, |snapshot| snapshot.replicas.is_some()).await;
 
     operation.undo().await.unwrap();
+
+    // Wait until the link has healed, so that the held mark can arrive.
     world.advance(seconds(300));
     assert!(!is_marked(&world.cluster(), 4));
 }
@@ -263,6 +276,7 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
     let cluster =
         connect(&world, move |ports| Ports { control: control.clone(), ..without_requests(ports) }).await;
 
+    // The undo gets less time than a late mark may take to arrive.
     let mut plan = CorePlan::clone(&cluster.plan(Change::remove(["n4"])).await.unwrap());
     plan.policy.join_deadline = plan.policy.act_deadline / 2;
     plan.id = plan.content_id().unwrap();
@@ -294,15 +308,13 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
     let plan = cluster.plan(remove_lost_n5()).await.unwrap();
 
     let during_poll = world.now() + seconds(3);
-    Moment::when(&world, move |model| model.now() >= during_poll).cut(
-        &world,
-        Link::Peers(address(3)),
-        seconds(200),
-    );
+    let outage = seconds(200);
+    let lost = Moment::when(&world, move |model| model.now() >= during_poll);
+    lost.cut(&world, Link::Peers(address(3)), outage);
     let marked = Moment::when(&world, |model| is_marked(model, 5));
     finish(cluster.start(plan).await.unwrap()).await;
 
-    assert!(marked.time() >= during_poll + seconds(200));
+    assert!(marked.time() >= during_poll + outage);
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,7 +334,9 @@ async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
         finish(start(&Cluster::simulated(&world), change).await).await;
         times.push(world.now().duration_since(began).as_secs());
     }
-    assert!(times[1] < times[0] + 60, "{times:?}");
+
+    let [with_answers, with_drops] = times[..] else { panic!("{times:?}") };
+    assert!(with_drops < with_answers + 60, "{times:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -388,6 +402,7 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
             connect(&world, move |ports| Ports { facts: facts.clone(), ..without_requests(ports) }).await;
         finish(start(&cluster, Change::add(["n4"])).await).await;
 
+        // A gap holds one scan of 20 or 30 s, but never two.
         let reads = scans.liveness_reads.lock().unwrap();
         let longest_gap = reads.windows(2).map(|pair| pair[1].duration_since(pair[0]).as_secs()).max();
         assert!(longest_gap.is_some_and(|gap| (20..40).contains(&gap)), "{longest_gap:?}");
@@ -409,14 +424,14 @@ async fn slow_link_does_not_starve_a_scale_in() {
 async fn failed_stop_is_reported_and_repeated_soon_after_the_heal() {
     let world = settled(4);
     let emptied = Moment::when(&world, |model| model.replica_count(NodeId(4)) == 0);
-    emptied.cut(&world, Link::Node(address(4)), seconds(100));
+    let outage = seconds(100);
+    emptied.cut(&world, Link::Node(address(4)), outage);
 
     let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
 
-    assert!(
-        first_time(&lines, "did not answer in time").is_some_and(|at| at < emptied.time() + seconds(100))
-    );
-    assert!(world.now() < emptied.time() + seconds(200), "{lines:#?}");
+    let healed = emptied.time() + outage;
+    assert!(first_time(&lines, "did not answer in time").is_some_and(|at| at < healed));
+    assert!(world.now() < healed + seconds(100), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]

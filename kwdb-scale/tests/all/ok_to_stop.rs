@@ -75,6 +75,8 @@ async fn followers_that_trail_by_a_moment_have_caught_up() {
 async fn node_that_is_down_is_not_asked() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
+
+    // With five replicas, every range keeps its quorum without n5 and n2.
     world.cluster().configure_zone(ZoneTarget::Range("default".to_owned()), Some(5), None).unwrap();
     world.advance(PATIENCE);
     world.kill("n5");
@@ -87,6 +89,8 @@ async fn node_that_is_down_is_not_asked() {
 #[tokio::test]
 async fn answer_says_if_catching_up_cannot_be_tested() {
     let world = n3_lags(RangeKind::Relational);
+
+    // n3 lags, but the answer is yes: without the ranges' status, nothing shows that.
     for answer in [
         ask_through(&world, world.control().without_status()).await,
         ask_with_failure(&world, Which::All, PortErrorKind::Denied).await,
@@ -117,7 +121,10 @@ async fn any_other_failure_of_the_test_means_no() {
 #[tokio::test]
 async fn wait_ends_at_once_if_time_cannot_help() {
     let cluster = Cluster::simulated(&World::started(3));
-    let request = StopRequest::new(["9"]).patience(PATIENCE).on_wait(|objections| panic!("{objections:?}"));
+    let unknown_node = "9";
+
+    let request =
+        StopRequest::new([unknown_node]).patience(PATIENCE).on_wait(|objections| panic!("{objections:?}"));
     assert!(!cluster.ok_to_stop(request).await.unwrap().is_yes());
 }
 
@@ -161,6 +168,7 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
         || StopRequest::new(["n2"]).require_proof().patience(PATIENCE).on_wait(|why| panic!("{why:?}"));
     assert!(Cluster::simulated(&world).ok_to_stop(request()).await.unwrap().is_yes());
 
+    // This port cannot read the status of ranges.
     let control = Arc::new(world.control().without_status());
     let builder =
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { control: control.clone(), ..ports });
@@ -186,6 +194,7 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
 
 #[tokio::test]
 async fn answer_is_no_while_a_removal_needs_every_member() {
+    // Either ranges shrink from five replicas to three, or they lack the replica of a dead node.
     for (members, is_dead) in [(5, false), (4, true)] {
         let world = world(1, members, RangeKind::Relational, 20, 1);
         let cluster = Cluster::simulated(&world);
@@ -211,6 +220,7 @@ async fn answer_is_no_while_a_removal_needs_every_member() {
 
 #[tokio::test]
 async fn answer_names_the_other_nodes_of_the_machine() {
+    // n2 and n3 run on one machine.
     let host =
         |(number, address): (u16, &str)| SimHost { address: address.into(), ..SimHost::numbered(number) };
     let hosts = (1..).zip(["10.0.0.1:26257", "10.0.0.2:26257", "10.0.0.2:26258"]).map(host).collect();
@@ -222,7 +232,8 @@ async fn answer_names_the_other_nodes_of_the_machine() {
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     let machine = answer.shared_machine().unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("do not reboot"), "{answer}");
-    assert_eq!((&machine.other_nodes[..], machine.may_all_stop), (&[NodeId(3)][..], false));
+    assert_eq!(machine.other_nodes[..], [NodeId(3)]);
+    assert!(!machine.may_all_stop);
 
     assert_eq!(cluster.ok_to_stop(["n1"]).await.unwrap().shared_machine(), None);
 }
@@ -258,7 +269,9 @@ async fn failed_query_for_a_vacuum_is_untested_unless_it_is_unsupported() {
         let cluster = ClusterBuilder::simulated(&world).ports(hide).build().await.unwrap();
 
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-        assert_eq!((answer.is_yes(), answer.untested()), (true, untested));
+        assert!(answer.is_yes());
+        assert_eq!(answer.untested(), untested);
+
         let proven = cluster.ok_to_stop(StopRequest::new(["n2"]).require_proof()).await.unwrap();
         assert_eq!(proven.is_yes(), untested.is_empty());
     }

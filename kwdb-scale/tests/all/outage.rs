@@ -143,17 +143,25 @@ fn is_stop(record: &Record) -> bool {
 
 #[tokio::test]
 async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
-    let (store, result) = scale_in(|_, _, _| {}).await;
+    // The store itself asserts that each extension is given back before the next.
+    let no_fault: Script = |_, _, _| {};
+
+    let (store, result) = scale_in(no_fault).await;
+
     result.unwrap();
     assert!(store.state().is_released);
 }
 
 #[tokio::test]
 async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
-    let (_, result) = scale_in(|state, _, _| state.fixed_lease = Some(Duration::from_secs(300))).await;
+    let too_short: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(5 * 60));
+    let (_, result) = scale_in(too_short).await;
     let stopped = result.unwrap_err();
     assert!(stopped.to_string().contains("make it last 12m 30s"), "{stopped}");
-    scale_in(|state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60))).await.1.unwrap();
+
+    let long_enough: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60));
+    let (_, result) = scale_in(long_enough).await;
+    result.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,10 +200,14 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
 
 #[tokio::test]
 async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replicas() {
-    let (store, result) = scale_in(|state, record, _| {
-        state.journal = state.journal.or(is_marked(record).then_some(PortErrorKind::Unreachable));
-    })
-    .await;
+    let fails_after_mark: Script = |state, record, _| {
+        if is_marked(record) {
+            state.journal = Some(PortErrorKind::Unreachable);
+        }
+    };
+
+    let (store, result) = scale_in(fails_after_mark).await;
+
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
     assert!(Cluster::simulated(&store.world).status().await.unwrap().unwatched.is_none());
     assert!(matches!(store.state().done[..], [Act::Mark { .. }]));
@@ -203,12 +215,14 @@ async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replica
 
 #[tokio::test]
 async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
+    // n2 dies after the mark. The journal then answers `Denied`, which means that a rival has the lock.
     let (store, result) = scale_in(|state, record, world| match record {
         _ if is_marked(record) => drop(world.cluster().kill_node(&N2.into())),
         Record::Intent { act: Act::Recommission { .. }, .. } => state.journal = Some(PortErrorKind::Denied),
         _ => {}
     })
     .await;
+
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
     assert!(store.is_marked());
 }
@@ -216,12 +230,19 @@ async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
 #[tokio::test]
 async fn no_action_begins_while_the_lease_is_expired_or_lost() {
     let expires: Script = |state, record, _| {
-        state.lease = state.lease.or(is_stop(record).then_some(PortErrorKind::Unreachable))
+        if is_stop(record) {
+            state.lease = Some(PortErrorKind::Unreachable);
+        }
     };
-    let is_lost: Script =
-        |state, record, _| state.lease = state.lease.or(is_stop(record).then_some(PortErrorKind::Denied));
+    let is_lost: Script = |state, record, _| {
+        if is_stop(record) {
+            state.lease = Some(PortErrorKind::Denied);
+        }
+    };
+
     for script in [expires, is_lost] {
         let (store, result) = scale_in(script).await;
+
         assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
         assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
     }
@@ -241,7 +262,13 @@ async fn action_from_before_a_lapse_is_decided_again() {
     assert!(result.is_err());
     assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
 
-    let (_, result) = scale_in(|state, record, _| state.lapses |= u32::from(is_stop(record))).await;
+    // If nothing has changed during the lapse, the operation finishes.
+    let only_lapses: Script = |state, record, _| {
+        if is_stop(record) {
+            state.lapses = 1;
+        }
+    };
+    let (_, result) = scale_in(only_lapses).await;
     result.unwrap();
 }
 
@@ -260,22 +287,25 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
 
     let [unfinished] = Cluster::simulated(&world).unfinished().await.unwrap().try_into().unwrap();
     assert!(matches!(unfinished.resume().await, Err(Error::Unsound { .. })));
-    assert_eq!(journal.records().await.unwrap().len(), 2);
+    assert_eq!(journal.records().await.unwrap().len(), 2, "the refusal appends nothing");
 }
 
 /// Counts the journals that are opened.
 #[derive(Debug, Default)]
-struct Counting(MemJournals, Mutex<usize>);
+struct Counting {
+    inner: MemJournals,
+    opened: Mutex<usize>,
+}
 
 #[async_trait]
 impl Journals for Counting {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        self.0.list().await
+        self.inner.list().await
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        *self.1.lock().unwrap() += 1;
-        self.0.open(id).await
+        *self.opened.lock().unwrap() += 1;
+        self.inner.open(id).await
     }
 }
 
@@ -286,18 +316,23 @@ async fn status_reads_a_finished_journal_only_once() {
         ClusterBuilder::simulated(&World::started(4)).journals(journals.clone()).build().await.unwrap();
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+
     let first = cluster.status().await.unwrap().last.unwrap();
-    let opened = *journals.1.lock().unwrap();
+    let opened = *journals.opened.lock().unwrap();
+
     assert_eq!(cluster.status().await.unwrap().last.unwrap().id(), first.id());
-    assert_eq!(*journals.1.lock().unwrap(), opened);
+    assert_eq!(*journals.opened.lock().unwrap(), opened);
 }
 
 #[tokio::test]
 async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
     let world = World::started(4);
     let past = crate::interleaving::interrupted(&world, Change::remove(["n4"]), 1).await;
+
+    // The lock makes the operation look as if another machine ran it.
     let _elsewhere = world.lock().acquire(&past.ledger().plan.id).await.unwrap();
     let cluster = ClusterBuilder::simulated(&world).ports(|ports| ports).build().await.unwrap();
+
     assert!(cluster.follow().await.unwrap_err().to_string().contains("another machine"));
     assert!(cluster.status().await.unwrap().unknown.iter().any(|line| line.contains("another machine")));
     assert!(cluster.suspend_running(&past).await.is_err());

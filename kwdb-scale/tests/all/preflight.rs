@@ -25,35 +25,38 @@ struct Reads {
 }
 
 #[derive(Debug)]
-struct Watched(Ports, Arc<Reads>);
+struct Watched {
+    inner: Ports,
+    reads: Arc<Reads>,
+}
 
 impl Watched {
     fn see(&self, read: String) {
-        self.1.seen.lock().unwrap().insert(read);
+        self.reads.seen.lock().unwrap().insert(read);
     }
 }
 
 #[async_trait]
 impl FactSource for Watched {
     fn seeds(&self) -> Vec<Address> {
-        self.0.facts.seeds()
+        self.inner.facts.seeds()
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         self.see(format!("{query:?}"));
-        self.0.facts.fetch(gateway, query).await
+        self.inner.facts.fetch(gateway, query).await
     }
 }
 
 #[async_trait]
 impl NodeLifecycle for Watched {
     fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
-        Some(self.0.lifecycle.clone())
+        Some(self.inner.lifecycle.clone())
     }
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         self.see(format!("inspect {host}"));
-        self.0.lifecycle.inspect(host).await
+        self.inner.lifecycle.inspect(host).await
     }
 
     async fn reach(
@@ -63,15 +66,15 @@ impl NodeLifecycle for Watched {
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
         self.see(format!("reach {host} {to:?}"));
-        if self.1.firewall_drops.load(Ordering::Relaxed) {
+        if self.reads.firewall_drops.load(Ordering::Relaxed) {
             return Ok(vec![Fact::Known(PortState::NoAnswer); to.len()]);
         }
-        self.0.lifecycle.reach(host, to, deadline).await
+        self.inner.lifecycle.reach(host, to, deadline).await
     }
 
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.see(format!("check_stop {}", node.node));
-        if self.1.stop_fails.load(Ordering::Relaxed) {
+        if self.reads.stop_fails.load(Ordering::Relaxed) {
             return Err(PortError::new(PortErrorKind::CommandFailed, "kwbase is broken"));
         }
         Ok(())
@@ -82,15 +85,15 @@ impl NodeLifecycle for Watched {
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.0.lifecycle.drain(node).await
+        self.inner.lifecycle.drain(node).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.0.lifecycle.stop(node).await
+        self.inner.lifecycle.stop(node).await
     }
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
-        self.0.lifecycle.process(node).await
+        self.inner.lifecycle.process(node).await
     }
 }
 
@@ -100,7 +103,7 @@ async fn cluster_that_records_reads() -> (Cluster, Arc<Reads>) {
     world.add_host(SimHost::numbered(5));
     let shared = reads.clone();
     let wrap = move |ports: Ports| {
-        let watched = Arc::new(Watched(ports.clone(), shared.clone()));
+        let watched = Arc::new(Watched { inner: ports.clone(), reads: shared.clone() });
         Ports { facts: watched.clone(), lifecycle: watched, ..ports }
     };
     (ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap(), reads)
@@ -116,9 +119,13 @@ async fn preflight_repeats_every_read_of_planning() {
     let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
     let planned = std::mem::take(&mut *reads.seen.lock().unwrap());
     assert!(planned.contains("check_stop node 4"), "{planned:?}");
+
+    // The start of the new node always fails here, so the run ends right after its preflight.
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::ActFailed));
-    assert_eq!(&planned - &reads.seen.lock().unwrap(), BTreeSet::new());
+
+    let not_repeated = &planned - &reads.seen.lock().unwrap();
+    assert_eq!(not_repeated, BTreeSet::new());
 }
 
 #[tokio::test]
@@ -126,8 +133,10 @@ async fn preflight_refuses_if_stopping_or_connectivity_broke_after_planning() {
     for check in ["stop-works", "host-reach"] {
         let (cluster, reads) = cluster_that_records_reads().await;
         let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
-        if check == "stop-works" { &reads.stop_fails } else { &reads.firewall_drops }
-            .store(true, Ordering::Relaxed);
+
+        let fault = if check == "stop-works" { &reads.stop_fails } else { &reads.firewall_drops };
+        fault.store(true, Ordering::Relaxed);
+
         let refused = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
         assert_eq!(refused.reason(), Some(StopReason::Refused));
         assert!(refused.evidence().iter().any(|line| line.contains(check)), "{:?}", refused.evidence());

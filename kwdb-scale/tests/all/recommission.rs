@@ -11,7 +11,7 @@ async fn class_of_n4(cluster: &Cluster) -> NodeClass {
 
 #[tokio::test]
 async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
-    let mut kept = 0;
+    let mut crashes_while_marked = 0;
     for events_before_crash in 2..12 {
         let cluster = Cluster::simulated(&World::started(4));
         let mut events =
@@ -20,6 +20,8 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
             events.next().await;
         }
         cluster.simulate_crash().await;
+
+        // Only a crash that leaves n4 marked is of interest.
         if class_of_n4(&cluster).await != NodeClass::Leaving {
             continue;
         }
@@ -30,9 +32,9 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
         cluster.unfinished().await.unwrap().remove(0).undo().await.unwrap().wait().await.unwrap();
 
         assert_eq!(class_of_n4(&cluster).await, NodeClass::Member, "{events_before_crash}");
-        kept += 1;
+        crashes_while_marked += 1;
     }
-    assert!(kept > 2, "{kept}");
+    assert!(crashes_while_marked > 2, "{crashes_while_marked}");
 }
 
 #[tokio::test]

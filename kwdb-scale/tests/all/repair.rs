@@ -19,6 +19,7 @@ use crate::large::{PATIENCE, until};
 
 /// After this long, gossip has forgotten the stores of a dead node.
 const LATE: Duration = Duration::from_secs(150);
+const STORE_OF_N3: StoreId = StoreId(13);
 
 /// Returns a settled cluster with the table `app.rows`, and the spare hosts n8 and n9.
 fn settled(members: u16) -> World {
@@ -42,6 +43,7 @@ fn replace_n3() -> Change {
 
 #[tokio::test]
 async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
+    // n7 has the wrong release. Without it, three members remain only in a cluster of four.
     for (members, is_offered) in [(4, true), (3, false)] {
         let world = lose_n3(settled(members));
         world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
@@ -78,6 +80,7 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     assert!(world.now() < died + Duration::from_secs(1800));
     assert_eq!(world.cluster().setting(TIME_UNTIL_DEAD), Some("3h0m0s"));
 
+    // The removed node still counts as upgrading until the dead time of three hours has passed.
     world.advance(Duration::from_secs(1800));
     let Err(Error::Refused(refusal)) = cluster.plan(Change::remove(["n4"])).await else {
         panic!("no refusal")
@@ -143,7 +146,7 @@ async fn patient_plan_outlasts_silent_members_but_not_wrong_credentials() {
 }
 
 fn ranges_on_n3(world: &World) -> Vec<RangeRow> {
-    let query = Query::RangesOn { stores: vec![StoreId(13)], limit: u32::MAX };
+    let query = Query::RangesOn { stores: vec![STORE_OF_N3], limit: u32::MAX };
     let answer = world.cluster().rows(&SimHost::numbered(1).address, &query).unwrap();
     let Rows::Ranges(ranges) = answer.rows else { panic!("the query for ranges gave other rows") };
     ranges
@@ -201,6 +204,7 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
     let operation = cluster.start(review.into_plan().unwrap()).await.unwrap();
     until(&operation, |_| requests.so_far().contains(&dropped.first().unwrap().range_id)).await;
 
+    // By the first request for a dropped range, every other range has moved or is being copied.
     let mut waiting = ranges_on_n3(&world);
     waiting.retain(|range| range.database.is_some() && range.learners.is_empty());
     assert_eq!(waiting, []);
@@ -264,6 +268,7 @@ async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     let world = with_sleeping_ranges(4);
     world.restart("n3");
 
+    // A touched range that has no lease was asleep.
     let most_woken = Arc::new(AtomicUsize::new(0));
     let counter = most_woken.clone();
     let count_woken = Fault::Falsify(Arc::new(move |query, answer| {
@@ -279,6 +284,8 @@ async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
 
     let plan = cluster.plan_within(Change::remove(["n4"]).pace(Pace::Full), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
+
+    // This fails if the operation ends before one query has woken that many.
     until(&operation, |_| most_woken.load(Ordering::Relaxed) > 20).await;
 }
 
@@ -327,7 +334,7 @@ async fn waiting_for_mark(world: &World, cluster: &Cluster) -> Operation {
 #[tokio::test]
 async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
     let remove_n3 = || Change::remove(["n3"]).gone();
-    for (members, change, value, lowers) in [
+    for (members, change, configured_dead_time, lowers) in [
         (3, replace_n3(), "30m", false),
         (4, replace_n3(), "30m", true),
         (5, replace_n3(), "30m", true),
@@ -335,7 +342,7 @@ async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
         (5, remove_n3(), "30m", false),
     ] {
         let world = lose_n3(settled(members));
-        world.cluster().set_setting(TIME_UNTIL_DEAD, value).unwrap();
+        world.cluster().set_setting(TIME_UNTIL_DEAD, configured_dead_time).unwrap();
 
         let plan = Cluster::simulated(&world).plan(change).await.unwrap();
         let restore = Step::RestoreSetting { name: TIME_UNTIL_DEAD.to_owned() };
@@ -353,7 +360,7 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
 
     let operation = cluster.start(plan).await.unwrap();
     operation.wait().await.unwrap();
-    assert!(operation.ledger().saved.is_empty());
+    assert!(operation.ledger().saved.is_empty(), "no setting was changed");
 }
 
 #[tokio::test]
@@ -479,7 +486,7 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
         }
         // After the first lists, all ranges seem to be on their way.
         if let Rows::Ranges(ranges) = &mut answer.rows
-            && ranges.iter().filter(|range| range.replicas.contains(&StoreId(13))).count() < 60
+            && ranges.iter().filter(|range| range.replicas.contains(&STORE_OF_N3)).count() < 60
         {
             for range in ranges {
                 range.learners = vec![StoreId(11)];
@@ -505,7 +512,7 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
 #[tokio::test]
 async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
     let world = lose_n3(settled(4));
-    let abandoned = world.cluster().leave_learners(StoreId(13), 10);
+    let abandoned = world.cluster().leave_learners(STORE_OF_N3, 10);
     let (cluster, requests) = Requests::watch(&world).await;
 
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();

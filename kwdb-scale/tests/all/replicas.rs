@@ -12,6 +12,9 @@ use kwdb_scale_sim::model::MembershipStatus;
 
 use crate::large::{PATIENCE, until};
 
+/// The store's lease lasts 20 s.
+const SECONDS_TO_LOSE_LEASE: u64 = 21;
+
 struct Site {
     world: World,
     /// The handle of the first replica.
@@ -80,6 +83,7 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let first_line = Event::Snapshot(snapshot).to_json().to_string();
     operation.wait().await.unwrap();
 
+    // A new holder has the lock, but writes its first event late.
     let _lock = site.store.acquire("a slow writer").await.unwrap();
     let write_late = async {
         tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -100,12 +104,13 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
 async fn replaced_holder_reports_no_state_and_points_to_the_status() {
     let site = Site::new().await;
     let replaced = site.waiting_scale_in().await;
+
     site.store.cut_off_during(site.next_seconds(30));
-    site.let_run(&replaced, 21).await;
+    site.let_run(&replaced, SECONDS_TO_LOSE_LEASE).await;
     let resumed = site.second.unfinished().await.unwrap().remove(0).resume().await.unwrap();
 
     let stopped = replaced.wait().await.unwrap_err();
-    assert_eq!(stopped.evidence(), [""; 0]);
+    assert!(stopped.evidence().is_empty(), "{:?}", stopped.evidence());
     assert!(matches!(&stopped.cures()[..], [Cure::Person(advice)] if advice.contains("status")), "{stopped}");
     resumed.wait().await.unwrap();
 }
@@ -116,6 +121,7 @@ async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
     let operation = site.waiting_scale_in().await;
     site.store.fail_during(site.next_seconds(1200));
 
+    // Just before the store returns, n6 is empty but has not been stopped.
     site.let_run(&operation, 1190).await;
     let node = site.first.observe().await.unwrap().nodes.remove(&NodeId(6)).unwrap();
     assert_eq!((node.replicas.known(), node.is_live.known()), (Some(&0), Some(&true)));
@@ -131,8 +137,10 @@ async fn pause_that_falls_due_in_an_outage_happens_after_it() {
     site.store.fail_during(site.next_seconds(60));
     operation.suspend_at(site.next_seconds(45).end).unwrap();
 
+    // The pause is overdue, and the store is still down.
     site.let_run(&operation, 55).await;
     assert!(site.is_marked());
+
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert!(!site.is_marked());
 }
@@ -163,11 +171,11 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_the_store() {
-    for seconds in [1, 25, 50] {
+    for seconds_into_outage in [1, 25, 50] {
         let site = Site::new().await;
         let operation = site.waiting_scale_in().await;
         site.store.fail_during(site.next_seconds(300));
-        site.let_run(&operation, seconds).await;
+        site.let_run(&operation, seconds_into_outage).await;
 
         assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Journal));
         assert!(site.second.history().await.is_err(), "the store is still down");
@@ -194,19 +202,22 @@ async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_los
     let local = builder.journals(Arc::new(MemJournals::default())).build().await.unwrap();
     let other = site.store.connect();
 
+    // The repair starts without the lock, because the store is down.
     site.world.kill("n6");
     let plan = local.plan_within(Change::remove(["n6"]).gone().pace(Pace::Server), PATIENCE).await.unwrap();
     site.store.fail_during(site.next_seconds(10));
     let repair = local.start(plan).await.unwrap();
     let mut events = repair.events();
 
+    // The store returns, and the repair takes its lock.
     site.let_run(&repair, 11).await;
     tokio::time::advance(Duration::from_secs(1)).await;
     site.let_run(&repair, 5).await;
     assert!(other.acquire("a scale-out").await.is_err());
 
+    // The repair loses the lock to another process, and still finishes.
     site.store.cut_off_during(site.next_seconds(30));
-    site.let_run(&repair, 21).await;
+    site.let_run(&repair, SECONDS_TO_LOSE_LEASE).await;
     let _taken = other.acquire("a scale-out").await.unwrap();
     site.let_run(&repair, 10).await;
     tokio::time::advance(Duration::from_secs(1)).await;
@@ -232,6 +243,7 @@ async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |snapshot| snapshot.step == 2).await;
 
+    // The undo cannot be recorded, but the death of n2 still makes the guard recommission n5.
     store.fail_during(world.now()..world.now() + PATIENCE);
     world.kill("n2");
     assert_eq!(operation.undo().await.unwrap_err().reason(), Some(StopReason::Journal));

@@ -44,6 +44,7 @@ async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
     let review = cluster.review(Change::add(["n7"])).await.unwrap();
     assert_eq!(review.first, Some(Cure::Resume(past.id().to_owned())));
 
+    // A repair does not wait for the unfinished operation, but displaces it.
     world.cluster().kill_node(&SimHost::numbered(2).address);
     world.advance(Duration::from_secs(1));
     let mut waits = 0;
@@ -58,8 +59,11 @@ async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
     let older = interrupted(&world, Change::remove(["n4"]), 1).await;
+
+    // A person clears the mark, and a newer operation sets it again.
     cluster.recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
     interrupted(&world, Change::remove(["n4"]), 1).await;
+
     let error = cluster.undo(&older).await.unwrap_err();
     assert!(matches!(error, Error::Port { .. }), "{error}");
     assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
@@ -135,7 +139,9 @@ async fn unreadable_journal_fails_with_journal_damaged() {
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().stop().await.unwrap_err();
     let past = newest(&cluster).await;
+
     journals.is_broken.store(true, Ordering::Relaxed);
+
     assert_eq!(cluster.unfinished().await.unwrap_err().reason(), Some(ErrorReason::JournalDamaged));
     assert_eq!(cluster.undo(&past).await.unwrap_err().reason(), Some(ErrorReason::JournalDamaged));
 }
@@ -167,6 +173,7 @@ async fn scale_in_warns_if_the_remaining_members_cannot_take_the_clients() {
         plan.findings.iter().find(|finding| finding.check == "connections-fit").cloned()
     };
 
+    // Three members must take 4 × 160 connections, which is up to 214 each.
     let cure = warning().await.unwrap().cure.unwrap();
     assert!(cure.contains("SET CLUSTER SETTING server.sql_connections.max_limit = 214;"), "{cure}");
     world.cluster().set_setting("server.sql_connections.max_limit", "214").unwrap();
@@ -178,14 +185,11 @@ async fn json_of_a_review_has_a_plan_that_can_be_started() {
     let cluster = Cluster::simulated(&World::started(4));
     let json = cluster.review(Change::remove(["n4"])).await.unwrap().to_json();
     assert!(json["refused"] == false && json["forecast"].is_object(), "{json}");
-    cluster
-        .start(kwdb_scale::Plan::from_json(&json["plan"].to_string()).unwrap())
-        .await
-        .unwrap()
-        .wait()
-        .await
-        .unwrap();
 
+    let plan = kwdb_scale::Plan::from_json(&json["plan"].to_string()).unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    // Only three members are left, so the next removal is refused.
     let json = cluster.review(Change::remove(["n3"])).await.unwrap().to_json();
     assert!(json["refused"] == true && json["plan"].is_null() && json["cures"][0].is_object(), "{json}");
 }

@@ -28,6 +28,7 @@ async fn silent_seeds_are_not_awaited() {
 
 #[tokio::test(start_paused = true)]
 async fn seed_that_is_cut_off_is_not_preferred_to_a_slow_one() {
+    // n1 does not answer us. n2 answers at once, but has lost its peers.
     let world = World::started(5);
     world.cut_off("n2");
     world.advance(Duration::from_secs(60));
@@ -70,7 +71,7 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
 
     let observation = observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap();
     assert_eq!(observation.other_views.len(), 2);
-    assert_eq!(facts.logins.into_inner(), 3);
+    assert_eq!(facts.logins.into_inner(), 3, "one login for each member");
 }
 
 /// Observes a cluster with an id, whose seeds fail with these errors.
@@ -90,11 +91,13 @@ async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
 async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage() {
     use PortErrorKind::{Authentication, Unreachable};
 
+    // The members reject us, and a spare has no node that could answer.
     let alone = error_of_seeds(&[Authentication, Authentication]).await;
     let beside_spare = error_of_seeds(&[Authentication, Authentication, Unreachable]).await;
     assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, alone.chain()));
     assert!(alone.chain().ends_with("(mend it)"), "{alone}");
 
+    // The members are down, and only a stranger rejects us.
     assert_eq!(error_of_seeds(&[Unreachable, Unreachable, Authentication]).await.kind(), Unreachable);
 }
 

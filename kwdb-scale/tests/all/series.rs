@@ -46,6 +46,7 @@ async fn plan_of_a_scale_out_says_how_disk_space_returns() {
         let plan = cluster.plan(Change::add(["n4"])).await.unwrap();
 
         let findings = format!("{:?}", plan.findings);
+
         assert_eq!(findings.contains("KWDB frees that space by itself"), tables > 0, "{release}");
         assert!(!findings.contains("VACUUM"), "{findings}");
     }
@@ -58,6 +59,7 @@ async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
         let world = with_tables(release, 4, 2);
         assert_eq!(removal_warns(&world, "ts-release").await, advises);
 
+        // No remaining node accepts time-series ranges, so the removal stalls.
         for node in 1..=3 {
             world.cluster().refuse_series(NodeId(node), true);
         }
@@ -95,6 +97,8 @@ async fn requests_speed_up_a_scale_in_and_a_repair() {
 async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
     for (release, is_requested) in [("V3.1.0", false), ("V3.2.0", true)] {
         let world = with_tables(release, 5, 10);
+
+        // With four members left, these ranges shrink from five replicas to three.
         world.cluster().configure_zone(ZoneTarget::Database("ts".to_owned()), Some(5), None).unwrap();
         world.advance(Duration::from_secs(1800));
 

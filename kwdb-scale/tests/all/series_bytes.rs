@@ -174,7 +174,8 @@ async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
         assert_eq!(facts.take_blocks(), 1);
 
         let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
-        assert!(reported_total(&events).1, "{fault:?}");
+        let (_, is_upper_bound) = reported_total(&events);
+        assert!(is_upper_bound, "{fault:?}");
         assert_eq!(facts.take_blocks(), 1, "{fault:?}");
     }
 }
@@ -189,7 +190,8 @@ async fn repair_does_not_wait_for_measurements() {
     assert!(forecast(&cluster, Change::remove(["n4"]).gone()).await.is_upper_bound);
     let (events, _) = apply(&cluster, Change::remove(["n4"]).gone()).await;
 
-    assert!(reported_total(&events).1);
+    let (_, is_upper_bound) = reported_total(&events);
+    assert!(is_upper_bound);
     assert_eq!(facts.take_blocks(), 0);
 }
 
@@ -200,7 +202,9 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
 
     let held = ranges_on_n4(&world, RangeKind::TimeSeries);
     let led = held.iter().filter(|row| row.lease_store == Some(store_of_n4(&world))).count();
-    assert!(ending.contains(&format!("n4 {} % / {} %", held.len() * 5, led * 5)), "{ending}");
+    let percent_per_range = 5;
+    let shares = format!("n4 {} % / {} %", held.len() * percent_per_range, led * percent_per_range);
+    assert!(ending.contains(&shares), "{ending}");
     assert!(ending.contains("send clients to n4") && ending.contains("up to 11 days"), "{ending}");
     assert!(!ending.contains("VACUUM"), "{ending}");
 }

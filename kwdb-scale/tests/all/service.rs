@@ -72,8 +72,12 @@ async fn cluster_with_wrapped_lifecycle(world: &World, forwards: bool) -> Cluste
 #[tokio::test]
 async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
     for forwards in [true, false] {
-        let plan =
-            cluster_with_wrapped_lifecycle(&world(), forwards).await.plan(Change::add(["n5"])).await.unwrap();
+        let world = world();
+        let cluster = cluster_with_wrapped_lifecycle(&world, forwards).await;
+
+        let plan = cluster.plan(Change::add(["n5"])).await.unwrap();
+
+        // Without `wrapped`, the optional test of connectivity does not reach the inner port.
         let warns =
             plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn);
         assert_eq!(warns, !forwards);
@@ -167,6 +171,7 @@ async fn async_custom_check_can_refuse_a_change() {
         tokio::task::yield_now().await;
         vec![Finding::new("budget", Severity::Refuse, "not paid for")]
     });
+
     let error = builder.build().await.unwrap().plan(Change::add(["n5"])).await.unwrap_err();
     assert!(error.to_string().contains("not paid for"), "{error}");
 }
@@ -202,6 +207,8 @@ impl DecommissionControl for SlowControl {
 async fn virtual_clock_waits_for_a_slow_custom_port() {
     let slow = |ports: Ports| Ports { control: Arc::new(SlowControl(ports.control)), ..ports };
     let cluster = ClusterBuilder::simulated(&world()).ports(slow).build().await.unwrap();
+
+    // If virtual time ran on while the port sleeps, the mark would miss its deadline.
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 
@@ -217,6 +224,7 @@ async fn error_sources_can_be_downcast() {
     assert!(cause::<SpecError>(&error).is_some());
     assert_eq!(cause::<std::io::Error>(&error).unwrap().kind(), std::io::ErrorKind::NotFound);
 
+    // A requested stop has no cause, but an undo that cannot get the lock has one.
     let world = world();
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
@@ -236,10 +244,13 @@ async fn errors_print_their_cause_once_and_debug_prints_no_secret() {
     let dir = tempfile::tempdir().unwrap();
     let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
     assert_eq!(error.to_string().matches("No such file").count(), 1, "{error}");
+
+    // The secret is in a host's environment, and in the arguments of a hook.
     let mut host = HostSpec::local("a", "127.0.0.1:1");
     host.env.insert("TOKEN".to_owned(), "hunter2".to_owned());
     let mut spec = ClusterSpec::insecure("north", [host]);
     spec.hooks.joined = Some(vec!["notify".to_owned(), "hunter2".to_owned()]);
+
     let cluster = Cluster::builder(spec.clone()).directory(dir.path()).build().await.unwrap();
     let text = format!("{spec:?} {:?} {:?}", cluster.ports(), cluster.hosts());
     assert!(text.contains("TOKEN") && !text.contains("hunter2"), "{text}");
@@ -279,12 +290,13 @@ impl Log {
 async fn steps_are_logged_within_the_span_of_the_caller() {
     let (log, _guard) = Log::capture(tracing::Level::DEBUG);
     let cluster = Cluster::simulated(&world());
+
     let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
     cluster.start(plan).instrument(tracing::info_span!("request")).await.unwrap().wait().await.unwrap();
+
     let text = log.text();
-    assert!(
-        text.lines().any(|line| line.contains("request:operation{id=")
-            && line.contains(":step{number=2 name=\"await-empty\"}")),
-        "{text}"
-    );
+    let has_all_spans = |line: &str| {
+        line.contains("request:operation{id=") && line.contains(":step{number=2 name=\"await-empty\"}")
+    };
+    assert!(text.lines().any(has_all_spans), "{text}");
 }

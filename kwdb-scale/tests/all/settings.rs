@@ -30,6 +30,7 @@ impl SettingsControl for WithoutReset {
 
 #[tokio::test]
 async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
+    // The rebalance rate has never been set. A port that cannot reset it writes the default of 16 MiB.
     for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
@@ -82,15 +83,19 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
+
+    // With the journal, the cure names the paused operation.
     let cure = |findings: &[Finding]| {
         findings.iter().find(|finding| finding.check == "balancing-off").unwrap().cure.clone().unwrap()
     };
     assert!(cure(&cluster.status().await.unwrap().findings).contains(&operation.id()));
 
+    // Without it, the cure is a statement.
     let other = ClusterBuilder::simulated(&world).journals(Arc::new(MemJournals::default()));
     let other = other.build().await.unwrap();
     let reset = "RESET CLUSTER SETTING kv.allocator.range_rebalance_threshold;";
     assert!(cure(&other.status().await.unwrap().findings).contains(reset));
+
     let plan = other.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(cure(&plan.findings).contains(reset));
     let proof = other.start(plan).await.unwrap().wait().await.unwrap().to_string();

@@ -182,6 +182,7 @@ async fn only_the_cure_passes_and_no_advice_contradicts_it() {
     let replace = |old| Change::replace([old], ["n9"]);
     let safely = |change: Change| change.redistribution(Redistribution::OffDuring);
 
+    // The cure takes out only n3, and lets no balancing copy its short replicas meanwhile.
     for change in [Change::remove(["n1"]), Change::remove(["n1", "n3"]), replace("n3"), safely(replace("n1"))]
     {
         assert_eq!(plant.severity(change.clone()).await, Severity::Refuse, "{change:?}");
@@ -190,6 +191,7 @@ async fn only_the_cure_passes_and_no_advice_contradicts_it() {
         assert_eq!(plant.severity(change.clone()).await, Severity::Warn, "{change:?}");
     }
 
+    // Balancing is off already, and no finding may advise switching it on.
     plant.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
     let plan = plant.cluster.plan(replace("n3")).await.unwrap();
     assert!(!format!("{:?}", plan.findings).contains("= true"), "{:#?}", plan.findings);
@@ -198,6 +200,8 @@ async fn only_the_cure_passes_and_no_advice_contradicts_it() {
 #[tokio::test(start_paused = true)]
 async fn join_that_adds_replicas_is_no_cure() {
     let plant = Plant::new(4).await;
+
+    // A fifth member would let each range grow from three replicas to five.
     plant.world.cluster().configure_zone(ZoneTarget::Database("plant".into()), Some(5), None).unwrap();
     plant.lose_rows(3);
 
@@ -221,6 +225,8 @@ async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
     );
 
     let proof = plant.start(change().short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
+
+    // The two nodes had one short replica of each range. Now there are more.
     assert!(plant.world.cluster().short_replicas().len() > 2 * RANGES);
     assert!(short_nodes(proof.warnings()).is_superset(&[Some(NodeId(2)), Some(NodeId(3))].into()));
 }
@@ -286,16 +292,17 @@ async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
     plant.crash_during_scale_in().await;
     plant.lose_rows(2);
 
+    // Crash again as soon as the resume has found the loss.
     let mut events = plant.resume().await.events();
-    while events
-        .next()
-        .await
-        .unwrap()
-        .warning()
-        .is_none_or(|warning| warning.kind != WarningKind::ShortReplica)
-    {}
+    loop {
+        let event = events.next().await.unwrap();
+        if event.warning().is_some_and(|warning| warning.kind == WarningKind::ShortReplica) {
+            break;
+        }
+    }
     plant.cluster.simulate_crash().await;
 
+    // The next resume cannot compare anything, so only the journal knows of the loss.
     plant.source.set(Counting::Hangs);
     let proof = plant.resume().await.wait().await.unwrap();
     assert!(proof.to_string().contains("in 0 of 12 time-series ranges"), "{proof}");
@@ -305,6 +312,8 @@ async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
 #[tokio::test(start_paused = true)]
 async fn count_that_crashes_a_node_costs_no_quorum() {
     let plant = Plant::new(5).await;
+
+    // Each of these nodes crashes when its rows are counted.
     for node in 2..=5 {
         plant.world.cluster().tear_files(NodeId(node));
     }
@@ -344,6 +353,7 @@ async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
     let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await.unwrap();
     assert!(format!("{:?}", plan.findings).contains("start it instead if you can"), "{:#?}", plan.findings);
 
+    // After the plan, the others lose the same rows, so no comparison can find a difference.
     plant.lose_rows(1);
     plant.lose_rows(4);
     plant.source.take_counts();
@@ -375,6 +385,7 @@ async fn each_stage_compares_once_and_a_status_does_not() {
     plant.cluster.status().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), 0);
 
+    // The plan, the start and the end each count every range.
     let drained = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
     plant.start(drained).await.wait().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), 3 * RANGES);
@@ -388,13 +399,16 @@ async fn slow_pass_covers_every_node_and_claims_no_more() {
     let plant = Plant::new(5).await;
     plant.source.set(Counting::Takes(Duration::from_secs(2)));
 
+    // A plan has time for only five counts, and chooses them to cover all five nodes.
     let note = plant.finding(Change::add(["n9"]), "rows-compared").await;
     assert!(note.message.contains("in 5 of 12"), "{note}");
     let counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
     assert_eq!(counted.len(), 5);
 
+    // An explicit comparison has no such limit.
     assert!(plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
 
+    // The plan of a repair has even less time.
     plant.world.kill("n5");
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
     let note = plant.finding(Change::replace(["n5"], ["n9"]).gone(), "rows-compared").await;
@@ -412,7 +426,9 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
         plant.source.set(counting);
 
         let rows = plant.cluster.compare_rows(|_, _| {}).await.unwrap();
-        assert_eq!((rows.comparison.compared, rows.comparison.are_all_equal()), (0, false));
+        assert_eq!(rows.comparison.compared, 0);
+        assert!(!rows.comparison.are_all_equal());
+
         plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
     }
 }
@@ -471,6 +487,7 @@ async fn resume_compares_only_once_no_range_drops_replicas() {
         async || shrinking(&plant.cluster.observe().await.unwrap()).known().unwrap().ranges.len();
     assert!(count_shrinking().await > 0);
 
+    // The first count hangs, so that the test sees the cluster at that moment.
     plant.source.set(Counting::Hangs);
     plant.resume().await;
     plant.source.hangs.notified().await;

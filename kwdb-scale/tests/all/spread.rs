@@ -166,6 +166,17 @@ impl Run {
         self.queue.requests.lock().unwrap().iter().filter(|request| is_counted(request)).count()
     }
 
+    fn requests(&self) -> usize {
+        self.count(|_| true)
+    }
+
+    /// Counts the requests for a range of `table` that were sent while another one for it was open.
+    fn overlapping_requests(&self, table: &str) -> usize {
+        self.count(|request| {
+            is_of(&request.range, table) && request.beside.iter().any(|open| is_of(open, table))
+        })
+    }
+
     pub(crate) fn series_requests(&self) -> usize {
         self.count(|request| request.range.kind == RangeKind::TimeSeries)
     }
@@ -238,10 +249,10 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
             ledger.plan.steps.get(ledger.cursor) == Some(&Step::AwaitBalance)
         };
         run.until(is_balancing).await;
-        let requests_before = run.count(|_| true);
+        let requests_before = run.requests();
 
         let run = run.finish().await;
-        assert!(run.count(|_| true) > requests_before + 10, "{change:?}");
+        assert!(run.requests() > requests_before + 10, "{change:?}");
     }
 }
 
@@ -263,7 +274,7 @@ async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_sha
         full_seconds += run.spread().await;
         let run = run.finish().await;
         requests += run.count(|r| is_of(&r.range, "large"));
-        assert_eq!(run.count(|r| is_of(&r.range, "large") && r.beside.iter().any(|o| is_of(o, "large"))), 0);
+        assert_eq!(run.overlapping_requests("large"), 0);
         full_share += run.on_n4("large");
     }
 
@@ -278,12 +289,15 @@ async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_sha
 
 #[tokio::test]
 async fn rebalance_rate_decides_which_ranges_count_as_large() {
+    // At this rate, even a range of 4 MiB takes seconds to copy.
     let world = three_members(1, 300, 4);
     world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
+
     let mut run = Run::add(&world, Pace::Full).await;
     run.until_n4_has(60).await;
+
     assert!(run.count(|r| is_of(&r.range, "large")) > 0 && run.forecast > 900.0, "{} s", run.forecast);
-    assert_eq!(run.count(|r| is_of(&r.range, "large") && r.beside.iter().any(|o| is_of(o, "large"))), 0);
+    assert_eq!(run.overlapping_requests("large"), 0);
 }
 
 #[tokio::test]
@@ -302,7 +316,7 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
         assert_eq!(run.count(|r| r.range.kind == RangeKind::TimeSeries), 0);
         assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
         if pace == Pace::Full {
-            assert!(run.count(|_| true) > 100);
+            assert!(run.requests() > 100);
         }
         let took = run.seconds();
         let forecast = run.forecast;
@@ -321,6 +335,8 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
         add_table(&world, "series", RangeKind::TimeSeries, 5, 0);
         for pace in [Pace::Tail, Pace::Full] {
             let run = Run::add(&world, pace).await.finish().await;
+
+            // Each of four nodes should hold three quarters of the five ranges.
             assert!(run.on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.on_n4("series"));
             assert!(!run.warnings.contains(&"ts-pace".to_owned()));
         }
@@ -335,7 +351,7 @@ async fn large_time_series_ranges_are_requested_one_at_a_time_whatever_the_rate(
     let change = Change::add(["n4"]).pace(Pace::Full).rate("1GiB".parse().unwrap());
     let run = Run::new(&world, change).await.finish().await;
     assert!(run.series_requests() > 0);
-    assert_eq!(run.count(|r| is_of(&r.range, "series") && r.beside.iter().any(|o| is_of(o, "series"))), 0);
+    assert_eq!(run.overlapping_requests("series"), 0);
 }
 
 fn ranges_with_learners(world: &World) -> Vec<RangeRow> {
@@ -366,7 +382,7 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
         learners_seen += before.len();
     }
 
-    assert!(run.count(|_| true) > 10 && learners_seen > 30, "{learners_seen}");
+    assert!(run.requests() > 10 && learners_seen > 30, "{learners_seen}");
 }
 
 #[tokio::test]
@@ -374,32 +390,40 @@ async fn no_move_is_requested_in_a_single_replica_cluster() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
     world.add_host(SimHost::numbered(4));
     add_table(&world, "rows", RangeKind::Relational, 100, 0);
-    assert_eq!(Run::add(&world, Pace::Full).await.finish().await.count(|_| true), 0);
+
+    let run = Run::add(&world, Pace::Full).await.finish().await;
+
+    assert_eq!(run.requests(), 0);
 }
 
 #[tokio::test]
 async fn no_move_is_requested_while_balancing_is_off() {
     let mut run = Run::add(&three_members(1, 600, 0), Pace::Full).await;
     run.until_n4_has(50).await;
+
+    // So high a threshold switches balancing off. The operation gets two seconds to notice.
     run.world.cluster().set_setting(REBALANCE_THRESHOLD, "1000").unwrap();
-    let off = run.seconds();
-    run.until(|run| run.seconds() > off + 2.0).await;
-    let before = run.count(|_| true);
-    run.until(|run| run.seconds() > off + 60.0).await;
-    assert_eq!(run.count(|_| true), before);
+    let switched_off_at = run.seconds();
+    run.until(|run| run.seconds() > switched_off_at + 2.0).await;
+    let before = run.requests();
+    run.until(|run| run.seconds() > switched_off_at + 60.0).await;
+    assert_eq!(run.requests(), before);
+
     run.world.cluster().reset_setting(REBALANCE_THRESHOLD).unwrap();
-    assert!(run.finish().await.count(|_| true) > before + 100);
+    assert!(run.finish().await.requests() > before + 100);
 }
 
 #[tokio::test]
 async fn no_move_is_requested_after_a_pause_is_due() {
     let mut run = Run::add(&three_members(1, 300, 0), Pace::Full).await;
     run.until_n4_has(30).await;
+
     let due = run.world.now() + Duration::from_secs(3);
     run.operation.canceller().suspend_at(due);
     let end = run.operation.run().await;
+
     assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended));
-    assert!(run.count(|_| true) > 20);
+    assert!(run.requests() > 20);
     assert_eq!(run.count(|r| r.at > due + Duration::from_secs(1)), 0);
 }
 
@@ -408,24 +432,30 @@ async fn no_move_is_requested_while_a_member_is_down() {
     let world = world(1, 5, RangeKind::Relational, 600, 0);
     world.add_host(SimHost::numbered(6));
     let mut run = Run::new(&world, Change::add(["n6"]).pace(Pace::Full)).await;
-    run.until(|run| run.count(|_| true) > 10).await;
+    run.until(|run| run.requests() > 10).await;
+
     assert!(run.world.kill("n3"));
-    let down = run.seconds();
+    let killed_at = run.seconds();
     // A dead node's liveness record takes some seconds to expire.
-    run.until(|run| run.seconds() > down + 20.0).await;
-    let before = run.count(|_| true);
-    run.until(|run| run.seconds() > down + 50.0).await;
-    assert_eq!(run.count(|_| true), before);
+    run.until(|run| run.seconds() > killed_at + 20.0).await;
+    let before = run.requests();
+    run.until(|run| run.seconds() > killed_at + 50.0).await;
+    assert_eq!(run.requests(), before);
+
     assert!(run.world.restart("n3"));
-    run.until(|run| run.count(|_| true) > before + 10).await;
+    run.until(|run| run.requests() > before + 10).await;
 }
 
 #[tokio::test]
 async fn move_requests_stop_if_they_have_no_effect() {
+    let world = three_members(1, 600, 0);
     let change = Change::add(["n4"]).pace(Pace::Full);
-    let run =
-        Run::with(&three_members(1, 600, 0), change, Some(Enqueued::Processed), true).await.finish().await;
-    let requests = run.count(|_| true);
+    let answer_without_a_move = Some(Enqueued::Processed);
+    let has_rpc = true;
+
+    let run = Run::with(&world, change, answer_without_a_move, has_rpc).await.finish().await;
+
+    let requests = run.requests();
     assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
 
     // If KWDB happens to move a requested range by itself, one large round follows.
@@ -436,11 +466,13 @@ async fn move_requests_stop_if_they_have_no_effect() {
 #[tokio::test]
 async fn without_the_admin_rpc_the_pace_changes_nothing() {
     let world = three_members(1, 100, 0);
+    let has_rpc = false;
+
     let mut seconds = Vec::new();
     for pace in [Pace::Server, Pace::Full] {
-        seconds.push(
-            Run::with(&world, Change::add(["n4"]).pace(pace), None, false).await.finish().await.seconds(),
-        );
+        let run = Run::with(&world, Change::add(["n4"]).pace(pace), None, has_rpc).await;
+        seconds.push(run.finish().await.seconds());
     }
+
     assert_eq!(seconds.first(), seconds.last());
 }

@@ -12,6 +12,8 @@ use kwdb_scale::sim::{Config, SimHost, World};
 use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, ReviewRequest, Streams};
 
 const PATIENCE: Duration = Duration::from_secs(600);
+/// A report dates a gap this much earlier, because a stream also loses the rows since its last checkpoint.
+const MARGIN_SECONDS: i64 = 60;
 
 /// Returns four members, and the empty hosts n5 and n6.
 fn world() -> World {
@@ -73,6 +75,8 @@ async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
     let change = Change::remove(["n4"]);
     let plain = cluster.review(ReviewRequest::new(change.clone()).patience(PATIENCE)).await.unwrap();
     let ignoring = cluster.review(change.clone().streams(Streams::Ignore)).await.unwrap();
+
+    // Both plans use one observation, so that only the request differs.
     let details = cluster.details(&plain.observation).await;
     let id_of = |request| plan_with(&plain.observation, &details, request, cluster.policy()).unwrap().id;
     assert_ne!(id_of(&plain.request), id_of(&ignoring.request));
@@ -88,8 +92,10 @@ async fn a_stream_enabled_after_planning_refuses_the_start() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
+
     world.cluster().set_stream("s", true);
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+
     assert_eq!(stopped.reason(), Some(StopReason::Refused));
 }
 
@@ -120,7 +126,11 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
         let options = ResumeOptions::default().ignore_streams();
         let proof = cluster.resume_with(paused.past(), options).await.unwrap().wait().await.unwrap();
         assert_ne!(is_serving(), was_serving);
-        assert_eq!(disabled_at.duration_since(missing_from(&proof.to_string())).as_secs(), 60, "{proof}");
+        assert_eq!(
+            disabled_at.duration_since(missing_from(&proof.to_string())).as_secs(),
+            MARGIN_SECONDS,
+            "{proof}"
+        );
     }
 }
 
@@ -130,6 +140,7 @@ async fn enabled_stream_does_not_block_an_undo() {
     let cluster = Cluster::simulated(&world);
     let operation = enable_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
     operation.wait().await.unwrap_err();
+
     let undone = operation.undo().await.unwrap();
     assert!(undone.to_string().contains("stream s was enabled during the change"), "{undone}");
 }
@@ -140,11 +151,13 @@ async fn missing_rows_are_reported_for_a_stream_enabled_after_the_last_join() {
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
     world.cluster().set_stream("s", false);
-    let off = world.now();
+    let disabled_at = world.now();
+
     let proof =
         enable_meanwhile(&world, &cluster, Change::add(["n5"])).await.wait().await.unwrap().to_string();
+
     assert!(proof.contains("stream s was enabled during the change"), "{proof}");
-    assert_eq!(off.duration_since(missing_from(&proof)).as_secs(), 60, "{proof}");
+    assert_eq!(disabled_at.duration_since(missing_from(&proof)).as_secs(), MARGIN_SECONDS, "{proof}");
 }
 
 #[tokio::test]
@@ -153,12 +166,14 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
     world.cluster().set_stream("s", false);
-    let off = world.now();
+    let disabled_at = world.now();
     world.advance(Duration::from_secs(3600));
+
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));
+
     let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
-    assert_eq!(off.duration_since(missing_from(&proof)).as_secs(), 60, "{proof}");
+    assert_eq!(disabled_at.duration_since(missing_from(&proof)).as_secs(), MARGIN_SECONDS, "{proof}");
 }
 
 #[tokio::test]
@@ -187,6 +202,7 @@ async fn releases_before_3_0_have_no_streams() {
         4,
     );
     let cluster = Cluster::simulated(&world);
+
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));
     cluster.start(plan).await.unwrap().wait().await.unwrap();

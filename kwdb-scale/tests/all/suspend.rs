@@ -83,8 +83,10 @@ async fn scale_out_can_be_suspended_during_balancing() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
     let before = settings(&world);
+
     let past = start_and_suspend(&world, &cluster, Change::add(["n7"])).await;
     nothing_moves(&world);
+
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert_eq!(settings(&world), before);
 }
@@ -94,17 +96,16 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
     let past = start_and_suspend(&world, &cluster, scale_in()).await;
-    let paused = settings(&world);
+    let paused_settings = settings(&world);
+
+    // An enabled stream fails the checks, so the operation stays suspended.
     world.cluster().set_stream("s", true);
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
-    assert!(
-        stopped.reason() == Some(StopReason::Suspended) && stopped.to_string().contains("stream s"),
-        "{stopped}"
-    );
-    assert_eq!(
-        (settings(&world), cluster.observe().await.unwrap().nodes[&N6].class),
-        (paused, NodeClass::Member)
-    );
+
+    assert_eq!(stopped.reason(), Some(StopReason::Suspended), "{stopped}");
+    assert!(stopped.to_string().contains("stream s"), "{stopped}");
+    assert_eq!(settings(&world), paused_settings);
+    assert_eq!(cluster.observe().await.unwrap().nodes[&N6].class, NodeClass::Member);
 }
 
 #[tokio::test]
@@ -253,8 +254,10 @@ async fn suspend_running_returns_when_the_journal_has_the_request() {
     let cluster = Cluster::simulated(&six_members());
     let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
+
     cluster.suspend_running(&newest(&cluster).await).await.unwrap();
     cluster.simulate_crash().await;
+
     let past = newest(&cluster).await;
     assert!(past.ledger().is_suspending() || past.why() == Some(Why::Suspended), "{past}");
 }
@@ -360,6 +363,7 @@ async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
     world.add_host(SimHost::numbered(4));
     world.add_host(SimHost::numbered(5));
 
+    // The older operation switches the setting off for its duration, and a person switches it on again.
     let older = Change::add(["n4"]).redistribution(Redistribution::OffDuring);
     let operation = cluster.start(cluster.plan(older).await.unwrap()).await.unwrap();
     until(&operation, |_| world.cluster().replica_count(NodeId(4)) > 0).await;
@@ -371,6 +375,7 @@ async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
     let plan = cluster.plan_within(newer, PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
+    // The setting has the older operation's value, but now belongs to the newer one.
     cluster.undo(&older).await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().setting(TS_REBALANCE), Some("false"));
 }

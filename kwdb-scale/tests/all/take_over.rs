@@ -18,10 +18,11 @@ use crate::suspend::newest;
 pub(crate) async fn mark(world: &World, node: u32, is_set: bool) {
     let address = SimHost::numbered(1).address;
     let via = Gateway { node: NodeId(1), sql_address: address.clone(), address, host: None };
-    match is_set {
-        true => world.control().mark(&via, &[NodeId(node)], PATIENCE).await.unwrap(),
-        false => world.control().recommission(&via, &[NodeId(node)], PATIENCE).await.unwrap(),
-    };
+    if is_set {
+        world.control().mark(&via, &[NodeId(node)], PATIENCE).await.unwrap();
+    } else {
+        world.control().recommission(&via, &[NodeId(node)], PATIENCE).await.unwrap();
+    }
     world.advance(Duration::from_secs(2));
 }
 
@@ -90,7 +91,6 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
     assert!(matches!(first_cure(&cluster, Change::remove(["n4"]).take_over()).await, Cure::Person(_)));
 
     // A remaining member is down, or the marked node itself.
-
     for host in ["n2", "n5"] {
         let world = world.fork();
         assert!(world.kill(host));
@@ -131,7 +131,7 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
 
 #[tokio::test]
 async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
-    for (is_paused, says, after) in
+    for (is_paused, expected_text, expected_class) in
         [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
     {
         let (_, cluster) = five_members_with_n5_marked().await;
@@ -143,8 +143,8 @@ async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it()
         }
 
         let undone = operation.undo().await.unwrap().to_string();
-        assert!(undone.contains(says), "{undone}");
-        assert_eq!(class_of_n5(&cluster).await, after);
+        assert!(undone.contains(expected_text), "{undone}");
+        assert_eq!(class_of_n5(&cluster).await, expected_class);
     }
 }
 
@@ -153,8 +153,11 @@ async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
     mark(&world, 3, true).await;
+
+    // The replicas of n3 have nowhere to go, so a take-over could never finish.
     for change in [Change::add(["n4"]), Change::remove(["n3"]).take_over()] {
         let Err(Error::Refused(refusal)) = Cluster::simulated(&world).plan(change).await else { panic!() };
+
         assert_eq!(refusal.cures.first(), Some(&Cure::Recommission(vec![NodeId(3)])));
         let cure = refusal.reasons().next().unwrap().cure.clone().unwrap();
         assert!(
@@ -171,6 +174,7 @@ async fn status_calls_no_decommission_unrecorded_while_the_store_is_down() {
     let cluster = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();
     assert_eq!(cluster.status().await.unwrap().leaving_without_record, [NodeId(5)]);
 
+    // Without the journals, it is unknown whether an operation has set the mark.
     store.fail_during(world.now()..world.now() + Duration::from_secs(3600));
     let status = cluster.status().await.unwrap();
     assert!(status.nodes.iter().any(|node| node.class == NodeClass::Leaving));

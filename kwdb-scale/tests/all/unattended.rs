@@ -20,6 +20,7 @@ async fn disk_usage_is_that_of_the_fullest_store() {
     let cluster = Cluster::simulated(&world);
     let mut observation = cluster.observe().await.unwrap();
 
+    // One of the two stores has 10 of its 1,000 MiB left, or does not report its free space.
     for (available, usage) in [(Some(10 << 20), Some(0.99)), (None, None)] {
         let node = observation.nodes.get_mut(&NodeId(1)).unwrap();
         node.stores.values_mut().next().unwrap().status.available = available;
@@ -54,6 +55,7 @@ async fn closed_handle_runs_no_operation() {
         assert!(!error.is_transient());
     }
 
+    // Another handle can still resume it.
     let left = Cluster::simulated(&world).unfinished().await.unwrap().remove(0);
     left.resume().await.unwrap().wait().await.unwrap();
 }
@@ -129,6 +131,7 @@ async fn simulation_plans_with_the_given_policy() {
     let cluster = ClusterBuilder::simulated(&world).policy(policy.clone()).build().await.unwrap();
     assert_eq!(cluster.plan(Change::remove(["n4"])).await.unwrap().policy, policy);
 
+    // An invalid policy is rejected.
     policy.samples = 0;
     ClusterBuilder::simulated(&world).policy(policy).build().await.unwrap_err();
 }

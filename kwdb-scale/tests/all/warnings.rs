@@ -28,6 +28,7 @@ impl Hooks for FailsOnce {
     }
 }
 
+/// Starts a change whose first `leaving` hook fails.
 async fn start(world: &World, change: Change) -> (Cluster, Operation) {
     let cluster =
         ClusterBuilder::simulated(world).hooks(Arc::new(FailsOnce::default())).build().await.unwrap();
@@ -46,6 +47,7 @@ async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
     let world = World::started(4);
     world.kill("n4");
     let (cluster, operation) = start(&world, Change::remove(["n4"]).gone()).await;
+
     until(&operation, |now| !now.warnings.is_empty()).await;
     let warnings = operation.shutdown().await.unwrap_err().warnings().to_vec();
     assert_eq!(kinds(&warnings), [WarningKind::HookFailed]);
@@ -66,6 +68,8 @@ async fn stop_has_its_warnings_until_a_resume_settles_them() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let world = World::started(4);
     let (cluster, operation) = start(&world, Change::remove(["n4"])).await;
+
+    // The hook fails long before this pause is due.
     operation.suspend_at(world.now() + Duration::from_secs(86_400)).unwrap();
 
     let stopped = operation.wait().await.unwrap_err();
@@ -99,14 +103,19 @@ fn kind_of_a_newer_release_is_read() {
 async fn errors_say_whether_a_later_call_may_succeed() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
+
+    // Too few members would remain, however long the caller waits.
     assert!(!cluster.plan(Change::remove(["n3", "n4"])).await.unwrap_err().is_transient());
 
+    // A node that has just died still counts as live for some seconds.
     world.kill("n4");
     let repair = Change::remove(["n4"]).gone();
     assert!(cluster.plan(repair.clone()).await.unwrap_err().is_transient());
 
     let plan = cluster.plan_within(repair, PATIENCE).await.unwrap();
     assert_eq!(plan.may_suspend().unwrap_err().to_json()["reason"], "cannot_pause");
+
+    // A second start only has to wait for the lock.
     cluster.start(plan.clone()).await.unwrap();
     assert!(cluster.start(plan).await.unwrap_err().is_transient());
 }
@@ -115,6 +124,8 @@ async fn errors_say_whether_a_later_call_may_succeed() {
 async fn recommission_undoes_the_operation_only_if_all_its_nodes_are_named() {
     let world = World::started(5);
     let (cluster, operation) = start(&world, Change::remove(["n4", "n5"])).await;
+
+    // The failing hook stops the operation while both nodes are marked.
     operation.wait().await.unwrap_err();
 
     let partial = Recommission::plan(&cluster, ["n4"]).await.unwrap();
@@ -129,6 +140,8 @@ async fn recommission_undoes_the_operation_only_if_all_its_nodes_are_named() {
 #[tokio::test]
 async fn unused_credentials_are_named() {
     let dir = tempfile::tempdir().unwrap();
+
+    // The builder gets credentials for an insecure cluster. Its only node does not answer.
     let spec = ClusterSpec::insecure("north", [HostSpec::local("n1", "127.0.0.1:1")]);
     let builder = Cluster::builder(spec).directory(dir.path()).credentials(Secure::ca_pem(""));
     let cluster = builder.build().await.unwrap();
@@ -141,6 +154,7 @@ async fn unused_credentials_are_named() {
 
 #[tokio::test]
 async fn scale_out_that_moves_nothing_is_a_warning() {
+    // The table fills 7.5 of each member's 8 GiB.
     let disks = Config { store_capacity: 8 << 30, store_foreign: 0, ..Config::default() };
     let world = World::started_with(disks, StartMode::MultiReplica, 3);
     world.add_host(SimHost::numbered(4));

@@ -35,9 +35,11 @@ fn replicas(world: &World, host: &str) -> u64 {
 async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
     let world = world("aabb", "c");
     let cluster = Cluster::simulated(&world);
+
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     world.advance(Duration::from_secs(3 * 3600));
+
     let ranges = world.cluster().range_count() as u64;
     assert_eq!(replicas(&world, "n5"), ranges);
 }
@@ -128,8 +130,10 @@ async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
     for (members, host) in [("aabb", "n5"), ("aaabbbc", "n8")] {
         let world = world(members, "c");
         let cluster = Cluster::simulated(&world);
+
         let plan = cluster.plan_within(Change::add([host]), PATIENCE).await.unwrap();
         let ending = cluster.start(plan).await.unwrap().wait().await.unwrap();
+
         let text = format!("{ending:?}");
         assert!(text.contains("balanced") && !text.contains("uneven"), "{text}");
     }
@@ -142,12 +146,14 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
     let review = cluster.review(ReviewRequest::new(Change::remove(["n6"])).patience(PATIENCE)).await.unwrap();
     let without_logs = review.forecast.unwrap().fullest;
 
+    // The store of n6 now uses 8 GiB more, while its ranges keep their size.
     let mut observation = review.observation;
     let mut measured = Measured::default();
     measured.record(Query::Sizes, world.cluster().rows(&observation.gateway, &Query::Sizes).unwrap().rows);
     for store in observation.nodes.get_mut(&world.node_on("n6").unwrap()).unwrap().stores.values_mut() {
         store.status.used = store.status.used.map(|used| used + (8 << 30));
     }
+
     let with_logs = forecast::forecast(&observation, &review.plan.unwrap(), Some(&measured)).fullest;
     assert!(with_logs.known().unwrap().percent.abs_diff(without_logs.known().unwrap().percent) <= 1);
 }
