@@ -26,7 +26,8 @@ impl Cut {
     pub(super) fn hold(&self, case: &Case, lab: &TestLab<'_>, seconds: usize, has_lost_node: bool) {
         let hosts = self.begin(case, lab);
 
-        let length = Duration::from_secs(seconds as u64) / if case.real.is_some() { 1 } else { SPEED };
+        let speed = if case.real.is_some() { 1 } else { SPEED };
+        let length = Duration::from_secs(seconds as u64) / speed;
         self.judge_for(lab, length, has_lost_node);
 
         for host in &hosts {

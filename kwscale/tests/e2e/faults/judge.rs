@@ -54,10 +54,10 @@ pub(super) fn is_whole(lab: &TestLab<'_>) -> bool {
     });
     stores.retain(|store| nodes.iter().any(|node| node.node_id == store.node_id));
 
-    let good = Vec::from_iter(stores.iter().map(|store| store.store_id));
-    ranges
-        .iter()
-        .all(|range| range.replicas.len() >= 3 && range.replicas.iter().all(|store| good.contains(store)))
+    let healthy_stores = Vec::from_iter(stores.iter().map(|store| store.store_id));
+    ranges.iter().all(|range| {
+        range.replicas.len() >= 3 && range.replicas.iter().all(|store| healthy_stores.contains(store))
+    })
 }
 
 fn fetch(lab: &TestLab<'_>, query: &Query) -> Result<Rows, PortError> {

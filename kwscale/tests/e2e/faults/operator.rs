@@ -122,6 +122,7 @@ async fn start_next_cure(cluster: &Cluster, lab: &Path, spare: &str) -> Result<O
     let nodes = cluster.status().await?.nodes;
     let unfinished = cluster.unfinished().await?.pop();
 
+    // A lost node comes first, unless its repair has begun already.
     let is_repairing =
         unfinished.as_ref().is_some_and(|left| left.past().ledger().plan.request.operation.is_repair());
     let mut down = nodes.iter().filter(|node| !running.contains(&node.host));

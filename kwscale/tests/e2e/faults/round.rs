@@ -55,6 +55,8 @@ impl Round {
     pub(super) fn choose(random: &mut Random, lab: &TestLab<'_>, failing: Failing) -> Self {
         let mut members =
             Vec::from_iter(running_hosts(&lab.inside("")).iter().map(|host| host.name.to_string()));
+
+        // Keep the cluster between three and five members.
         let kind = match random.one_of([Kind::Out, Kind::In, Kind::Replace, Kind::Repair]) {
             Kind::In if members.len() <= 3 => Kind::Out,
             Kind::Out if members.len() >= 5 => Kind::In,
@@ -160,7 +162,8 @@ impl Fault {
         // The simulator notices only the end of a process. A node that we are stopping may end first.
         let is_frozen = *is_frozen && case.real.is_some();
         let _ = kill_process(pid, if is_frozen { Signal::STOP } else { Signal::KILL });
-        sleep(Duration::from_secs(*seconds as u64) / if case.real.is_some() { 1 } else { SPEED });
+        let speed = if case.real.is_some() { 1 } else { SPEED };
+        sleep(Duration::from_secs(*seconds as u64) / speed);
 
         if is_frozen {
             let _ = kill_process(pid, if *returns { Signal::CONT } else { Signal::KILL });
