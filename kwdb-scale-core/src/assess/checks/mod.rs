@@ -177,7 +177,7 @@ impl Check {
     #[doc(hidden)]
     pub fn describe_repair(&self) -> &'static str {
         match self.repair {
-            InRepair::Same => "as usual",
+            InRepair::Same => "never refuses",
             InRepair::Skipped => "not checked",
             InRepair::Warns => "warning",
             InRepair::Refuses(Cause::DataLoss) => "refused: it could lose data",
