@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// Creates a simulated in-memory cluster for testing your service. Its time is virtual, so a whole scale-in takes milliseconds. All
-    /// clusters of a world share its journals and its lock, as the replicas of a service would.
+    /// clusters of a world share its journals and its lock, as the instances of a service would.
     ///
     /// ```
     /// use kwdb_scale::sim::World;

@@ -9,7 +9,7 @@
 //! | test with a dead node or a failing host | [Test a service](#test-a-service) |
 //! | reach hosts in your own way, or wrap a port | [Plug in a transport](#plug-in-a-transport), [Wrap a port](#wrap-a-port) |
 //! | find any other method | the table of [`Cluster`] |
-//! | learn about warnings, secrets and several replicas | the [`guide`] |
+//! | learn about warnings, secrets and several instances | the [`guide`] |
 //!
 //! The crate needs Linux and a tokio runtime, and manages hosts that run Linux. It is not on crates.io, so depend on a clone of the
 //! repository:

@@ -12,7 +12,7 @@
 //! | `fence` | a program that powers the host in its argument off; without it, lost machines only raise an alert |
 //! | `balancer`, `metrics` | written by the service: the hosts that take clients, and Prometheus text |
 //!
-//! To run several replicas, add a `[store]` table to `cluster.toml`.
+//! To run several instances, add a `[store]` table to `cluster.toml`.
 
 mod platform;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What one controller has seen for itself. It is lost in a restart, which can only delay a repair, a removal or an alert.
+//! What one controller has seen for itself. It is lost in a restart, which delays a repair, a removal or an alert. A fence that no journal shows is forgotten too, so the next one may come sooner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -185,12 +185,12 @@ impl Memory {
         limits: &Limits,
     ) -> Option<Alert> {
         let (since, mut earlier) = self.failure_of(action).map_or((now, 0), |last| (last.since, last.count));
-        // The lock of a replica that has died expires soon, and its operation should then be resumed at once.
+        // The lock of an instance that has died expires soon, and its operation should then be resumed at once.
         if matches!(error, Error::Busy(_)) {
             earlier = 0;
         }
 
-        // Only a failure that recurs has lasted. Another replica may have done the work since the last one.
+        // Only a failure that recurs has lasted. Another instance may have done the work since the last one.
         let was_alert = self.failure_of(action).is_some_and(|last| last.alert.is_some());
         let has_lasted = now >= later(since, limits.alert_after);
         let is_alert = was_alert || has_lasted || !error.is_transient();

@@ -70,7 +70,7 @@ use crate::error::Error;
 
 /// Keeps one cluster at its desired members. The [module](self) has an example.
 ///
-/// Several replicas of a service may each run a controller, if their clusters share a [store](crate::ClusterBuilder::store).
+/// Several instances of a service may each run a controller, if their clusters share a [store](crate::ClusterBuilder::store).
 /// They need no leader: only one of them acts on a cause, and another resumes its operation if it dies.
 #[must_use = "a controller does nothing until it is run"]
 pub struct Controller {

@@ -20,7 +20,7 @@ pub trait Platform: Send + Sync {
     /// waits for up to a minute. A round that cannot read the cluster or the journals does not call it, so renew
     /// credentials elsewhere.
     ///
-    /// All replicas of a service must give the same answer, so compute it from your inventory and from `overview`, and not
+    /// All instances of a service must give the same answer, so compute it from your inventory and from `overview`, and not
     /// from a variable in memory.
     ///
     /// # Errors
