@@ -49,11 +49,16 @@ impl Mismatch {
         mismatches.collect()
     }
 
+    /// Returns `true` if the machine is known to be that of another node.
+    pub fn is_other_node(&self) -> bool {
+        self.other.is_some()
+    }
+
     /// Returns what a person should do.
     pub fn cure(&self) -> String {
         let host = &self.host;
         let correction = format!("correct transport or ssh of host {host} in the configuration");
-        if self.other.is_some() {
+        if self.is_other_node() {
             return correction;
         }
         format!("{correction}, unless that is the right machine, behind NAT or with a container")
@@ -85,7 +90,7 @@ impl Observation {
     /// Makes the facts of a host unknown if the machine of another node has given them.
     pub(crate) fn without_other_machines(&self, mismatches: &BTreeMap<HostName, Mismatch>) -> Cow<'_, Self> {
         let mut observation = Cow::Borrowed(self);
-        for (host, mismatch) in mismatches.iter().filter(|(_, mismatch)| mismatch.other.is_some()) {
+        for (host, mismatch) in mismatches.iter().filter(|(_, mismatch)| mismatch.is_other_node()) {
             let why = format!("{mismatch}; {}", mismatch.cure());
             observation.to_mut().hosts.insert(host.clone(), Fact::Unknown(why));
         }

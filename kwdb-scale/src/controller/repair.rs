@@ -64,7 +64,7 @@ impl Loss<'_> {
         let mut review = cluster.review_once(&request, rows).await?;
 
         let mismatch = Mismatch::find_all(&review.observation, &request.inventory).remove(self.host);
-        let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.other.is_some());
+        let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.is_other_node());
         let route = if is_other_machine { Route::Wrong } else { Route::Trusted };
 
         // If the members see the node live, the second assessment refuses too.

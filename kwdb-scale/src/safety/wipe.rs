@@ -174,7 +174,7 @@ fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortE
 
 fn other_machine(mismatch: &Mismatch) -> Finding {
     let mut cure = mismatch.cure();
-    if mismatch.other.is_none() {
+    if !mismatch.is_other_node() {
         cure.push_str(
             "; if it is, check there that no kwbase runs, and that no unit or container would start one",
         );

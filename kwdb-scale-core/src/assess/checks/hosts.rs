@@ -49,7 +49,7 @@ pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
             let message = format!("{mismatch}, so the node of {host} may still run");
             let cure = format!("make sure that the real {host} is off, or {}", mismatch.cure());
             found.push(Problem::new(message).cure(cure));
-        } else if mismatch.other.is_none() {
+        } else if !mismatch.is_other_node() {
             found.push(Problem::new(mismatch.to_string()).cure(mismatch.cure()));
         }
     }

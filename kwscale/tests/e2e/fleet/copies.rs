@@ -3,7 +3,7 @@
 use super::{Fleet, Layout};
 use crate::support::{Case, Out};
 
-/// What the commands should make of the machine that answers for db4.
+/// The machine that answers for db4.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Machine {
     Right,

@@ -333,6 +333,6 @@ fn describe_pending_action(ctx: &Ctx<'_>) -> String {
 fn stop_if_other_machine(ctx: &Ctx<'_>, facts: &HostFacts) -> Option<Verdict> {
     let entry = ctx.state.ledger.plan.request.inventory.hosts.get(&facts.host)?;
     let mismatch =
-        Mismatch::find(ctx.obs, facts, &entry.address).filter(|mismatch| mismatch.other.is_some())?;
+        Mismatch::find(ctx.obs, facts, &entry.address).filter(|mismatch| mismatch.is_other_node())?;
     Some(Verdict::stop_with(StopReason::GateClosed, mismatch.to_string(), Vec::new(), vec![mismatch.cure()]))
 }
